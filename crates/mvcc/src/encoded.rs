@@ -60,22 +60,22 @@ pub(crate) struct Heads {
 
 impl Heads {
     /// No field has zeroes written down.
+    #[inline]
     pub fn of(fields: &[(u8, u64)]) -> Self {
-        let mut heads = Self { bytes: [0; 4 * FIELD], len: 0 };
+        let (mut bytes, mut len) = ([0; 4 * FIELD], 0);
+        let mut push = |byte| {
+            bytes[len] = byte;
+            len += 1;
+        };
         for &(head, mut number) in fields.iter().filter(|(_, number)| *number != 0) {
-            heads.push(head);
+            push(head);
             while number > 0x7F {
-                heads.push(number.to_le_bytes()[0] | 0x80);
+                push(number.to_le_bytes()[0] | 0x80);
                 number >>= 7;
             }
-            heads.push(number.to_le_bytes()[0]);
+            push(number.to_le_bytes()[0]);
         }
-        heads
-    }
-
-    fn push(&mut self, byte: u8) {
-        self.bytes[self.len] = byte;
-        self.len += 1;
+        Self { bytes, len }
     }
 
     pub fn bytes(&self) -> &[u8] {

@@ -69,7 +69,7 @@ impl ResolvesClientCert for RotatingIdentity {
 pub struct Handshake {
     /// Versions of the protocol: TLS 1.2, 1.3 or both.
     pub versions: Vec<&'static SupportedProtocolVersion>,
-    /// Cipher suites of these versions.
+    /// Cipher suites of these versions, best first.
     pub suites: Vec<SupportedCipherSuite>,
     /// Whose certificates are taken, of those that are shown.
     pub allowed: Allowed,
@@ -79,7 +79,9 @@ pub struct Handshake {
 
 impl Default for Handshake {
     fn default() -> Self {
-        let suites = rustls::crypto::ring::DEFAULT_CIPHER_SUITES.to_vec();
+        let mut suites = rustls::crypto::ring::DEFAULT_CIPHER_SUITES.to_vec();
+        // As Go chooses: it is as strong as the keys that are agreed on, and encrypting is much of what a list or a watch costs.
+        suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
         Self { versions: rustls::DEFAULT_VERSIONS.to_vec(), suites, allowed: Allowed::Everybody, revoked: None }
     }
 }
@@ -97,6 +99,7 @@ impl Handshake {
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(identity);
         config.alpn_protocols = alpn(protocols);
+        config.ignore_client_order = true;
         if !matches!(clients, ClientAuth::None) {
             // Whoever takes up an earlier session shows no certificate again: one that has expired or was taken back since would still count.
             config.session_storage = Arc::new(NoServerSessionStorage {});

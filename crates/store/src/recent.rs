@@ -2,9 +2,9 @@
 //!
 //! Only the thread that applies uses it, and it is the only one that writes: what is kept here is always what the engine has.
 
+use ahash::HashMap;
 use bytes::Bytes;
 use std::cell::RefCell;
-use std::collections::HashMap;
 use tricorn_mvcc::{Change, Cursor, Result, Table, View};
 
 /// Bytes of rows in one generation; there are two.

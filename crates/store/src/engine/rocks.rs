@@ -136,6 +136,9 @@ impl RocksDisk {
         if table == Table::CURRENT {
             // It is what ranges go through: fewer blocks to look up, and below fewer files to merge.
             blocks.set_block_size(32 << 10);
+            // Each new key is looked for first, and is not among what is still in memory either.
+            options.set_memtable_whole_key_filtering(true);
+            options.set_memtable_prefix_bloom_ratio(0.01);
         }
         if table != Table::LOG {
             blocks.set_bloom_filter(10.0, false);
