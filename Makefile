@@ -46,8 +46,8 @@ fix: setup-build ## Format, and let clippy mend what it can
 	$(CARGO) clippy --release --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-bench: setup-run setup-test dist ## Measure, side by side with Debian's etcd in the same run
-	$(DIST) bench report
+bench: setup-run setup-test dist ## Measure, side by side with Debian's etcd and with kube-apiserver in the same run
+	upstream=$$(deploy/upstream) && $(DIST) bench report $${upstream:+--kube-apiserver $$upstream/kube-apiserver}
 
 sim: setup-build ## Play SEEDS seeds (1000) of the store under simulation, from SEED (1) on
 	$(CARGO) run --release --package tricorn-sim -- --seeds $(or $(SEEDS),1000) --seed $(or $(SEED),1)

@@ -1,4 +1,4 @@
-//! `tricorn bench kv --compare`: the same loads against our servers and against the machine's etcd, in turns, so that
+//! The same loads against our servers and against etcd or kube-apiserver, in turns, so that
 //! whatever else the machine does meets both alike.
 
 use std::path::PathBuf;
@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use indicatif::ProgressBar;
 use serde::Serialize;
 
+use crate::api::{self, ApiArgs};
 use crate::connect::Target;
 use crate::etcd::EtcdCluster;
 use crate::kv::Load;
@@ -41,13 +42,15 @@ pub struct CompareArgs {
 pub struct Pair {
     /// Our servers.
     pub ours: Measurement,
-    /// etcd.
-    pub etcd: Measurement,
+    /// What they are compared with.
+    pub peer: Measurement,
 }
 
 /// The whole comparison.
 #[derive(Clone, Debug, Serialize)]
 pub struct Comparison {
+    /// The short name of what ours is compared with.
+    pub peer: &'static str,
     /// One entry a load.
     pub pairs: Vec<Pair>,
     /// Turns that the medians are of.
@@ -55,7 +58,7 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    /// As a table for people, ours beside etcd's with the ratios.
+    /// As a table for people, ours beside the peer's with the ratios.
     pub fn to_text(&self) -> String {
         report::comparison(self)
     }
@@ -66,9 +69,7 @@ pub async fn run(args: &CompareArgs, progress: &ProgressBar) -> Result<Compariso
     std::fs::create_dir_all(&args.etcd_dir).with_context(|| format!("make {}", args.etcd_dir.display()))?;
     progress.set_message("starting etcd");
     let etcd = EtcdCluster::start(&args.etcd, &[], &args.etcd_dir, args.etcd_members.max(1)).await?;
-    let compared = between(&args.load, &args.target, &etcd.target(), args.rounds, progress).await;
-    progress.finish_and_clear();
-    compared
+    between(&args.load, &args.target, &etcd.target(), args.rounds, progress).await
 }
 
 /// Runs the loads against both, in turns.
@@ -76,21 +77,31 @@ pub async fn between(load: &Load, ours: &Target, etcd: &Target, rounds: usize, p
     let rounds = rounds.max(1);
     let mut pairs = Vec::new();
     for workload in &load.workloads {
-        let (mut our_runs, mut etcd_runs) = (Vec::new(), Vec::new());
-        for round in 0..rounds {
-            progress.set_message(format!("{}, round {} of {rounds}", load.title(*workload), round + 1));
-            // Whoever goes first differs from round to round.
-            if round % 2 == 0 {
-                our_runs.push(load.run(*workload, ours).await.context("our servers")?);
-                etcd_runs.push(load.run(*workload, etcd).await.context("etcd")?);
-            } else {
-                etcd_runs.push(load.run(*workload, etcd).await.context("etcd")?);
-                our_runs.push(load.run(*workload, ours).await.context("our servers")?);
-            }
-        }
-        pairs.push(Pair { ours: median(&our_runs), etcd: median(&etcd_runs) });
+        progress.set_message(load.title(*workload));
+        pairs.extend(in_turns([ours, etcd], rounds, async |target| Ok(vec![load.run(*workload, target).await?])).await?);
     }
-    Ok(Comparison { pairs, rounds })
+    Ok(Comparison { peer: "etcd", pairs, rounds })
+}
+
+/// Runs the loads on two Kubernetes APIs, in turns.
+pub async fn between_apis(ours: &ApiArgs, upstream: &ApiArgs, rounds: usize, progress: &ProgressBar) -> Result<Comparison> {
+    let rounds = rounds.max(1);
+    let pairs = in_turns([ours, upstream], rounds, async |args| Ok(api::run(args, progress).await?.measurements)).await?;
+    Ok(Comparison { peer: "k8s", pairs, rounds })
+}
+
+/// Has `measure` run its loads on our side and on the peer's, so many times each.
+async fn in_turns<S>(sides: [&S; 2], rounds: usize, measure: impl AsyncFn(&S) -> Result<Vec<Measurement>>) -> Result<Vec<Pair>> {
+    let mut loads: Vec<[Vec<Measurement>; 2]> = Vec::new();
+    for round in 0..rounds {
+        // Whoever goes first differs from round to round.
+        for side in [round % 2, 1 - round % 2] {
+            let measured = measure(sides[side]).await.context(["our servers", "the peer"][side])?;
+            loads.resize_with(measured.len(), Default::default);
+            loads.iter_mut().zip(measured).for_each(|(runs, run)| runs[side].push(run));
+        }
+    }
+    Ok(loads.iter().map(|[ours, peer]| Pair { ours: median(ours), peer: median(peer) }).collect())
 }
 
 /// The median of each number by itself.

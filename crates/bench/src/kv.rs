@@ -108,6 +108,5 @@ pub async fn run(args: &KvArgs, progress: &ProgressBar) -> Result<KvReport> {
         progress.set_message(workload.name());
         measurements.push(args.load.run(*workload, &args.target).await?);
     }
-    progress.finish_and_clear();
     Ok(KvReport { measurements })
 }

@@ -1,5 +1,5 @@
 //! Load generators and side-by-side reports: how much a cluster does in a second, how long one request takes, and what it
-//! costs in processor time and memory, next to etcd under the same load. It knows servers only from outside, by their
+//! costs in processor time and memory, next to etcd and kube-apiserver under the same load. It knows servers only from outside, by their
 //! APIs and by what the kernel says of their processes; it must never know the store or any other room of the house.
 
 pub mod api;
@@ -13,10 +13,13 @@ pub mod kv;
 mod measure;
 mod process;
 pub mod report;
+mod upstream;
 mod watch;
 mod workload;
 
 pub use connect::Target;
 pub use etcd::EtcdCluster;
 pub use measure::{Measurement, at_share};
+pub use process::peak_bytes;
+pub use upstream::KubeApiserver;
 pub use workload::Workload;

@@ -20,6 +20,13 @@ pub(crate) fn usage(pids: &[u32]) -> Option<Usage> {
     })
 }
 
+/// The most memory that a process has had resident, in bytes; `None` when it cannot be read.
+pub fn peak_bytes(pid: u32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let kibibytes: u64 = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok())?;
+    Some(kibibytes << 10)
+}
+
 fn usage_of(pid: u32) -> Option<Usage> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // Fields are counted from behind the command's name, which may hold anything.

@@ -16,28 +16,28 @@ pub fn table(measurements: &[Measurement]) -> String {
     text
 }
 
-/// Three lines a load: ours, etcd's, and how many times as much ours is. Above 1 is better for ops/s, below 1 for all else.
+/// Three lines a load: ours, the peer's, and how many times as much ours is. Above 1 is better for ops/s, below 1 for all else.
 pub fn comparison(comparison: &Comparison) -> String {
     let mut text = format!("{HEAD}\n");
     for pair in &comparison.pairs {
-        let (ours, etcd) = (&pair.ours, &pair.etcd);
+        let (ours, peer) = (&pair.ours, &pair.peer);
         line(&mut text, &ours.workload, "ours", ours);
-        line(&mut text, "", "etcd", etcd);
-        let optional = |pick: fn(&Measurement) -> Option<f64>| pick(ours).zip(pick(etcd));
+        line(&mut text, "", comparison.peer, peer);
+        let optional = |pick: fn(&Measurement) -> Option<f64>| pick(ours).zip(pick(peer));
         let _ = writeln!(
             text,
             "{:<18} {:>5} {:>10} {:>10} {:>10} {:>10} {:>12} {:>10}",
             "",
             "ratio",
-            ratio(Some((ours.per_second, etcd.per_second))),
-            ratio(Some((ours.p50_ms, etcd.p50_ms))),
-            ratio(Some((ours.p99_ms, etcd.p99_ms))),
-            ratio(Some((ours.max_ms, etcd.max_ms))),
+            ratio(Some((ours.per_second, peer.per_second))),
+            ratio(Some((ours.p50_ms, peer.p50_ms))),
+            ratio(Some((ours.p99_ms, peer.p99_ms))),
+            ratio(Some((ours.max_ms, peer.max_ms))),
             ratio(optional(|m| m.cpu_us_per_operation)),
             ratio(optional(|m| m.rss_bytes.map(mebibytes))),
         );
     }
-    let _ = writeln!(text, "medians of {} rounds, taken in turns; ratio = ours / etcd", comparison.rounds);
+    let _ = writeln!(text, "medians of {} rounds, taken in turns; ratio = ours / {}", comparison.rounds, comparison.peer);
     text
 }
 
@@ -61,7 +61,7 @@ fn line(text: &mut String, workload: &str, side: &str, measured: &Measurement) {
 
 fn ratio(values: Option<(f64, f64)>) -> String {
     match values {
-        Some((ours, etcd)) if etcd > 0.0 => format!("{:.2}x", ours / etcd),
+        Some((ours, peer)) if peer > 0.0 => format!("{:.2}x", ours / peer),
         _ => "-".to_owned(),
     }
 }
@@ -83,9 +83,9 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_ours_over_etcds() {
-        let pairs = vec![Pair { ours: measured(300.0, Some(50.0)), etcd: measured(100.0, Some(100.0)) }];
-        let text = comparison(&Comparison { pairs, rounds: 3 });
+    fn ratios_are_ours_over_the_peers() {
+        let pairs = vec![Pair { ours: measured(300.0, Some(50.0)), peer: measured(100.0, Some(100.0)) }];
+        let text = comparison(&Comparison { peer: "etcd", pairs, rounds: 3 });
         for part in ["3.00x", "0.50x", "1.00x", "medians of 3 rounds"] {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }

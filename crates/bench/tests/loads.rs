@@ -40,7 +40,7 @@ async fn every_load_runs_and_counts_what_it_did() {
     let found = tokio::time::timeout(Duration::from_secs(60), run(&args, &ProgressBar::hidden())).await.unwrap().unwrap();
     assert_eq!(found.pairs.len(), Workload::ALL.len());
     for pair in &found.pairs {
-        for side in [&pair.ours, &pair.etcd] {
+        for side in [&pair.ours, &pair.peer] {
             let wanted = if side.workload.starts_with("watch") { 150 } else { 50 };
             assert_eq!((side.operations, side.errors), (wanted, 0), "{side:?}");
             assert!(side.p50_ms > 0.0 && side.p50_ms <= side.p99_ms && side.rss_bytes.unwrap() > 1 << 20, "{side:?}");

@@ -5,7 +5,7 @@ mod load;
 mod objects;
 mod watch;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,9 @@ pub struct ApiArgs {
     /// Kubeconfig of the cluster
     #[arg(long, env = "KUBECONFIG")]
     pub kubeconfig: PathBuf,
+    /// URL of the API server, in the place of the kubeconfig's
+    #[arg(long)]
+    pub server: Option<String>,
     /// Namespace that the ConfigMaps are made in
     #[arg(long, default_value = "default")]
     pub namespace: String,
@@ -94,16 +97,24 @@ pub async fn run(args: &ApiArgs, progress: &ProgressBar) -> Result<ApiReport> {
             measurements.push(measured);
         }
     }
-    progress.finish_and_clear();
     Ok(ApiReport { measurements })
+}
+
+/// How the user of a kubeconfig reaches its server.
+pub(crate) async fn config(path: &Path) -> Result<Config> {
+    let kubeconfig = Kubeconfig::read_from(path).with_context(|| format!("read {}", path.display()))?;
+    let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.context("kubeconfig")?;
+    // What the servers refuse is to be counted, not tried again.
+    config.default_retry = false;
+    Ok(config)
 }
 
 /// The same objects, as some clients see them.
 async fn connect(args: &ApiArgs) -> Result<Vec<Objects>> {
-    let kubeconfig = Kubeconfig::read_from(&args.kubeconfig).with_context(|| format!("read {}", args.kubeconfig.display()))?;
-    let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.context("kubeconfig")?;
-    // What the servers refuse is to be counted, not tried again.
-    config.default_retry = false;
+    let mut config = config(&args.kubeconfig).await?;
+    if let Some(server) = &args.server {
+        config.cluster_url = server.parse().with_context(|| format!("--server {server}"))?;
+    }
     let run = format!("bench-{:08x}", rand::random::<u32>());
     // One connection a few clients, as separate programs would have.
     let connections = args.clients.div_ceil(4).max(1);

@@ -1,9 +1,10 @@
 //! `tricorn bench`.
 
+mod apis;
 mod report;
 mod stores;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::Subcommand;
 use indicatif::ProgressBar;
 use serde::Serialize;
@@ -33,50 +34,39 @@ enum Verb {
     Compare(compare::CompareArgs),
     /// The store beside etcd: all loads, the leader's death, housekeeping
     Stores(report::Args),
+    /// The Kubernetes API beside kube-apiserver over etcd: all loads, in turns
+    Apis(report::Args),
     /// Every figure of docs/performance.md, in one run: needs root and Debian's etcd
     Report(report::Args),
 }
 
 impl Args {
     /// Runs the loads and prints.
+    #[allow(clippy::print_stdout)]
     pub async fn run(self) -> Result<()> {
         let progress = ProgressBar::new_spinner();
         progress.enable_steady_tick(std::time::Duration::from_millis(100));
-        let json = self.output.is_some();
-        match self.verb {
-            Verb::Kv(args) => {
-                let report = kv::run(&args, &progress).await?;
-                show(json, &report, &report.to_text())
-            }
-            Verb::Api(args) => {
-                let report = api::run(&args, &progress).await?;
-                show(json, &report, &report.to_text())
-            }
-            Verb::Report(args) => {
-                let report = Box::pin(report::run(&args, &progress)).await?;
-                progress.finish_and_clear();
-                show(json, &report, &report.to_text())
-            }
-            Verb::Stores(args) => {
-                let dir = tempfile::Builder::new().prefix("tricorn-bench-").tempdir()?;
-                let report = Box::pin(stores::run(&args, dir.path(), &progress)).await?;
-                progress.finish_and_clear();
-                show(json, &report, &report.to_text())
-            }
-            Verb::Compare(args) => {
-                let report = compare::run(&args, &progress).await?;
-                show(json, &report, &report.to_text())
-            }
-        }
+        let scratch = || tempfile::Builder::new().prefix("tricorn-bench-").tempdir().context("make a directory for the servers");
+        let (json, text) = match self.verb {
+            Verb::Kv(args) => forms(&kv::run(&args, &progress).await?, kv::KvReport::to_text),
+            Verb::Api(args) => forms(&api::run(&args, &progress).await?, api::ApiReport::to_text),
+            Verb::Compare(args) => forms(&compare::run(&args, &progress).await?, compare::Comparison::to_text),
+            Verb::Stores(args) => forms(&Box::pin(stores::run(&args, scratch()?.path(), &progress)).await?, stores::Stores::to_text),
+            Verb::Apis(args) => forms(&Box::pin(apis::run(&args, scratch()?.path(), &progress)).await?, apis::Apis::to_text),
+            Verb::Report(args) => forms(&Box::pin(report::run(&args, scratch()?.path(), &progress)).await?, report::Report::to_text),
+        }?;
+        progress.finish_and_clear();
+        print!("{}", if self.output.is_some() { json } else { text });
+        Ok(())
     }
 }
 
-#[allow(clippy::print_stdout)]
-fn show(json: bool, report: &impl Serialize, text: &str) -> Result<()> {
-    if json {
-        println!("{}", serde_json::to_string(report)?);
-    } else {
-        print!("{text}");
-    }
-    Ok(())
+/// A report as a line of JSON, and for people.
+fn forms<R: Serialize>(report: &R, to_text: fn(&R) -> String) -> Result<(String, String)> {
+    Ok((serde_json::to_string(report)? + "\n", to_text(report)))
+}
+
+/// The servers that are measured are of this very program.
+fn own_file() -> Result<std::path::PathBuf> {
+    std::env::current_exe().context("find this program's own file")
 }

@@ -1,7 +1,7 @@
 //! `tricorn bench report`: every figure of docs/performance.md, measured in one run on this machine.
 
 use std::fmt::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -9,9 +9,9 @@ use indicatif::ProgressBar;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, PostParams};
 use serde::Serialize;
-use tricorn_bench::{Measurement, api};
 use tricorn_testbed::{Cluster, ClusterConfig, Role, Silent, is_root, kill, start, status};
 
+use super::apis::{self, Apis};
 use super::stores::{self, Stores, share_of};
 
 /// How long a cluster is left alone before its memory is looked at.
@@ -27,6 +27,9 @@ pub struct Args {
     /// The etcd to compare with
     #[arg(long, default_value = "/usr/bin/etcd")]
     pub etcd: PathBuf,
+    /// The kube-apiserver to compare with; without one, our API is measured alone
+    #[arg(long)]
+    pub kube_apiserver: Option<PathBuf>,
     /// Seconds that each load of the comparison runs
     #[arg(long, default_value_t = 5)]
     pub duration: u64,
@@ -40,8 +43,8 @@ pub struct Args {
     #[arg(long, default_value_t = 20)]
     pub store_kills: usize,
     /// ConfigMaps made through the API
-    #[arg(long, default_value_t = 2_000)]
-    objects: u64,
+    #[arg(long, default_value_t = 5_000)]
+    pub objects: u64,
 }
 
 /// All figures.
@@ -58,7 +61,7 @@ pub struct Report {
     /// From the kill of the leader to the first write through the API, in milliseconds, each time.
     failover_ms: Vec<f64>,
     /// Loads on the Kubernetes API.
-    api: Vec<Measurement>,
+    api: Apis,
     /// The store beside etcd.
     stores: Stores,
 }
@@ -78,25 +81,25 @@ impl Report {
             "first write after a leader's kill      median {median:.0} ms, worst {worst:.0} ms of {}",
             self.failover_ms.len()
         );
-        let _ = write!(text, "\nKubernetes API\n{}", api::ApiReport { measurements: self.api.clone() }.to_text());
+        let _ = write!(text, "\nKubernetes API\n{}", self.api.to_text());
         let _ = write!(text, "\netcd v3 API, three members each, on loopback without TLS, with fsync\n{}", self.stores.to_text());
         text
     }
 }
 
 /// Measures everything.
-pub async fn run(args: &Args, progress: &ProgressBar) -> Result<Report> {
+pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Report> {
     if !is_root() {
         bail!("the report needs root, because its hosts are network namespaces: run it with sudo");
     }
     if !args.etcd.is_file() {
         bail!("{} is not there: `apt-get install etcd-server`, or name another with --etcd", args.etcd.display());
     }
-    let dir = tempfile::Builder::new().prefix("tricorn-bench-").tempdir().context("make a directory for the report")?;
-    let stores = stores::run(args, dir.path(), progress).await?;
+    let stores = stores::run(args, dir, progress).await?;
+    let api = apis::run(args, dir, progress).await?;
     progress.set_message("three servers, fresh");
-    let binary = std::env::current_exe().context("find this program's own file")?;
-    let mut config = ClusterConfig::new(dir.path().join("c"), binary);
+    let binary = super::own_file()?;
+    let mut config = ClusterConfig::new(dir.join("c"), binary);
     config.api_port = 0;
     config.workers = 0;
     let begun = Instant::now();
@@ -108,11 +111,11 @@ pub async fn run(args: &Args, progress: &ProgressBar) -> Result<Report> {
     let cluster = Cluster::start(config, &Silent).await?;
     let measured = measure(args, &cluster, progress).await;
     cluster.down().await?;
-    let (restarted_seconds, server_rss_bytes, worker_rss_bytes, api, failover_ms) = measured?;
+    let (restarted_seconds, server_rss_bytes, worker_rss_bytes, failover_ms) = measured?;
     Ok(Report { fresh_seconds, restarted_seconds, server_rss_bytes, worker_rss_bytes, failover_ms, api, stores })
 }
 
-type Measured = (f64, Vec<u64>, Vec<u64>, Vec<Measurement>, Vec<f64>);
+type Measured = (f64, Vec<u64>, Vec<u64>, Vec<f64>);
 
 async fn measure(args: &Args, cluster: &Cluster, progress: &ProgressBar) -> Result<Measured> {
     progress.set_message("idle");
@@ -120,20 +123,6 @@ async fn measure(args: &Args, cluster: &Cluster, progress: &ProgressBar) -> Resu
     let seen = status(cluster.file()).await?;
     let resident = |role: Role| seen.hosts.iter().filter(|host| host.role == role).filter_map(|host| host.rss_bytes).collect::<Vec<_>>();
     let (server_rss, worker_rss) = (resident(Role::Server), resident(Role::Worker));
-    let pids = seen.hosts.iter().filter(|host| host.role == Role::Server).filter_map(|host| u32::try_from(host.pid?).ok()).collect();
-    let load = api::ApiArgs {
-        kubeconfig: cluster.kubeconfig(),
-        namespace: "default".into(),
-        workloads: api::ApiLoad::ALL.to_vec(),
-        clients: 32,
-        total: args.objects,
-        value_size: 256,
-        lists: 40,
-        watchers: 200,
-        watched_writes: 200,
-        pids,
-    };
-    let measurements = api::run(&load, progress).await?.measurements;
     let mut failovers = Vec::new();
     for round in 0..args.kills {
         progress.set_message(format!("killing the leader, {} of {}", round + 1, args.kills));
@@ -151,7 +140,7 @@ async fn measure(args: &Args, cluster: &Cluster, progress: &ProgressBar) -> Resu
     for name in &names {
         cluster.server_ready(name).await?;
     }
-    Ok((begun.elapsed().as_secs_f64(), server_rss, worker_rss, measurements, failovers))
+    Ok((begun.elapsed().as_secs_f64(), server_rss, worker_rss, failovers))
 }
 
 /// Kills the leader, and waits for a write; then brings it back.

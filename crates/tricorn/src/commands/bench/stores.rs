@@ -14,7 +14,7 @@ use tricorn_bench::{EtcdCluster, Workload, at_share, failover};
 use super::report::Args;
 
 /// Members of each store.
-const MEMBERS: usize = 3;
+pub const MEMBERS: usize = 3;
 /// What both can do with half of the machine: at this many operations a second their times can be compared.
 const SAME_RATE: u64 = 500;
 /// While a store keeps house: so much is there, and so much is written.
@@ -34,9 +34,9 @@ pub struct Stores {
 /// Measures both.
 pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Stores> {
     progress.set_message("starting the members of both stores");
-    let binary = std::env::current_exe().context("find this program's own file")?;
-    let mut ours = EtcdCluster::start(&binary, &["etcd"], &made(dir, "ours")?, MEMBERS).await?;
-    let mut etcd = EtcdCluster::start(&args.etcd, &[], &made(dir, "etcd")?, MEMBERS).await?;
+    let binary = super::own_file()?;
+    let mut ours = EtcdCluster::start(&binary, &["etcd"], &dir.join("ours"), MEMBERS).await?;
+    let mut etcd = EtcdCluster::start(&args.etcd, &[], &dir.join("etcd"), MEMBERS).await?;
     let mut compared = Vec::new();
     let loads = if args.rounds > 0 { loads(args.duration) } else { Vec::new() };
     for load in loads {
@@ -54,12 +54,7 @@ pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Stor
     Ok(Stores { loads: compared, first_write_ms: first_writes.try_into().ok().context(both)?, calm: calms.try_into().ok().context(both)? })
 }
 
-fn made(dir: &Path, name: &str) -> Result<std::path::PathBuf> {
-    let path = dir.join(name);
-    std::fs::create_dir_all(&path).with_context(|| format!("make {}", path.display()))?;
-    Ok(path)
-}
-
+/// Every load, then other numbers of clients and sizes of values.
 fn loads(duration: u64) -> Vec<Load> {
     let usual = Load {
         workloads: Workload::ALL.to_vec(),
