@@ -66,7 +66,7 @@ async fn follow(server: &Server, stored: &StoredResource, known: &mut HashSet<Ar
             let (name, namespace) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
             authorizer.remove(kind_of(&stored.plural), if stored.namespaced { namespace } else { "" }, name);
         }
-        objects.iter().for_each(|object| authorizer.apply(kind_of(&stored.plural), object.value()));
+        objects.iter().for_each(|object| authorizer.apply(kind_of(&stored.plural), &object.glance()));
         *known = present;
     }
     if !*counted {
@@ -86,7 +86,7 @@ async fn follow(server: &Server, stored: &StoredResource, known: &mut HashSet<Ar
                 authorizer.remove(kind_of(&stored.plural), object.namespace(), object.name());
             } else {
                 known.insert(object.key().clone());
-                authorizer.apply(kind_of(&stored.plural), object.value());
+                authorizer.apply(kind_of(&stored.plural), &object.glance());
             }
         }
     }

@@ -44,8 +44,19 @@ pub(crate) fn object(headers: &HeaderMap, bytes: &[u8]) -> Result<Value, Status>
 
 /// What is posted and stored nowhere, such as a review. All of its values have the types of its kind.
 pub(crate) fn posted(headers: &HeaderMap, bytes: &[u8], (group, version, kind): (&str, &str, &str)) -> Result<Value, Status> {
-    let value = object(headers, bytes)?;
-    let node = definitions().node(&definition_name(group, version, kind));
+    typed(object(headers, bytes)?, &definition_name(group, version, kind), version, kind)
+}
+
+/// The options of a deletion; null if there are none. One that cannot be read, a dry run or a precondition perhaps, is not passed over.
+pub(crate) fn delete_options(headers: &HeaderMap, bytes: &[u8]) -> Result<Value, Status> {
+    if bytes.is_empty() {
+        return Ok(Value::Null);
+    }
+    typed(object(headers, bytes)?, "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions", "v1", "DeleteOptions")
+}
+
+fn typed(value: Value, definition: &str, version: &str, kind: &str) -> Result<Value, Status> {
+    let node = definitions().node(definition);
     match node.and_then(|node| mismatches(node, &value).into_iter().next()) {
         Some(wrong) => Err(cannot_be_handled(kind, version, &wrong.reason)),
         None => Ok(value),

@@ -16,6 +16,7 @@ pub(crate) fn convert(value: &mut Value, group: &str, version: &str) {
         _ => {}
     }
     value["apiVersion"] = gvk::join_api_version(group, version).into();
+    tricorn_schema::normalize_builtin(value);
 }
 
 /// core/v1 name and events.k8s.io/v1 name of the same field.
@@ -194,10 +195,14 @@ mod tests {
 
     #[test]
     fn an_event_keeps_its_contents_under_other_names() {
-        let core = json!({"apiVersion": "v1", "kind": "Event", "involvedObject": {"name": "a"}, "message": "m"});
+        let core = json!({"apiVersion": "v1", "kind": "Event", "metadata": {}, "involvedObject": {"name": "a"}, "message": "m",
+            "source": {}, "reportingComponent": "", "reportingInstance": ""});
         let mut new = core.clone();
         convert(&mut new, "events.k8s.io", "v1");
-        assert_eq!(new, json!({"apiVersion": "events.k8s.io/v1", "kind": "Event", "regarding": {"name": "a"}, "note": "m"}));
+        assert_eq!(
+            new,
+            json!({"apiVersion": "events.k8s.io/v1", "kind": "Event", "metadata": {}, "regarding": {"name": "a"}, "note": "m", "deprecatedSource": {}})
+        );
         convert(&mut new, "", "v1");
         assert_eq!(new, core);
     }
@@ -205,6 +210,8 @@ mod tests {
     #[test]
     fn an_autoscaler_survives_the_older_version() {
         let v2 = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "a"}, "spec": {
+            "scaleTargetRef": {"kind": "Deployment", "name": "d"},
+            "maxReplicas": 2,
             "metrics": [
                 {"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}},
                 {"type": "Pods", "pods": {"metric": {"name": "m"}, "target": {"type": "AverageValue", "averageValue": "1"}}},
@@ -215,12 +222,13 @@ mod tests {
             ],
             "behavior": {"scaleDown": {"policies": [{"type": "Pods", "value": 1, "periodSeconds": 15}]}},
         }, "status": {
+            "desiredReplicas": 1,
             "currentMetrics": [{"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": 40, "averageValue": "20m"}}}],
             "conditions": [{"type": "AbleToScale", "status": "True"}],
         }});
         let mut value = v2.clone();
         convert(&mut value, "autoscaling", "v1");
-        assert_eq!((&value["spec"], &value["status"]), (&json!({CPU_WANTED: 50}), &json!({CPU_MEASURED: 40})));
+        assert_eq!((&value["spec"][CPU_WANTED], &value["status"][CPU_MEASURED]), (&json!(50), &json!(40)));
         let annotation = |name: &str| {
             let text = value["metadata"]["annotations"][format!("autoscaling.alpha.kubernetes.io/{name}")].as_str().unwrap();
             serde_json::from_str::<Value>(text).unwrap()

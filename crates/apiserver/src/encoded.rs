@@ -13,8 +13,8 @@ use tricorn_schema::protobuf::{self, EncodeError};
 
 /// The version and kind of what is shown, which protobuf has beside the object.
 pub(crate) struct Shown {
-    api_version: String,
-    kind: String,
+    pub api_version: String,
+    pub kind: String,
 }
 
 impl Shown {

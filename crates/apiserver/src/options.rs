@@ -143,7 +143,7 @@ impl ListParameters {
 }
 
 /// A whole number of the query, if it is there. What is none is refused in the words of Go's reader.
-fn number(query: &Query, name: &str) -> Result<Option<i64>, Status> {
+pub(crate) fn number(query: &Query, name: &str) -> Result<Option<i64>, Status> {
     let Some(text) = query.get(name) else { return Ok(None) };
     text.parse::<i64>().map(Some).map_err(|error| {
         let out_of_range = matches!(error.kind(), IntErrorKind::PosOverflow | IntErrorKind::NegOverflow);

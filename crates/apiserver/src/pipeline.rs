@@ -148,8 +148,7 @@ pub(crate) fn settle(target: Target<'_>, value: &mut Value) -> Result<(), Status
 impl Server {
     /// Stores a new object. `value` has been settled and pruned.
     pub(crate) async fn create_object(&self, write: Write<'_>, mut value: Value) -> Result<Arc<Object>, Status> {
-        let sent_version = stamp::text(&value, "resourceVersion");
-        if !sent_version.is_empty() && sent_version != "0" {
+        if stamp::text(&value, "resourceVersion").parse::<u64>().is_ok_and(|version| version != 0) {
             return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
         }
         stamp::create(&mut value, stamp::now());
@@ -270,6 +269,7 @@ impl Server {
         single_owners(context, &mut value, AFTER_ADMISSION);
         self.check_rules(context, target, None, &value)?;
         self.allocate(write, None, &mut value, held).await?;
+        endpoint.normalize(&mut value);
         let errors = endpoint.validate_create(&value);
         if !errors.is_empty() {
             return Err(Status::invalid(&endpoint.group, &endpoint.kind, target.name, errors));
@@ -349,6 +349,7 @@ impl Server {
         single_owners(context, &mut new, AFTER_ADMISSION);
         self.check_rules(context, target, Some(old.value()), &new)?;
         self.allocate(write, Some(old.value()), &mut new, &mut attempt.held).await?;
+        endpoint.normalize(&mut new);
         let errors = endpoint.validate_update(&new, old.value(), target.subresource);
         if !errors.is_empty() {
             return Err(Status::invalid(&endpoint.group, &endpoint.kind, target.name, errors));
@@ -457,20 +458,16 @@ fn same_metadata(old: &Value, new: &Value) -> bool {
         return false;
     }
     new.iter().filter(|(field, _)| field.as_str() != "resourceVersion").all(|(field, value)| match old.get(field) {
-        Some(before) if field == "managedFields" => timeless(before) == timeless(value),
+        Some(before) if field == "managedFields" => before == value || same_but_for_times(before, value),
         before => before == Some(value),
     })
 }
 
-/// Managed fields without their times.
-fn timeless(managed: &Value) -> Value {
-    let mut managed = managed.clone();
-    for entry in managed.as_array_mut().into_iter().flatten() {
-        if let Some(entry) = entry.as_object_mut() {
-            entry.shift_remove("time");
-        }
-    }
-    managed
+/// Of managed fields.
+fn same_but_for_times(old: &Value, new: &Value) -> bool {
+    let (Some(old), Some(new)) = (old.as_array(), new.as_array()) else { return false };
+    let has = |one: &Value, other: &Value| other.as_object().into_iter().flatten().all(|(key, value)| key == "time" || one[key] == *value);
+    old.len() == new.len() && old.iter().zip(new).all(|(old, new)| has(old, new) && has(new, old))
 }
 
 #[cfg(test)]

@@ -86,6 +86,11 @@ pub(crate) fn partial(object: &Value, meta: Meta) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": meta.api_version(), "metadata": object["metadata"]})
 }
 
+/// The same as JSON, cut out of the object's text: the garbage collector wants it of every write.
+pub(crate) fn partial_text(object: &Object, meta: Meta) -> String {
+    format!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"{}","metadata":{}}}"#, meta.api_version(), object.metadata_text())
+}
+
 /// A document of a built-in kind that no endpoint stores, such as the Scale of `endpoint`'s object, in the form for an object.
 pub(crate) fn unstored(context: &Context, endpoint: &Endpoint, code: StatusCode, document: &Value) -> Answer {
     let form = object_form(context, offer(endpoint))?;
@@ -108,14 +113,19 @@ pub(crate) fn list(context: &Context, endpoint: &Endpoint, listing: Listing) -> 
         let body = encoded::list(form.encoding, &Shown::list(endpoint, form.view), &metadata, &items?)?;
         return Ok(bytes(context, StatusCode::OK, form.encoding.media(), body));
     }
+    let Shown { kind, api_version } = Shown::list(endpoint, form.view);
+    let head = format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{metadata},"items":["#);
     if form == Form::JSON && listing.objects.iter().all(|object| endpoint.serves_as_stored(object)) {
-        let head =
-            format!(r#"{{"kind":"{}","apiVersion":"{}","metadata":{metadata},"items":["#, endpoint.list_kind(), endpoint.api_version());
         let pieces = Pieces::new(head, listing.objects);
         if takes_gzip(context, pieces.len()) || is_for_people(context) {
             return Ok(bytes(context, StatusCode::OK, media::JSON, for_people(context, pieces.whole())));
         }
         return Ok(plain(StatusCode::OK, media::JSON, Body::new(pieces)));
+    }
+    if let Form { encoding: Encoding::Json, view: View::Metadata(meta) } = form {
+        let items: Vec<String> = listing.objects.iter().map(|object| partial_text(object, meta)).collect();
+        let list = [&head, &items.join(","), "]}\n"].concat();
+        return Ok(bytes(context, StatusCode::OK, media::JSON, for_people(context, list.into())));
     }
     let trees: Vec<_> = listing.objects.iter().map(|object| object.glance()).collect();
     let values: Vec<&Value> = trees.iter().map(AsRef::as_ref).collect();
@@ -153,7 +163,11 @@ pub(crate) fn value(context: &Context, code: StatusCode, value: &Value) -> Answe
 /// A Status in the place of an object, where a client may have asked for a view of one.
 pub(crate) fn status(context: &Context, code: StatusCode, status: &Status) -> Answer {
     let encoding = media::negotiate(context.header(ACCEPT), Offer::Objects)?.encoding;
-    written(context, code, Form { encoding, view: View::Object }, &status.to_json())
+    let mut status = status.to_json();
+    if code == StatusCode::CREATED {
+        status["code"] = code.as_u16().into();
+    }
+    written(context, code, Form { encoding, view: View::Object }, &status)
 }
 
 /// A document that is none of the API's types, and is JSON whatever the client would like.

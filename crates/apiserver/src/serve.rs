@@ -2,6 +2,7 @@
 
 mod place;
 mod requests;
+mod unread;
 
 use crate::authn;
 use crate::chain::{self, Caller};
@@ -188,8 +189,15 @@ where
     let requests = Requests::default();
     let all = requests.clone();
     let service = service_fn(move |request: Request<Incoming>| {
-        let (under_way, answer) = (all.begin(), answer(request.map(Body::new)));
-        async move { Ok::<_, Infallible>(under_way.answered(answer.await)) }
+        let (request, unread) = unread::lend(request);
+        let (under_way, answer) = (all.begin(), answer(request));
+        async move {
+            let mut answer = answer.await;
+            if let Some(unread) = unread {
+                unread.settle(&mut answer).await;
+            }
+            Ok::<_, Infallible>(under_way.answered(answer))
+        }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     // To hyper, who asks for nothing is only slow with the head of the next request.

@@ -66,13 +66,18 @@ pub(crate) fn api_version(value: &Value) -> &str {
     value.get("apiVersion").and_then(Value::as_str).unwrap_or_default()
 }
 
+/// A random UUID. The dice are the thread's own, which saves a system call.
+pub(crate) fn uid() -> String {
+    uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
+}
+
 /// Writes what every new object gets.
 pub(crate) fn create(value: &mut Value, now: Timestamp) {
     if let Some(metadata) = metadata(value) {
         for unset in ["deletionTimestamp", "deletionGracePeriodSeconds", "resourceVersion", "selfLink"] {
             metadata.shift_remove(unset);
         }
-        metadata.insert("uid".to_owned(), uuid::Uuid::new_v4().to_string().into());
+        metadata.insert("uid".to_owned(), uid().into());
         metadata.insert("creationTimestamp".to_owned(), now.rfc3339().into());
     }
 }

@@ -51,7 +51,7 @@ impl FieldSelector {
     }
 
     /// Whether fields, looked up by `get`, fulfil all conditions; a field that is not there is empty.
-    pub fn matches_by(&self, get: impl Fn(&str) -> Option<String>) -> bool {
+    pub fn matches_by<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> bool {
         self.requirements.iter().all(|r| (get(&r.path).unwrap_or_default() == r.value) == r.equal)
     }
 }
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn fields_are_compared() {
-        let get = |path: &str| (path == "spec.nodeName").then(|| "w1".to_owned());
+        let get = |path: &str| (path == "spec.nodeName").then_some("w1");
         for (text, expected) in [
             ("", true),
             ("spec.nodeName=w1", true),

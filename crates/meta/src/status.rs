@@ -281,7 +281,7 @@ impl Status {
     /// 415: the body's format is not one of those understood.
     pub fn unsupported_media_type(accepted: &[&str]) -> Self {
         let message = format!("the body of the request was in an unknown format - accepted media types include: {}", accepted.join(", "));
-        Self::failure(415, Reason::UnsupportedMediaType, message, None)
+        Self::failure(415, Reason::UnsupportedMediaType, message, Some(StatusDetails::default()))
     }
 
     /// 503: not now.

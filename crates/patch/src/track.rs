@@ -1,8 +1,10 @@
 //! Ownership of plain writes: what changed comes to belong to the writer, and to nobody else.
 
-use serde_json::{Map, Value, json};
+use std::borrow::Cow;
+
+use serde_json::Value;
 use tricorn_meta::json::text;
-use tricorn_schema::Node;
+use tricorn_schema::{Node, blank};
 
 use crate::compare::{Changes, compare, same};
 use crate::fields::{FieldSet, subtract_encoded, union_encoded};
@@ -10,51 +12,6 @@ use crate::managed::{self, Writer};
 use crate::reconcile::reconcile;
 use crate::typed::Type;
 use crate::versions::{Moved, Moves, Versioned};
-
-/// Structs (and the few lists) that a built-in kind always has, if empty. Nobody comes to own them by filling them in.
-const ALWAYS_THERE: &[&str] = &[
-    "acceptedNames",
-    "containers",
-    "daemonEndpoints",
-    "drivers",
-    "involvedObject",
-    "jobTemplate",
-    "kubeletEndpoint",
-    "loadBalancer",
-    "metadata",
-    "names",
-    "nodeInfo",
-    "regarding",
-    "resources",
-    "roleRef",
-    "scaleTargetRef",
-    "source",
-    "spec",
-    "status",
-    "strategy",
-    "template",
-    "updateStrategy",
-];
-
-// Searched by halves.
-const _: () = assert!(is_sorted(ALWAYS_THERE));
-
-const fn is_sorted(names: &[&str]) -> bool {
-    let mut i = 1;
-    while i < names.len() {
-        let (a, b) = (names[i - 1].as_bytes(), names[i].as_bytes());
-        let mut at = 0;
-        while at < a.len() && at < b.len() && a[at] == b[at] {
-            at += 1;
-        }
-        let before = at < b.len() && (at == a.len() || a[at] < b[at]);
-        if !before {
-            return false;
-        }
-        i += 1;
-    }
-    true
-}
 
 /// Brings `new.metadata.managedFields` up to date with what the write changes. `old` is the stored object, or `None` on create;
 /// `new` is the object after defaulting and before admission; both are in the writer's version. A write that changes no owned field leaves the entries
@@ -71,17 +28,13 @@ pub fn track_update<'a>(kind: impl Into<Versioned<'a>>, old: Option<&Value>, new
         return;
     }
     entries.retain(|entry| kind.seen_in(text(entry, "apiVersion"), writer).is_some());
-    let nothing = json!({});
-    let before = old.unwrap_or(&nothing);
+    let before = &*old.map_or_else(|| Cow::Owned(blank(kind.node)), Cow::Borrowed);
     let now: &Value = new;
     let changes = compare(Type::Known(kind.node), before, now);
     if !changes.is_empty() {
         reconcile(kind, &mut entries, writer);
-        let others = |api_version: &str| {
-            let of = kind.seen_in(api_version, writer)?;
-            Some(moved(of, kind.compared(api_version, before, now)?, writer))
-        };
-        let own = moved(Type::Known(kind.node), changes, writer);
+        let others = |api_version: &str| Some(moved(kind.compared(api_version, before, now)?, writer));
+        let own = moved(changes, writer);
         move_fields(&mut entries, &mut Moves::new(writer, own, &others), writer);
     }
     managed::store(new, entries);
@@ -110,10 +63,7 @@ fn known_entries(old: Option<&Value>, new: &mut Value, writer: &Writer<'_>) -> O
 }
 
 /// What changes hands, without what nobody owns.
-fn moved(of: Type<'_>, mut changes: Changes, writer: &Writer<'_>) -> Moved {
-    if writer.builtin {
-        forget_structs(of, &mut changes.added);
-    }
+fn moved(mut changes: Changes, writer: &Writer<'_>) -> Moved {
     changes.ignore(writer);
     changes.into()
 }
@@ -154,20 +104,7 @@ fn give(entries: &mut Vec<Value>, taken: &FieldSet, writer: &Writer<'_>) {
     }
 }
 
-/// Drops the structs themselves from the set, not what is in them. One that is owned as a whole stays: filling it in is changing it.
-fn forget_structs(of: Type<'_>, set: &mut FieldSet) {
-    set.forget_members(of, &|of, step| {
-        let name = step.strip_prefix("f:").filter(|name| ALWAYS_THERE.binary_search(name).is_ok())?;
-        Some(of.field(name).0).filter(|of| !of.is_whole())
-    });
-}
-
 /// The set that one gets who wrote the whole object at once.
 pub(crate) fn all_of(node: Node<'_>, object: &Value, writer: &Writer<'_>) -> FieldSet {
-    let mut changes = compare(Type::Known(node), &Value::Object(Map::new()), object);
-    if writer.builtin {
-        forget_structs(Type::Known(node), &mut changes.added);
-    }
-    changes.ignore(writer);
-    changes.added
+    moved(compare(Type::Known(node), &blank(node), object), writer).taken
 }

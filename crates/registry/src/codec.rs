@@ -12,7 +12,7 @@ pub(crate) fn encode(value: &Value) -> Result<Bytes, serde_json::Error> {
     let Some(object) = value.as_object() else {
         return serde_json::to_vec(value).map(Bytes::from);
     };
-    let mut out = Vec::with_capacity(1024);
+    let mut out = Vec::with_capacity(4096);
     out.push(b'{');
     for field in ["apiVersion", "kind"] {
         if let Some(value) = object.get(field) {

@@ -5,7 +5,7 @@ use serde::de::{Deserializer, IgnoredAny};
 use serde_json::Value;
 
 /// The head of an object. What is not there is empty.
-#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Head {
     #[serde(default, rename = "apiVersion")]
     pub api_version: Box<str>,
@@ -14,7 +14,7 @@ pub(crate) struct Head {
 }
 
 /// What the head has of the metadata.
-#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Metadata {
     #[serde(default)]
     pub namespace: Box<str>,

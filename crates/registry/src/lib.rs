@@ -18,6 +18,7 @@ mod leases;
 mod list;
 mod object;
 mod registry;
+mod selected;
 mod watch;
 mod write;
 

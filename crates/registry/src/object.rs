@@ -3,9 +3,12 @@
 use crate::codec;
 use crate::encodings::{Encoding, Encodings};
 use crate::head::Head;
+use crate::selected::Selected;
 use bytes::Bytes;
+use serde::Deserialize;
 use serde::de::Error;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
@@ -19,11 +22,12 @@ pub struct Object {
     body: Bytes,
     tree: OnceLock<Arc<Value>>,
     encodings: Encodings,
+    selected: Selected,
 }
 
 impl Object {
     fn new(key: Arc<str>, revision: i64, head: Head, body: Bytes) -> Self {
-        Self { key, revision, head, body, tree: OnceLock::new(), encodings: Encodings::default() }
+        Self { key, revision, head, body, tree: OnceLock::new(), encodings: Encodings::default(), selected: Selected::default() }
     }
 
     /// An object whose tree is at hand.
@@ -50,15 +54,27 @@ impl Object {
         Self::of_tree(key, revision, tree)
     }
 
+    /// The same for who has just made `stored` of `tree`, and need not read it.
+    pub(crate) fn written(key: Arc<str>, tree: &Value, stored: &[u8], revision: i64) -> Result<Self, serde_json::Error> {
+        match codec::with_version(stored, revision) {
+            Some(body) => Ok(Self::new(key, revision, Head::of(tree), body)),
+            None => Self::decode(key, stored, revision),
+        }
+    }
+
     /// The same object as it is served with another version: what the last event of a deleted object shows.
     pub(crate) fn at(&self, revision: i64) -> Result<Self, serde_json::Error> {
         if let Some(body) = codec::with_version(&self.body, revision) {
-            let head = Head::read(std::str::from_utf8(&body).map_err(serde_json::Error::custom)?)?;
-            return Ok(Self::new(self.key.clone(), revision, head, body));
+            return Ok(Self::new(self.key.clone(), revision, self.head.clone(), body));
         }
         let mut tree = self.glance().into_owned();
         codec::set_version(&mut tree, revision);
         Self::of_tree(self.key.clone(), revision, tree)
+    }
+
+    /// The same object for somebody who is about to replace it: a tree that they make goes with them, and does not stay among the latest changes.
+    pub(crate) fn apart(&self) -> Self {
+        Self { tree: self.tree.clone(), ..Self::new(self.key.clone(), self.revision, self.head.clone(), self.body.clone()) }
     }
 
     /// An object that lives in no store: the answer to a dry run, or a virtual resource. It has no key and no revision.
@@ -133,6 +149,26 @@ impl Object {
         &self.head.metadata.name
     }
 
+    /// The part of its text that is its metadata.
+    pub fn metadata_text(&self) -> &str {
+        #[derive(Deserialize)]
+        struct Parts<'a> {
+            #[serde(borrow)]
+            metadata: &'a RawValue,
+        }
+        serde_json::from_slice::<Parts<'_>>(&self.body).map_or("{}", |parts| parts.metadata.get())
+    }
+
+    /// One of metadata.labels.
+    pub fn label(&self, key: &str) -> Option<&str> {
+        self.selected.label(&self.body, key)
+    }
+
+    /// What field selectors find at `path`: `read` says it to the first who asks, and it is kept for as long as the object is.
+    pub fn field(&self, path: &str, read: impl Fn(&Value) -> String) -> &str {
+        self.selected.field(path, || read(&self.glance()))
+    }
+
     /// metadata.uid.
     pub fn uid(&self) -> &str {
         &self.head.metadata.uid
@@ -183,5 +219,16 @@ mod tests {
         assert!(object.tree.get().is_none());
         assert_eq!(object.shared()["kind"], json!("Pod"));
         assert!(object.tree.get().is_some());
+    }
+
+    #[test]
+    fn selectors_and_changes_leave_no_tree_behind() {
+        let object = object(r#"{"apiVersion":"v1","kind":"Pod","metadata":{"labels":{"a":"b","odd":1}},"spec":{"nodeName":"n"}}"#);
+        assert_eq!(["a", "odd", "none"].map(|key| object.label(key)), [Some("b"), None, None]);
+        assert_eq!(object.field("spec.nodeName", |pod| pod["spec"]["nodeName"].as_str().unwrap().into()), "n");
+        assert_eq!(object.field("status.phase", |_| String::new()), "");
+        assert_eq!(object.field("spec.nodeName", |_| panic!("it has been read")), "n");
+        assert_eq!(object.apart().value()["kind"], "Pod");
+        assert!(object.tree.get().is_none());
     }
 }

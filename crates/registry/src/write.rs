@@ -90,7 +90,7 @@ impl Registry {
             let beside = beside().await?;
             let lease = self.lease(resource).await?;
             match self.write(&key, 0, Some((stored.clone(), lease)), &beside, options).await? {
-                Attempt::Done(revision) => return written(&key, &stored, revision),
+                Attempt::Done(revision) => return written(&key, value, &stored, revision),
                 Attempt::Lost(_) => return Err(Status::already_exists(&resource.group, &resource.plural, name)),
                 Attempt::LostBeside => {}
             }
@@ -122,6 +122,7 @@ impl Registry {
             None => self.read(resource, namespace, name).await?,
         };
         for _ in 0..MAX_ATTEMPTS {
+            current = Arc::new(current.apart());
             let step = match change(current.clone()).await {
                 Ok(step) => step,
                 // What was refused may not have been the newest.
@@ -171,9 +172,9 @@ impl Registry {
             Step::PutBeside(value, beside) => (Some(value), beside),
             Step::Delete => (None, Beside::default()),
         };
-        let stored = put.map(|value| encode(key, &value)).transpose()?;
-        let done = |revision| match &stored {
-            Some(stored) => written(key, stored, revision),
+        let stored = put.as_ref().map(|value| encode(key, value)).transpose()?;
+        let done = |revision| match put.as_ref().zip(stored.as_ref()) {
+            Some((value, stored)) => written(key, value, stored, revision),
             None => current.at(revision).map(Arc::new).map_err(|error| unreadable(key, &error)),
         };
         if options.dry_run {
@@ -265,8 +266,8 @@ pub(crate) fn encode(key: &str, value: &Value) -> Result<Bytes, Status> {
 }
 
 /// An object that has just been written.
-fn written(key: &str, stored: &[u8], revision: i64) -> Result<Arc<Object>, Status> {
-    Object::decode(key.into(), stored, revision).map(Arc::new).map_err(|error| unreadable(key, &error))
+fn written(key: &str, value: &Value, stored: &[u8], revision: i64) -> Result<Arc<Object>, Status> {
+    Object::written(key.into(), value, stored, revision).map(Arc::new).map_err(|error| unreadable(key, &error))
 }
 
 fn unreadable(key: &str, error: &serde_json::Error) -> Status {

@@ -1,9 +1,9 @@
 //! The built-in resources, and the types that their objects have.
 
-use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use crate::node::{Definitions, Node};
+use crate::node::{Definitions, Node, Written};
+use ahash::HashMap;
 use tricorn_meta::{GroupVersionKind, gvk};
 
 /// All verbs, as `*` in the table stands for.
@@ -68,6 +68,25 @@ impl Resource {
     /// Whether it has a verb.
     pub fn has_verb(&self, verb: &str) -> bool {
         self.verbs.iter().any(|v| v == verb)
+    }
+
+    /// Whether a deletion answers what was deleted, and not only that it was.
+    pub fn returns_deleted(&self) -> bool {
+        self.schema().is_some()
+            && match self.group.as_str() {
+                "" => matches!(
+                    self.plural.as_str(),
+                    "persistentvolumeclaims"
+                        | "persistentvolumes"
+                        | "pods"
+                        | "podtemplates"
+                        | "resourcequotas"
+                        | "serviceaccounts"
+                        | "services"
+                ),
+                "storage.k8s.io" => self.plural != "csistoragecapacities",
+                group => group == "resource.k8s.io",
+            }
     }
 
     /// The type of its objects, when it is built in.
@@ -184,6 +203,18 @@ pub fn catalog() -> &'static Catalog {
     &CATALOG
 }
 
+/// Tables of what the types do not say themselves; each explains its lines.
+pub(crate) const MERGE: &str = include_str!("../tables/merge");
+pub(crate) const FIELDS: &str = include_str!("../tables/fields");
+
+/// The lines of such a table: a type, a word, and the rest.
+pub(crate) fn facts(table: &str) -> impl Iterator<Item = (&str, &str, &str)> {
+    table.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
+        let mut parts = line.splitn(3, ' ');
+        Some((parts.next()?, parts.next()?, parts.next()?))
+    })
+}
+
 /// The types of the built-in kinds and all that they are made of.
 pub fn definitions() -> &'static Definitions {
     static DEFINITIONS: LazyLock<Definitions> = LazyLock::new(|| {
@@ -191,11 +222,19 @@ pub fn definitions() -> &'static Definitions {
         // The build wrote it; what cannot be read is an empty set, which the tests below would not pass.
         let document = serde_json::from_slice(stripped).unwrap_or_default();
         let mut definitions = Definitions::from_openapi(&document);
-        for line in include_str!("../tables/merge").lines().filter(|line| !line.starts_with('#')) {
-            let words: Vec<&str> = line.split_whitespace().collect();
-            if let [type_name, field, rest @ ..] = words.as_slice() {
-                definitions.set_merging(type_name, field, rest);
-            }
+        for (type_name, field, words) in facts(MERGE) {
+            definitions.set_merging(type_name, field, &words.split(' ').collect::<Vec<_>>());
+        }
+        // It is what it is to its writer, and nobody else's in part.
+        definitions.set_merging("io.k8s.apimachinery.pkg.runtime.RawExtension", ".", &["map=atomic"]);
+        for (type_name, when, fields) in facts(FIELDS) {
+            let written = match when {
+                "always" => Written::Always,
+                "nonzero" => Written::Nonzero,
+                "null" => Written::OrNull,
+                _ => continue,
+            };
+            fields.split(' ').for_each(|field| definitions.set_written(type_name, field, written));
         }
         definitions
     });

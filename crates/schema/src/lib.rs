@@ -20,6 +20,6 @@ pub mod usage;
 
 pub use catalog::{Catalog, Resource, Subresource, catalog, definition_name, definitions};
 pub use mismatch::{Mismatch, mismatches};
-pub use node::{Definitions, Kind, ListType, MapType, Node, PatchStrategies};
-pub use normal::normalize;
+pub use node::{Definitions, Kind, ListType, MapType, Node, PatchStrategies, Written};
+pub use normal::{blank, normalize, normalize_builtin};
 pub use structure::prune;

@@ -1,7 +1,6 @@
 //! The schema graph: what type each field has and how it merges, for built-in kinds and custom resources alike.
 
-use std::collections::HashMap;
-
+use ahash::{HashMap, HashMapExt};
 use serde_json::{Map, Value};
 
 /// The type of a value.
@@ -25,6 +24,19 @@ pub enum Kind {
     Quantity,
     /// Anything.
     Any,
+}
+
+/// When a field of a built-in type is written. Upstream's objects are structures of Go's, many of whose fields cannot tell zero from nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Written {
+    /// When it is set, be that to zero. So are all fields of custom kinds.
+    Set,
+    /// Unless it is 0, false or empty.
+    Nonzero,
+    /// Always: one that is not given is zero.
+    Always,
+    /// Unless it is nothing, or has nothing in it. Upstream writes null then.
+    OrNull,
 }
 
 /// How a list merges on server-side apply.
@@ -77,12 +89,15 @@ enum List {
 /// One place of the graph.
 #[derive(Clone, Debug)]
 struct Place {
-    /// The definition that it refers to; then all but `merging`, `default` and `nullable` are that one's.
+    /// The definition that it refers to; then all but `written`, `merging`, `default` and `nullable` are that one's.
     target: Option<usize>,
     kind: Kind,
     format: Option<Box<str>>,
     fields: HashMap<Box<str>, usize>,
     required: Vec<Box<str>>,
+    written: Written,
+    /// The fields that are always written.
+    always: Vec<(Box<str>, usize)>,
     additional: Option<usize>,
     items: Option<usize>,
     preserve_unknown: bool,
@@ -101,6 +116,8 @@ impl Place {
             format: None,
             fields: HashMap::new(),
             required: Vec::new(),
+            written: Written::Set,
+            always: Vec::new(),
             additional: None,
             items: None,
             preserve_unknown: false,
@@ -183,6 +200,16 @@ impl Definitions {
                 "default" => place.default = Some(Value::from(value)),
                 _ => {}
             }
+        }
+    }
+
+    /// Sets when a field is written. Types and fields that are not there are passed over.
+    pub fn set_written(&mut self, type_name: &str, field: &str, written: Written) {
+        let Some(owner) = self.names.get(type_name).copied() else { return };
+        let Some(id) = self.places[owner].fields.get(field).copied() else { return };
+        self.places[id].written = written;
+        if written == Written::Always {
+            self.places[owner].always.push((field.into(), id));
         }
     }
 
@@ -377,6 +404,16 @@ impl<'a> Node<'a> {
     /// The fields of an object that must be there.
     pub fn required(self) -> &'a [Box<str>] {
         &self.content().required
+    }
+
+    /// When the field is written.
+    pub fn written(self) -> Written {
+        self.place().written
+    }
+
+    /// The fields of an object that are always written.
+    pub fn always(self) -> impl Iterator<Item = (&'a str, Self)> {
+        self.content().always.iter().map(move |(name, id)| (&**name, self.at(*id)))
     }
 
     /// The type of the values of a map.

@@ -1,10 +1,12 @@
-//! The one way to write what an object says: amounts in their canonical form, and no empty lists and maps where leaving the field out
-//! says the same. Without it, equal objects would differ, and every write would look like a change.
+//! The one way to write what an object says, which is how it comes back from any client in Go: amounts in their canonical form, no zeros where
+//! leaving the field out says the same, and zeros where the field cannot be left out ([`Written`]). Without it, equal objects would differ: a
+//! write would look like a change, and one of what is immutable be refused.
 
 use serde_json::{Map, Value};
-use tricorn_meta::Quantity;
+use tricorn_meta::{GroupVersionKind, Quantity};
 
-use crate::node::{Kind, Node};
+use crate::node::{Kind, Node, Written};
+use crate::{Resource, catalog};
 
 /// Brings an object into its normal form. Doing it again changes nothing.
 pub fn normalize(node: Node<'_>, value: &mut Value) {
@@ -12,55 +14,104 @@ pub fn normalize(node: Node<'_>, value: &mut Value) {
         Value::Object(map) if node.kind() == Kind::Object => object(node, map),
         Value::Array(list) => {
             if let Some(of) = node.items() {
-                list.iter_mut().for_each(|item| normalize(of, item));
+                list.iter_mut().for_each(|item| part(of, item));
             }
         }
         Value::String(_) | Value::Number(_) if node.kind() == Kind::Quantity => {
             if let Some(quantity) = Quantity::from_json(value) {
-                let canonical = quantity.to_string();
-                if value.as_str() != Some(canonical.as_str()) {
-                    *value = Value::from(canonical);
-                }
+                *value = quantity.to_string().into();
             }
         }
         _ => {}
     }
 }
 
+/// The same by the kind that the object says it is of. One of a custom kind stays as it is.
+pub fn normalize_builtin(object: &mut Value) {
+    if let Some(node) = catalog().kind(&GroupVersionKind::of(object)).and_then(Resource::schema) {
+        normalize(node, object);
+    }
+}
+
+/// An item of a list or a value of a map, which cannot be nothing.
+fn part(node: Node<'_>, value: &mut Value) {
+    if value.is_null() { *value = zero(node) } else { normalize(node, value) }
+}
+
 fn object(node: Node<'_>, map: &mut Map<String, Value>) {
     if node.preserve_unknown() {
         return;
     }
+    if let Some(of) = node.additional() {
+        return map.values_mut().for_each(|value| part(of, value));
+    }
     map.retain(|key, value| {
-        let Some(of) = node.field(key) else {
-            if let Some(of) = node.additional() {
-                normalize(of, value);
-            }
-            return true;
-        };
-        let required = node.required().iter().any(|name| **name == **key);
-        if !required && says_nothing(of, value) {
-            return false;
-        }
+        let Some(of) = node.field(key) else { return true };
         normalize(of, value);
-        true
+        if is_resource_list(node, of) {
+            value.as_object_mut().into_iter().flat_map(Map::values_mut).for_each(whole_thousandths);
+        }
+        !says_nothing(of, value)
     });
+    for (name, of) in node.always() {
+        if !map.contains_key(name) {
+            map.insert(name.to_owned(), zero(of));
+        }
+    }
 }
 
-/// An empty list, or an empty map of which no field is known. An empty structure may say something: `emptyDir: {}`.
+/// Whether a field is as good as not there. An empty structure may say something: `emptyDir: {}`.
 fn says_nothing(node: Node<'_>, value: &Value) -> bool {
-    match value {
-        Value::Array(list) => list.is_empty(),
-        Value::Object(map) => map.is_empty() && !node.has_fields() && node.additional().is_some(),
+    match (value, node.written()) {
+        (Value::Null, _) => node.kind() != Kind::Any,
+        (Value::Array(list), Written::Nonzero | Written::OrNull) => list.is_empty(),
+        (Value::Object(map), Written::Nonzero | Written::OrNull) => map.is_empty() && node.additional().is_some(),
+        (scalar, Written::Nonzero) => *scalar == "" || *scalar == 0 || *scalar == false,
         _ => false,
     }
+}
+
+fn is_resource_list(owner: Node<'_>, field: Node<'_>) -> bool {
+    field.additional().is_some_and(|of| of.kind() == Kind::Quantity)
+        && owner.type_name().is_some_and(|name| name.starts_with("io.k8s.api.core."))
+}
+
+/// Resources are counted in thousandths at the least: whatever is smaller is rounded up.
+fn whole_thousandths(amount: &mut Value) {
+    let Some(asked) = Quantity::from_json(amount) else { return };
+    let rounded = Quantity::from_milli(asked.milli_value());
+    if rounded > asked {
+        *amount = rounded.to_string().into();
+    }
+}
+
+/// The zero of a type.
+pub(crate) fn zero(node: Node<'_>) -> Value {
+    match node.kind() {
+        Kind::Object => node.always().map(|(name, of)| (name, zero(of))).collect(),
+        Kind::Array => Value::Array(Vec::new()),
+        Kind::String if node.format() != Some("date-time") => "".into(),
+        Kind::Integer | Kind::Number | Kind::IntOrString => 0.into(),
+        Kind::Boolean => false.into(),
+        Kind::Quantity => "0".into(),
+        Kind::String | Kind::Any => Value::Null,
+    }
+}
+
+/// What is there before anybody has said anything, and is nobody's: the zero of a type, with the lists that upstream has a null for.
+pub fn blank(node: Node<'_>) -> Value {
+    if node.kind() != Kind::Object {
+        return zero(node);
+    }
+    let is_there = |of: &Node<'_>| of.written() == Written::Always || (of.written() == Written::OrNull && of.kind() == Kind::Array);
+    node.field_names().filter_map(|name| Some((name, blank(node.field(name).filter(is_there)?)))).collect()
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::{Resource, catalog, prune};
+    use crate::prune;
     use proptest::prelude::*;
     use serde_json::json;
 
@@ -76,8 +127,22 @@ mod tests {
         assert_eq!(
             value,
             json!({"metadata": {"name": "p"}, "spec": {"volumes": [{"name": "v", "emptyDir": {}}],
-                "containers": [{"name": "c", "resources": {"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}}}]}})
+                "containers": [{"name": "c", "resources": {"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}}}]}, "status": {}})
         );
+    }
+
+    /// Charts write such zeros, and Go's clients leave them out when they write the pod back.
+    #[test]
+    fn a_zero_stays_where_it_says_something_and_comes_where_it_must_be() {
+        let container = json!({"name": "c", "tty": false, "workingDir": "", "ports": [{"hostPort": 0}], "args": [null]});
+        let spec = json!({"hostNetwork": false, "hostUsers": false, "priority": 0, "nodeSelector": {"a": null}, "containers": [container]});
+        let mut value = json!({"spec": spec});
+        prune(pod(), &mut value);
+        normalize(pod(), &mut value);
+        let container = json!({"name": "c", "ports": [{"containerPort": 0}], "args": [""], "resources": {}});
+        let spec = json!({"hostUsers": false, "priority": 0, "nodeSelector": {"a": ""}, "containers": [container]});
+        assert_eq!(value, json!({"metadata": {}, "spec": spec, "status": {}}));
+        assert_eq!(blank(pod()), json!({"metadata": {}, "spec": {"containers": []}, "status": {}}));
     }
 
     proptest! {

@@ -3,13 +3,18 @@
 //! The types come from the build, texts included, and are unpacked only when somebody asks. Paths say for each verb which kind it
 //! takes, and that `fieldValidation` and `dryRun` are understood: that is what kubectl looks for.
 
+mod paths;
+
 use std::collections::BTreeSet;
 use std::io::Read;
 
 use flate2::read::DeflateDecoder;
 use serde_json::{Map, Value, json};
+use tricorn_meta::GroupVersionKind;
 
-use crate::catalog::{Resource, catalog};
+use crate::catalog::{FIELDS, MERGE, Resource, catalog, facts};
+use crate::{Kind, Node, Written};
+use paths::{Dialect, add_paths};
 
 /// The largest set of definitions that is unpacked, in bytes; the build makes a fraction of it.
 const UNPACKED_LIMIT_BYTES: u64 = 64 << 20;
@@ -22,6 +27,7 @@ pub fn described_definitions() -> Map<String, Value> {
     let _ = DeflateDecoder::new(packed).take(UNPACKED_LIMIT_BYTES).read_to_end(&mut text);
     let mut definitions: Map<String, Value> = serde_json::from_slice(&text).unwrap_or_default();
     add_merging(&mut definitions);
+    add_values(&mut definitions);
     for resource in catalog().resources() {
         add_kind(&mut definitions, resource);
     }
@@ -30,13 +36,11 @@ pub fn described_definitions() -> Map<String, Value> {
 
 /// Adds how lists and maps merge, which the types do not say themselves.
 fn add_merging(definitions: &mut Map<String, Value>) {
-    for line in include_str!("../tables/merge").lines().filter(|line| !line.starts_with('#')) {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let [type_name, field, rest @ ..] = words.as_slice() else { continue };
-        let Some(definition) = definitions.get_mut(*type_name) else { continue };
-        let place = if *field == "." { Some(definition) } else { definition.get_mut("properties").and_then(|p| p.get_mut(*field)) };
+    for (type_name, field, words) in facts(MERGE) {
+        let Some(definition) = definitions.get_mut(type_name) else { continue };
+        let place = if field == "." { Some(definition) } else { definition.get_mut("properties").and_then(|p| p.get_mut(field)) };
         let Some(place) = place.and_then(Value::as_object_mut) else { continue };
-        for (key, value) in rest.iter().filter_map(|word| word.split_once('=')) {
+        for (key, value) in words.split(' ').filter_map(|word| word.split_once('=')) {
             match (key, value.split_once(':')) {
                 ("list", Some((list, keys))) => {
                     place.insert("x-kubernetes-list-type".into(), json!(list));
@@ -52,11 +56,56 @@ fn add_merging(definitions: &mut Map<String, Value>) {
     }
 }
 
+/// Adds what texts may be, and takes back what only the Rust types require.
+fn add_values(definitions: &mut Map<String, Value>) {
+    for (type_name, _, rest) in facts(FIELDS).filter(|(_, word, _)| *word == "enum") {
+        let Some((field, words)) = rest.split_once(' ') else { continue };
+        let Some(place) = definitions.get_mut(type_name).and_then(|one| one.get_mut("properties")?.get_mut(field)) else { continue };
+        let place = match ["items", "additionalProperties"].into_iter().find(|inner| place.get(inner).is_some()) {
+            Some(inner) => &mut place[inner],
+            None => place,
+        };
+        place["enum"] = words.split(',').collect();
+    }
+    for (name, definition) in definitions.iter_mut().filter_map(|(name, definition)| Some((name, definition.as_object_mut()?))) {
+        let name_is_optional =
+            name.starts_with("io.k8s.api.core.") && field_of(name, "name").is_some_and(|of| of.written() == Written::Nonzero);
+        let Some(Value::Array(required)) = definition.get_mut("required") else { continue };
+        required.retain(|field| field != "metadata" && !(field == "name" && name_is_optional));
+        if required.is_empty() {
+            definition.shift_remove("required");
+        }
+    }
+}
+
+fn field_of(type_name: &str, field: &str) -> Option<Node<'static>> {
+    crate::definitions().node(type_name)?.field(field)
+}
+
+/// Adds what the fields of a built-in type are when they are not given: clients that merge by the document need it for the keys of lists.
+fn with_defaults(name: &str, mut definition: Value) -> Value {
+    for (field, place) in definition.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
+        let Some(of) = field_of(name, field) else { continue };
+        place["default"] = match (of.default_value(), of.written(), of.kind()) {
+            (Some(default), ..) => default.clone(),
+            (None, Written::Always, Kind::Object) => json!({}),
+            (None, Written::Always, Kind::String | Kind::Integer | Kind::Boolean) => crate::normal::zero(of),
+            _ => continue,
+        };
+    }
+    definition
+}
+
 /// Says of a kind's type which kind it is, and adds the type of its lists.
 fn add_kind(definitions: &mut Map<String, Value>, resource: &Resource) {
     let kind = |kind: &str| json!([{"group": resource.group, "kind": kind, "version": resource.version}]);
     if let Some(definition) = definitions.get_mut(&resource.definition).and_then(Value::as_object_mut) {
         definition.insert("x-kubernetes-group-version-kind".into(), kind(&resource.kind));
+    }
+    for GroupVersionKind { group, version, kind } in resource.subresources.iter().map(|below| &below.kind) {
+        if let Some(definition) = definitions.get_mut(&crate::definition_name(group, version, kind)) {
+            definition["x-kubernetes-group-version-kind"] = json!([{"group": group, "kind": kind, "version": version}]);
+        }
     }
     if !resource.has_verb("list") {
         return;
@@ -92,11 +141,11 @@ pub fn v3<'a>(group: &str, version: &str, definitions: &Map<String, Value>, reso
             wanted.insert(crate::definition_name(&sub.kind.group, &sub.kind.version, &sub.kind.kind));
         }
     }
-    wanted.insert("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions".to_owned());
+    wanted.extend([paths::DELETE_OPTIONS, paths::STATUS].map(str::to_owned));
     let mut schemas = Map::new();
     for name in with_references(definitions, wanted) {
         if let Some(definition) = definitions.get(&name) {
-            schemas.insert(name, for_v3(definition));
+            schemas.insert(name.clone(), for_v3(&with_defaults(&name, definition.clone())));
         }
     }
     json!({"openapi": "3.0.0", "info": info(), "paths": paths, "components": {"schemas": schemas}})
@@ -114,151 +163,6 @@ pub fn v2<'a>(definitions: &Map<String, Value>, resources: impl Iterator<Item = 
 
 fn info() -> Value {
     json!({"title": "Kubernetes", "version": "v1.36.2"})
-}
-
-/// Which of the two OpenAPI versions is written.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Dialect {
-    V2,
-    V3,
-}
-
-/// The patches that there are. The last one needs to know how a type's lists are merged: kubectl sends it wherever it is offered.
-static PATCHES: [&str; 4] = [
-    "application/apply-patch+yaml",
-    "application/json-patch+json",
-    "application/merge-patch+json",
-    "application/strategic-merge-patch+json",
-];
-
-/// How the operations of a resource are written down.
-#[derive(Clone, Copy)]
-struct Style {
-    dialect: Dialect,
-    patches: &'static [&'static str],
-}
-
-/// Adds the paths of a resource and of what is below its objects.
-fn add_paths(paths: &mut Map<String, Value>, resource: &Resource, dialect: Dialect) {
-    let is_builtin = resource.schema().is_some();
-    let style = Style { dialect, patches: if is_builtin { &PATCHES } else { &PATCHES[..3] } };
-    let base = group_version_path(&resource.group, &resource.version);
-    let all = format!("/{base}/{}", resource.plural);
-    let scoped = if resource.namespaced { format!("/{base}/namespaces/{{namespace}}/{}", resource.plural) } else { all.clone() };
-    let kind = json!({"group": resource.group, "kind": resource.kind, "version": resource.version});
-    let collection = [("get", "list", "list"), ("post", "post", "create"), ("delete", "deletecollection", "deletecollection")];
-    let object = [("get", "get", "get"), ("put", "put", "update"), ("patch", "patch", "patch"), ("delete", "delete", "delete")];
-    let has = |verbs: &[String], verb: &str| verbs.iter().any(|v| v == verb);
-    add_path(paths, &scoped, &collection, |verb| has(&resource.verbs, verb), &kind, &resource.definition, style);
-    if resource.namespaced && resource.has_verb("list") {
-        add_path(paths, &all, &collection[..1], |_| true, &kind, &resource.definition, style);
-    }
-    let one = format!("{scoped}/{{name}}");
-    add_path(paths, &one, &object, |verb| has(&resource.verbs, verb), &kind, &resource.definition, style);
-    let below = [("get", "get", "get"), ("post", "post", "create"), ("put", "put", "update"), ("patch", "patch", "patch")];
-    for sub in &resource.subresources {
-        let kind = json!({"group": sub.kind.group, "kind": sub.kind.kind, "version": sub.kind.version});
-        let definition = crate::definition_name(&sub.kind.group, &sub.kind.version, &sub.kind.kind);
-        add_path(paths, &format!("{one}/{}", sub.name), &below, |verb| has(&sub.verbs, verb), &kind, &definition, style);
-    }
-}
-
-/// Adds one path with those of `operations` (method, action, verb) whose verb there is.
-fn add_path(
-    paths: &mut Map<String, Value>,
-    path: &str,
-    operations: &[(&str, &str, &str)],
-    has: impl Fn(&str) -> bool,
-    kind: &Value,
-    definition: &str,
-    style: Style,
-) {
-    let mut item = Map::new();
-    for (method, action, verb) in operations.iter().filter(|(_, _, verb)| has(verb)) {
-        let definition = if *verb == "list" { format!("{definition}List") } else { definition.to_owned() };
-        item.insert((*method).to_owned(), operation(action, verb, kind, &definition, style));
-    }
-    if item.is_empty() {
-        return;
-    }
-    let names = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    let parameters: Vec<Value> = names.map(|name| parameter(name, "path", style.dialect)).collect();
-    if !parameters.is_empty() {
-        item.insert("parameters".to_owned(), Value::Array(parameters));
-    }
-    paths.insert(path.to_owned(), Value::Object(item));
-}
-
-/// The query parameters that a verb understands.
-fn query_parameters(verb: &str) -> &'static [&'static str] {
-    match verb {
-        "create" | "update" => &["dryRun", "fieldManager", "fieldValidation", "pretty"],
-        "patch" => &["dryRun", "fieldManager", "fieldValidation", "force", "pretty"],
-        "delete" => &["dryRun", "gracePeriodSeconds", "orphanDependents", "propagationPolicy", "pretty"],
-        "list" => &[
-            "allowWatchBookmarks",
-            "continue",
-            "fieldSelector",
-            "labelSelector",
-            "limit",
-            "pretty",
-            "resourceVersion",
-            "resourceVersionMatch",
-            "sendInitialEvents",
-            "timeoutSeconds",
-            "watch",
-        ],
-        "deletecollection" => &["continue", "dryRun", "fieldSelector", "labelSelector", "limit", "propagationPolicy", "resourceVersion"],
-        _ => &["pretty"],
-    }
-}
-
-fn parameter(name: &str, place: &str, dialect: Dialect) -> Value {
-    let kind = match name {
-        "force" | "watch" | "allowWatchBookmarks" | "sendInitialEvents" | "orphanDependents" => "boolean",
-        "limit" | "timeoutSeconds" | "gracePeriodSeconds" => "integer",
-        _ => "string",
-    };
-    let mut parameter = match dialect {
-        Dialect::V2 => json!({"name": name, "in": place, "type": kind, "uniqueItems": true}),
-        Dialect::V3 => json!({"name": name, "in": place, "schema": {"type": kind, "uniqueItems": true}}),
-    };
-    if place == "path" {
-        parameter["required"] = json!(true);
-    }
-    parameter
-}
-
-fn operation(action: &str, verb: &str, kind: &Value, definition: &str, style: Style) -> Value {
-    let dialect = style.dialect;
-    let mut parameters: Vec<Value> = query_parameters(verb).iter().map(|name| parameter(name, "query", dialect)).collect();
-    let prefix = if dialect == Dialect::V2 { "#/definitions/" } else { "#/components/schemas/" };
-    let schema = json!({"$ref": format!("{prefix}{definition}")});
-    let consumes = if verb == "patch" { style.patches } else { &["application/json", "application/yaml"] };
-    let has_body = matches!(verb, "create" | "update" | "patch");
-    let body_schema = if verb == "patch" { json!({"type": "object"}) } else { schema.clone() };
-    let mut operation = match dialect {
-        Dialect::V2 => {
-            if has_body {
-                parameters.push(json!({"in": "body", "name": "body", "required": true, "schema": body_schema}));
-            }
-            json!({"consumes": consumes, "produces": ["application/json", "application/yaml"],
-                "responses": {"200": {"description": "OK", "schema": schema}, "401": {"description": "Unauthorized"}}})
-        }
-        Dialect::V3 => {
-            let mut operation = json!({"responses": {
-                "200": {"description": "OK", "content": {"application/json": {"schema": schema}}}, "401": {"description": "Unauthorized"}}});
-            if has_body {
-                let content: Map<String, Value> = consumes.iter().map(|t| ((*t).to_owned(), json!({"schema": body_schema}))).collect();
-                operation["requestBody"] = json!({"required": true, "content": content});
-            }
-            operation
-        }
-    };
-    operation["parameters"] = Value::Array(parameters);
-    operation["x-kubernetes-action"] = json!(action);
-    operation["x-kubernetes-group-version-kind"] = kind.clone();
-    operation
 }
 
 /// The names given, and all that they refer to.
@@ -345,8 +249,7 @@ mod tests {
                 let schemas = document["components"]["schemas"].as_object().map_or(0, Map::len);
                 assert!(schemas > 5, "{group}/{version}: {schemas}");
                 collect_references(&document, &mut |name| {
-                    let options = name.ends_with("Options") && !name.ends_with("DeleteOptions");
-                    assert!(options || document["components"]["schemas"].get(name).is_some(), "{group}/{version}: {name}");
+                    assert!(document["components"]["schemas"].get(name).is_some(), "{group}/{version}: {name}");
                 });
             }
         }

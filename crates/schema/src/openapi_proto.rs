@@ -139,6 +139,7 @@ fn path_item(out: &mut Message, item: &Value) {
 
 fn operation(out: &mut Message, of: &Value) {
     out.text(3, of.get("description"));
+    items(of.get("tags")).for_each(|tag| out.text(1, Some(tag)));
     out.text(5, of.get("operationId"));
     out.texts(6, of.get("produces"));
     out.texts(7, of.get("consumes"));

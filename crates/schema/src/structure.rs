@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::node::{Kind, Node};
+use crate::node::{Kind, Node, Written};
 
 /// Takes away what the type does not have, and nulls, which say nothing; gives the paths of the unknown fields.
 pub fn prune(node: Node<'_>, value: &mut Value) -> Vec<String> {
@@ -61,7 +61,9 @@ fn prune_object(node: Node<'_>, map: &mut Map<String, Value>, path: &mut String,
             return keeps;
         };
         if value.is_null() && !of.nullable() && of.kind() != Kind::Any {
-            return false;
+            // A map of a built-in type keeps the key: `name:` in YAML is an empty text to it.
+            *value = crate::normal::zero(of);
+            return node.written() != Written::Set && node.additional().is_some();
         }
         if !path.is_empty() {
             path.push('.');

@@ -3,14 +3,17 @@
 //! `cargo xtask house` reads the workspace graph and fails on an arrow that points up or on a library that is named
 //! outside the one room it belongs to, and on documents that name what is not there. `cargo xtask --help` lists the rest.
 
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::{Context, ensure};
 use clap::{Parser, Subcommand, ValueEnum};
 
 mod docs;
+mod fields_table;
 mod house;
+mod merge_table;
 mod protobuf_table;
-mod schema_tables;
 
 /// The command line of xtask.
 #[derive(Parser)]
@@ -30,6 +33,9 @@ enum Task {
         /// Only say whether the tables are what would be written.
         #[arg(long)]
         check: bool,
+        /// The folder `k8s.io` with the Go modules of the API level; without it the table of fields is left as it is.
+        #[arg(long, required_if_eq("table", "fields"))]
+        go_modules: Option<PathBuf>,
         /// Only this one; all of them without it.
         #[arg(value_enum)]
         table: Option<Table>,
@@ -39,6 +45,8 @@ enum Task {
 /// The tables of the schema crate that are generated.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Table {
+    /// When fields are written, and what they may be. The table of protobuf is made with it: make that afterwards.
+    Fields,
     /// How lists and maps merge; needs python3 with pip.
     Merge,
     /// The tags of Kubernetes' protobuf.
@@ -48,7 +56,7 @@ enum Table {
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().task {
         Task::House => house::check().and_then(|()| docs::check()),
-        Task::SchemaTables { check, table } => tables(check, table),
+        Task::SchemaTables { check, go_modules, table } => tables(check, go_modules.as_deref(), table),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -60,13 +68,26 @@ fn main() -> ExitCode {
 }
 
 /// Makes or checks the tables; the first that fails is the answer.
-fn tables(check: bool, only: Option<Table>) -> anyhow::Result<()> {
+fn tables(check: bool, go_modules: Option<&Path>, only: Option<Table>) -> anyhow::Result<()> {
     let wanted = |table| only.is_none_or(|only| only == table);
+    if let Some(modules) = go_modules.filter(|_| wanted(Table::Fields)) {
+        settle("fields", &fields_table::table(modules, tricorn_schema::definitions().names())?, check)?;
+    }
     if wanted(Table::Protobuf) {
-        protobuf_table::run(check)?;
+        settle("protobuf", &protobuf_table::table()?, check)?;
     }
     if wanted(Table::Merge) {
-        schema_tables::run(check)?;
+        settle("merge", &merge_table::table()?, check)?;
     }
     Ok(())
+}
+
+/// Writes a table, or with `check` only says whether it is what would be written.
+fn settle(name: &str, made: &str, check: bool) -> anyhow::Result<()> {
+    let path = format!("crates/schema/tables/{name}");
+    if std::fs::read_to_string(&path).is_ok_and(|there| there == made) {
+        return Ok(());
+    }
+    ensure!(!check, "{path} is not what its source says: run `cargo xtask schema-tables`");
+    std::fs::write(&path, made).with_context(|| format!("write {path}"))
 }

@@ -113,7 +113,7 @@ apps/v1/controllerrevisions:
   object: {revision: 1, data: {a: b}}
   change: {revision: 2}
 apps/v1/daemonsets:
-  object: {spec: {selector: {matchLabels: {a: b$I}}, template: {metadata: {labels: {a: b$I}}, spec: {nodeSelector: {no: where}, containers: [{name: c, image: i}]}}}}
+  object: {spec: {selector: {matchLabels: {a: b$I}}, template: {metadata: {labels: {a: b$I}}, spec: {nodeSelector: {"no": where}, containers: [{name: c, image: i}]}}}}
   change: {spec: {minReadySeconds: 5}}
   status: {status: {conditions: [{type: Walked, status: "True"}]}}
 apps/v1/deployments:
@@ -246,7 +246,7 @@ storage.k8s.io/v1/csidrivers:
   change: {spec: {requiresRepublish: true}}
 storage.k8s.io/v1/csinodes:
   object: {spec: {drivers: [{name: walk.example.com, nodeID: n}]}}
-  change: {spec: {drivers: []}}
+  change: {spec: {drivers: [{name: other.example.com, nodeID: n}]}}
 storage.k8s.io/v1/csistoragecapacities:
   object: {storageClassName: walk, capacity: 1Gi}
   change: {capacity: 2Gi}

@@ -82,8 +82,13 @@ impl Server {
     }
 
     async fn allocate_address(&self, write: Write<'_>, old: Option<&Value>, new: &mut Value, held: &mut Held) -> Result<(), Status> {
-        if !wants::needs_address(new) {
+        // What makes no sense is for the validation to refuse.
+        if !wants::needs_address(new) || wants::contradicts_itself(old, new) {
             return Ok(());
+        }
+        let unconfigured = wants::unconfigured(new);
+        if !unconfigured.is_empty() && old.is_none_or(|old| wants::unconfigured(old) != unconfigured) {
+            return Err(Status::invalid("", "Service", write.target.name, unconfigured));
         }
         let wanted = new["spec"]["clusterIP"].as_str().unwrap_or_default().to_owned();
         if wanted.is_empty() {
@@ -91,7 +96,7 @@ impl Server {
             wants::set_address(new, &address);
             return Ok(());
         }
-        if wanted != "None" && old.is_none_or(|old| old["spec"]["clusterIP"] != wanted.as_str()) {
+        if wanted.parse::<std::net::IpAddr>().is_ok() && old.is_none_or(|old| old["spec"]["clusterIP"] != wanted.as_str()) {
             self.take_address(write, new, &wanted, held).await?;
         }
         wants::set_address(new, &wanted);
@@ -170,7 +175,7 @@ fn ip_address(namespace: &str, name: &str, uid: &str, address: &str) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "IPAddress",
         "metadata": {
-            "name": address, "uid": uuid::Uuid::new_v4().to_string(), "creationTimestamp": stamp::now().rfc3339(), "generation": 1,
+            "name": address, "uid": stamp::uid(), "creationTimestamp": stamp::now().rfc3339(), "generation": 1,
             "labels": {
                 "ipaddress.kubernetes.io/ip-family": "IPv4", "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io",
                 OWNER: uid,

@@ -1,6 +1,7 @@
 //! What a Service needs, read from its spec.
 
 use serde_json::{Value, json};
+use tricorn_meta::{FieldError, FieldPath};
 
 pub(super) fn kind(service: &Value) -> &str {
     service["spec"]["type"].as_str().unwrap_or("ClusterIP")
@@ -25,6 +26,28 @@ pub(super) fn needs_health_port(service: &Value) -> bool {
     kind(service) == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local"
 }
 
+/// What it asks for that a cluster of IPv4 alone does not have. One without address and selector may say what it likes.
+pub(super) fn unconfigured(service: &Value) -> Vec<FieldError> {
+    let spec = &service["spec"];
+    if spec["clusterIP"] == "None" && spec["selector"].is_null() {
+        return Vec::new();
+    }
+    let families = spec["ipFamilies"].as_array().into_iter().flatten().enumerate().filter(|(_, family)| *family == "IPv6");
+    let refused = |(at, _)| FieldError::invalid(&FieldPath::new("spec.ipFamilies").index(at), "IPv6", "not configured on this cluster");
+    let mut errors: Vec<FieldError> = families.map(refused).collect();
+    if spec["ipFamilyPolicy"] == "RequireDualStack" {
+        let words = "this cluster is not configured for dual-stack services";
+        errors.push(FieldError::invalid(&FieldPath::new("spec.ipFamilyPolicy"), "RequireDualStack", words));
+    }
+    errors
+}
+
+/// Whether its writer has given it a list of addresses that does not begin with its address.
+pub(super) fn contradicts_itself(old: Option<&Value>, new: &Value) -> bool {
+    let listed = &new["spec"]["clusterIPs"];
+    listed.get(0).is_some_and(|first| *first != new["spec"]["clusterIP"]) && old.is_none_or(|old| old["spec"]["clusterIPs"] != *listed)
+}
+
 /// Writes the address in, with what goes with it.
 pub(super) fn set_address(service: &mut Value, address: &str) {
     service["spec"]["clusterIP"] = address.into();
@@ -44,6 +67,7 @@ fn ports_of(service: &mut Value) -> impl Iterator<Item = &mut Value> {
 
 /// Keeps what was allocated before where the client left it out.
 pub(super) fn carry_over(old: Option<&Value>, new: &mut Value) {
+    let Some(old) = old else { return };
     if !needs_address(new)
         && let Some(spec) = new["spec"].as_object_mut()
     {
@@ -51,19 +75,13 @@ pub(super) fn carry_over(old: Option<&Value>, new: &mut Value) {
             spec.shift_remove(field);
         }
     }
-    if !needs_ports(new) && kind(new) != "LoadBalancer" {
+    if (needs_ports(old) || is_balanced(old)) && !needs_ports(new) && !is_balanced(new) {
         for port in ports_of(new) {
             if let Some(port) = port.as_object_mut() {
                 port.shift_remove("nodePort");
             }
         }
     }
-    if !needs_health_port(new)
-        && let Some(spec) = new["spec"].as_object_mut()
-    {
-        spec.shift_remove("healthCheckNodePort");
-    }
-    let Some(old) = old else { return };
     drop_outlived(old, new);
     if needs_address(new) && new["spec"]["clusterIP"].as_str().unwrap_or_default().is_empty() && needs_address(old) {
         for field in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
@@ -102,9 +120,12 @@ fn is_balanced(service: &Value) -> bool {
 fn drop_outlived(old: &Value, new: &mut Value) {
     let ended = |needed: fn(&Value) -> bool| needed(old) && !needed(new);
     let (external, balanced) = (ended(is_external), ended(is_balanced));
-    for (field, ended) in
-        [("externalTrafficPolicy", external), ("allocateLoadBalancerNodePorts", balanced), ("loadBalancerClass", balanced)]
-    {
+    for (field, ended) in [
+        ("externalTrafficPolicy", external),
+        ("allocateLoadBalancerNodePorts", balanced),
+        ("loadBalancerClass", balanced),
+        ("healthCheckNodePort", ended(needs_health_port)),
+    ] {
         if ended
             && old["spec"][field] == new["spec"][field]
             && let Some(spec) = new["spec"].as_object_mut()
@@ -188,7 +209,7 @@ mod tests {
     #[test]
     fn a_service_that_stops_being_a_node_port_loses_its_ports() {
         let mut new = json!({"spec": {"type": "ClusterIP", "ports": [{"port": 80, "nodePort": 30001}]}});
-        carry_over(None, &mut new);
+        carry_over(Some(&json!({"spec": {"type": "NodePort"}})), &mut new);
         assert!(used_ports(&new).is_empty());
     }
 }

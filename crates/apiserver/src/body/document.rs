@@ -58,12 +58,22 @@ impl Document {
     }
 
     pub(super) fn yaml(bytes: &[u8]) -> Result<Self, serde_yaml_ng::Error> {
+        // What programs apply is JSON, whose reader is many times as fast.
+        let as_json = Self::json(bytes).ok();
+        let is_json = as_json.is_some();
+        if let Some(document) = as_json.filter(|document| document.twice.fields.is_empty()) {
+            return Ok(document);
+        }
         let text = std::str::from_utf8(bytes).map_err(serde_yaml_ng::Error::custom)?;
-        if is_slow(text) && Self::json(bytes).is_err() {
+        if is_slow(text) && !is_json {
             return Err(Error::custom("the document has too many brackets or directives to be read as YAML; send it as JSON"));
         }
         let (mut paths, mut left) = (Vec::new(), MAX_SAID);
-        let value = Reader { twice: &mut paths, left: &mut left }.deserialize(serde_yaml_ng::Deserializer::from_str(text))?;
+        let first = serde_yaml_ng::Deserializer::from_str(text)
+            .next()
+            .ok_or_else(|| <serde_yaml_ng::Error as Error>::custom("there is no document"))?;
+        let mut value = Reader { twice: &mut paths, left: &mut left }.deserialize(first)?;
+        merge_keys(&mut value);
         let complaint = |path: &String| {
             let key = path.rsplit(['.', ']']).next().unwrap_or_default();
             match second_line(text, key) {
@@ -72,6 +82,26 @@ impl Document {
             }
         };
         Ok(Self { value, twice: Twice { fields: Vec::new(), lines: paths.iter().map(complaint).collect() } })
+    }
+}
+
+/// A map in YAML has the entries of the maps under its key `<<` too, but for those that it has itself, or an earlier one has.
+fn merge_keys(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(merge_keys),
+        Value::Object(fields) => {
+            fields.values_mut().for_each(merge_keys);
+            let others = match fields.get_mut("<<") {
+                Some(Value::Array(several)) if several.iter().all(Value::is_object) => std::mem::take(several),
+                Some(one @ Value::Object(_)) => vec![one.take()],
+                _ => return,
+            };
+            fields.shift_remove("<<");
+            for (key, value) in others.into_iter().filter_map(|mut other| other.as_object_mut().map(std::mem::take)).flatten() {
+                fields.entry(key).or_insert(value);
+            }
+        }
+        _ => {}
     }
 }
 

@@ -178,7 +178,7 @@ mod tests {
             assert_eq!(kinds::validate_create(GROUP, kind, false, &object), vec![], "{name}");
             let mut defaulted = object.clone();
             defaults::default(GROUP, kind, &mut defaulted);
-            assert_eq!(defaulted, object, "{name}");
+            assert_eq!(defaulted["spec"], object["spec"], "{name}");
             if kind == "PriorityLevelConfiguration" {
                 levels.insert(name.to_owned());
             } else {

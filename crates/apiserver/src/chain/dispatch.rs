@@ -22,9 +22,9 @@ pub(crate) async fn dispatch(server: &Arc<Server>, context: &Context, request: R
     check_method(&endpoint, info, request.method())?;
     endpoint.deprecation().into_iter().for_each(|text| context.warn(text));
     if !info.subresource.is_empty() {
-        subresources::serve(server, context, &endpoint, request).await
+        Box::pin(subresources::serve(server, context, &endpoint, request)).await
     } else if reviews::is_review(&info.group, &info.resource) {
-        reviews::serve(server, context, &endpoint, request).await
+        Box::pin(reviews::serve(server, context, &endpoint, request)).await
     } else {
         verbs::serve(server, context, &endpoint, request).await
     }

@@ -77,7 +77,7 @@ pub(crate) async fn handle(server: Arc<Server>, request: Request<Body>, caller: 
     // Only who is refused has asked for what there may not be.
     let is_known = info.is_resource && (code < 400 || is_served(&server, &info));
     server.metrics.done(&info, is_known, code, began.elapsed(), long_running);
-    let id = audit_id.or_else(|| HeaderValue::from_str(&uuid::Uuid::new_v4().to_string()).ok());
+    let id = audit_id.or_else(|| HeaderValue::from_str(&crate::stamp::uid()).ok());
     if let Some(id) = id {
         response.headers_mut().insert(AUDIT_ID, id);
     }

@@ -112,6 +112,16 @@ impl CustomKind {
             Some(old) => kinds::validate_update(&self.group, &self.kind, new, old, None),
         };
         self.rules.check_object(new, old, &mut errors);
+        // What a Scale is made of has to fit into one.
+        for path in self.scale.iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas]) {
+            let replicas = path.iter().fold(new, |at, field| &at[field]);
+            let words = match replicas.as_i64() {
+                Some(..0) => "should be a non-negative integer",
+                Some(0x8000_0000..) => "should be less than or equal to 2147483647",
+                _ => continue,
+            };
+            errors.push(FieldError::invalid(&format!(".{}", path.join(".")).as_str().into(), replicas.clone(), words));
+        }
         errors
     }
 

@@ -26,15 +26,14 @@ impl Endpoint {
     }
 
     /// What an object has in a field that it may be selected by.
-    pub(crate) fn field(&self, object: &Object, field: &str) -> Option<String> {
+    pub(crate) fn field<'o>(&self, object: &'o Object, field: &str) -> &'o str {
+        let builtin = |value: &Value| tricorn_schema::fields::value(&self.group, &self.kind, value, field).unwrap_or_default();
         match (&self.source, field) {
-            (_, "metadata.name") => Some(object.name().to_owned()),
-            (_, "metadata.namespace") => Some(object.namespace().to_owned()),
-            (Source::Builtin(_), _) if self.is_version(object.api_version()) => {
-                tricorn_schema::fields::value(&self.group, &self.kind, object.value(), field)
-            }
-            (Source::Builtin(_), _) => tricorn_schema::fields::value(&self.group, &self.kind, &self.shown(object.value()), field),
-            (Source::Custom(_), _) => Some(match field.split('.').try_fold(object.value(), |at, name| at.get(name)) {
+            (_, "metadata.name") => object.name(),
+            (_, "metadata.namespace") => object.namespace(),
+            (Source::Builtin(_), _) if self.is_version(object.api_version()) => object.field(field, builtin),
+            (Source::Builtin(_), _) => object.field(field, |value| builtin(&self.shown(value))),
+            (Source::Custom(_), _) => object.field(field, |value| match field.split('.').try_fold(value, |at, name| at.get(name)) {
                 Some(Value::String(text)) => text.clone(),
                 Some(Value::Null) | None => String::new(),
                 Some(other) => other.to_string(),

@@ -60,6 +60,13 @@ impl Endpoint {
         }
     }
 
+    /// Brings what the server has put into an object into the normal form too.
+    pub(crate) fn normalize(&self, value: &mut Value) {
+        if self.is_builtin() {
+            tricorn_schema::normalize_builtin(value);
+        }
+    }
+
     /// Keeps what this way of updating may not change.
     pub(crate) fn prepare_for_update(&self, new: &mut Value, old: &Value, subresource: &str) {
         if let Some(confined) = crate::subresources::confined(subresource, new, old) {
@@ -138,25 +145,6 @@ impl Endpoint {
             }
             Source::Custom(kind) => kind.validate(new, Some(old)),
         }
-    }
-
-    /// Whether a deletion answers what was deleted, and not only that it was.
-    pub(crate) fn returns_deleted(&self) -> bool {
-        self.is_builtin()
-            && match self.group.as_str() {
-                "" => matches!(
-                    self.plural.as_str(),
-                    "persistentvolumeclaims"
-                        | "persistentvolumes"
-                        | "pods"
-                        | "podtemplates"
-                        | "resourcequotas"
-                        | "serviceaccounts"
-                        | "services"
-                ),
-                "storage.k8s.io" => self.plural != "csistoragecapacities",
-                group => group == "resource.k8s.io",
-            }
     }
 
     /// Whether an update may leave out the version that it was made for.

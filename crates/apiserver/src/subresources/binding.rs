@@ -31,8 +31,8 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
     let node = check(&binding, target)?.to_owned();
     // With what admission has put into it.
     let admitted = admitted(server, context, target, binding.clone(), parameters.dry_run).await?;
-    let (binding, node, parameters) = (&admitted, node.as_str(), &parameters);
-    let change = |old: Arc<Object>| async move { bound(server, target, &old, binding, node, parameters) };
+    let (binding, node) = (&admitted, node.as_str());
+    let change = |old: Arc<Object>| async move { bound(target, &old, binding, node) };
     let options = context.write_options(parameters.dry_run);
     server.registry.update(&endpoint.stored, target.namespace, target.name, options, change).await?;
     respond::status(context, StatusCode::CREATED, &Status::success(None))
@@ -51,14 +51,8 @@ fn check<'a>(binding: &'a Value, target: Target<'_>) -> Result<&'a str, Status> 
     if errors.is_empty() { Ok(node) } else { Err(Status::invalid("", "Binding", target.name, errors)) }
 }
 
-fn bound(
-    server: &Server,
-    target: Target<'_>,
-    old: &Object,
-    binding: &Value,
-    node: &str,
-    parameters: &WriteParameters,
-) -> Result<Step, Status> {
+/// The pod on its node. That is no new generation of it, and nobody comes to own a field by it.
+fn bound(target: Target<'_>, old: &Object, binding: &Value, node: &str) -> Result<Step, Status> {
     let conflict = |why: String| Status::conflict("", "pods/binding", target.name, why);
     let version = old.revision().to_string();
     for (field, what, there) in [("uid", "UID", old.uid()), ("resourceVersion", "ResourceVersion", version.as_str())] {
@@ -81,8 +75,6 @@ fn bound(
     new["spec"]["nodeName"] = node.into();
     copy_annotations(&mut new, binding);
     scheduled(&mut new);
-    stamp::bump_generation(&mut new);
-    server.track(target, Some(old.value()), &mut new, parameters);
     Ok(Step::Put(new))
 }
 
@@ -96,7 +88,7 @@ fn copy_annotations(new: &mut Value, binding: &Value) {
 
 /// The condition PodScheduled becomes true, and the node that was only hoped for is forgotten.
 fn scheduled(new: &mut Value) {
-    let condition = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": stamp::now().rfc3339()});
+    let condition = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": stamp::now().rfc3339()});
     if !new["status"]["conditions"].is_array() {
         new["status"]["conditions"] = json!([]);
     }

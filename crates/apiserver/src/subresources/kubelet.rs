@@ -14,7 +14,7 @@ use http::{Request, StatusCode};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use tricorn_admission::Operation;
-use tricorn_meta::{Reason, Status};
+use tricorn_meta::{FieldError, Reason, Status};
 
 /// The kubelet's port where a node does not say another.
 const KUBELET_PORT: u16 = 10250;
@@ -79,10 +79,11 @@ fn container(context: &Context, pod_name: &str, pod: &Value) -> Result<String, S
 const LOG_OPTIONS: [&str; 8] = ["follow", "previous", "sinceSeconds", "sinceTime", "timestamps", "tailLines", "limitBytes", "stream"];
 
 pub(super) async fn log(server: &Server, context: &Context, endpoint: &Endpoint, request: Request<Body>) -> Answer {
+    check_log_options(context)?;
     let (pod, node, container) = locate(server, context, endpoint).await?;
     if node.is_empty() {
         // A pod that is nowhere has written nothing.
-        return Ok(crate::respond::text(http::StatusCode::OK, ""));
+        return http::Response::builder().status(StatusCode::NO_CONTENT).body(Body::empty()).map_err(Status::internal);
     }
     let metadata = &pod["metadata"];
     let (namespace, name) = (metadata["namespace"].as_str().unwrap_or_default(), metadata["name"].as_str().unwrap_or_default());
@@ -90,6 +91,19 @@ pub(super) async fn log(server: &Server, context: &Context, endpoint: &Endpoint,
     let answer = forward(server, kubelet_of(server, &node).await?, &path, request, Some(HEAD_DEADLINE)).await?;
     let code = answer.status();
     if code.is_client_error() || code.is_server_error() { Err(refusal(code, answer.into_body()).await) } else { Ok(answer) }
+}
+
+fn check_log_options(context: &Context) -> Result<(), Status> {
+    let (query, mut errors) = (&context.query, Vec::new());
+    for (name, least, words) in [("tailLines", 0, "or equal to 0"), ("limitBytes", 1, "0"), ("sinceSeconds", 1, "0")] {
+        if let Some(number) = crate::options::number(query, name)?.filter(|number| *number < least) {
+            errors.push(FieldError::invalid(&name.into(), number, format!("must be greater than {words}")));
+        }
+    }
+    if query.get("sinceSeconds").is_some() && query.get("sinceTime").is_some() {
+        errors.push(FieldError::forbidden(&"[]".into(), "at most one of `sinceTime` or `sinceSeconds` may be specified"));
+    }
+    if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "PodLogOptions", &context.info.name, errors)) }
 }
 
 /// What a kubelet says of a log that it cannot show, as a Status.

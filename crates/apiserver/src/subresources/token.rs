@@ -49,7 +49,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
         iat: now,
         nbf: now,
         iss: server.config.issuer.clone(),
-        jti: uuid::Uuid::new_v4().to_string(),
+        jti: stamp::uid(),
         sub: format!("system:serviceaccount:{}:{}", target.namespace, target.name),
         kubernetes: bound,
     };

@@ -23,13 +23,13 @@ const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
-    let options = if bytes.is_empty() { Value::Null } else { body::object(&context.headers, bytes)? };
+    let options = body::delete_options(&context.headers, bytes)?;
     let parameters = DeleteParameters::parse(&context.query, &options)?;
     warn_of_orphans(context, endpoint, &parameters);
     let target = Target::new(endpoint, context);
     let object = delete_object(server, context, target, &parameters).await?;
     let gone = !stamp::is_terminating(object.value()) || stamp::may_vanish(object.value());
-    if gone && !endpoint.returns_deleted() {
+    if gone && !endpoint.resource.returns_deleted() {
         let details = StatusDetails {
             name: target.name.to_owned(),
             group: endpoint.group.clone(),

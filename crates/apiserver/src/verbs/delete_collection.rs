@@ -12,7 +12,6 @@ use crate::respond;
 use crate::selectors;
 use crate::server::Server;
 use futures::StreamExt;
-use serde_json::Value;
 use std::sync::Arc;
 use tricorn_meta::Status;
 use tricorn_registry::{ListQuery, Paged};
@@ -21,7 +20,7 @@ use tricorn_registry::{ListQuery, Paged};
 const PARALLEL: usize = 16;
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<Endpoint>, bytes: &[u8]) -> Answer {
-    let options = if bytes.is_empty() { Value::Null } else { body::object(&context.headers, bytes)? };
+    let options = body::delete_options(&context.headers, bytes)?;
     let parameters = DeleteParameters::parse(&context.query, &options)?;
     warn_of_orphans(context, endpoint, &parameters);
     let list = ListParameters::parse(&context.query, false)?;

@@ -45,7 +45,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
     }
     match (endpoint.group.as_str(), endpoint.plural.as_str()) {
         // What is stored nowhere.
-        ("", "bindings") => return subresources::bind(server, context, request).await,
+        ("", "bindings") => return Box::pin(subresources::bind(server, context, request)).await,
         ("", "componentstatuses") => return components::serve(server, context, endpoint),
         _ => {}
     }
@@ -53,26 +53,12 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
         "get" => get::serve(server, context, endpoint).await,
         "list" => list::serve(server, context, endpoint).await,
         "watch" => watch::serve(server, context, endpoint).await,
-        "create" => {
-            let bytes = body::read(request).await?;
-            create::serve(server, context, endpoint, &bytes).await
-        }
-        "update" => {
-            let bytes = body::read(request).await?;
-            update::serve(server, context, endpoint, &bytes).await
-        }
-        "patch" => {
-            let bytes = body::read(request).await?;
-            patch::serve(server, context, endpoint, &bytes).await
-        }
-        "delete" => {
-            let bytes = body::read(request).await?;
-            delete::serve(server, context, endpoint, &bytes).await
-        }
-        "deletecollection" => {
-            let bytes = body::read(request).await?;
-            delete_collection::serve(server, context, endpoint, &bytes).await
-        }
+        // Boxed, or every read would carry the room that they need.
+        "create" => Box::pin(create::serve(server, context, endpoint, &body::read(request).await?)).await,
+        "update" => Box::pin(update::serve(server, context, endpoint, &body::read(request).await?)).await,
+        "patch" => Box::pin(patch::serve(server, context, endpoint, &body::read(request).await?)).await,
+        "delete" => Box::pin(delete::serve(server, context, endpoint, &body::read(request).await?)).await,
+        "deletecollection" => Box::pin(delete_collection::serve(server, context, endpoint, &body::read(request).await?)).await,
         other => Err(Status::method_not_supported(&endpoint.group, &endpoint.plural, other)),
     }
 }

@@ -12,7 +12,7 @@ use crate::server::Server;
 use crate::stamp;
 use http::StatusCode;
 use serde_json::Value;
-use tricorn_meta::{FieldError, FieldPath, Status};
+use tricorn_meta::{FieldError, FieldPath, GroupVersionKind, Status};
 use tricorn_patch::{json_patch, merge_patch, strategic_merge};
 use tricorn_registry::Object;
 use tricorn_schema::{Mismatch, Node};
@@ -172,6 +172,10 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
 async fn serve_apply(server: &Server, context: &Context, target: Target<'_>, mut applied: Value, parameters: &WriteParameters) -> Answer {
     let endpoint = target.endpoint;
     let named = check_named(target, &applied);
+    let sent = GroupVersionKind::of(&applied);
+    if sent != endpoint.gvk() {
+        return Err(Status::bad_request(format!("invalid object type: {}/{}, Kind={}", sent.group, sent.version, sent.kind)));
+    }
     // Nothing is pruned: a configuration with fields that the kind does not have cannot be applied.
     settle(target, &mut applied)?;
     let applied = &applied;

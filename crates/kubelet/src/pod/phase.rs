@@ -4,6 +4,11 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
 use super::spec::{self, RestartPolicy};
 
+/// Whether there was an earlier instance of a container. The API shows an empty last state where there was none.
+pub fn has_ended_before(status: &ContainerStatus) -> bool {
+    status.last_state.as_ref().is_some_and(|last| last.terminated.is_some())
+}
+
 /// Phase names.
 pub mod names {
     /// Not all containers were started yet.
@@ -37,7 +42,7 @@ impl Count {
         } else if let Some(terminated) = &state.terminated {
             self.stopped += 1;
             self.succeeded += usize::from(terminated.exit_code == 0);
-        } else if status.and_then(|status| status.last_state.as_ref()).is_some_and(|last| last.terminated.is_some()) {
+        } else if status.is_some_and(has_ended_before) {
             self.stopped += 1;
         } else {
             self.waiting += 1;
@@ -58,9 +63,8 @@ pub fn phase(pod: &Pod, init: &[ContainerStatus], main: &[ContainerStatus], over
         let terminated = state.and_then(|state| state.terminated.as_ref());
         match (sidecar, terminated) {
             (true, _) => {
-                pending_init |= !status
-                    .as_ref()
-                    .is_some_and(|status| status.started == Some(true) || status.last_state.is_some() || terminated.is_some())
+                pending_init |=
+                    !status.as_ref().is_some_and(|status| status.started == Some(true) || has_ended_before(status) || terminated.is_some())
             }
             (false, Some(terminated)) if terminated.exit_code == 0 => {}
             (false, Some(_)) => failed_init = true,

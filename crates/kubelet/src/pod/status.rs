@@ -280,7 +280,8 @@ fn initialized(input: &Input<'_>, status: &PodStatus, phase: &str) -> PodConditi
         return condition("Initialized", true, Some(("PodCompleted", String::new())));
     }
     let begun = status.container_statuses.iter().flatten().any(|status| {
-        status.state.as_ref().is_some_and(|state| state.running.is_some() || state.terminated.is_some()) || status.last_state.is_some()
+        status.state.as_ref().is_some_and(|state| state.running.is_some() || state.terminated.is_some())
+            || super::phase::has_ended_before(status)
     });
     let incomplete: Vec<&str> = input
         .members

@@ -176,16 +176,6 @@ impl FieldSet {
         self.entries.entry(step.into()).or_default()
     }
 
-    /// Walks from the root over the steps that `enter` has something to go on with for, taking each of them out of the set (not what lies below).
-    pub(crate) fn forget_members<T: Copy>(&mut self, at: T, enter: &dyn Fn(T, &str) -> Option<T>) {
-        self.entries.retain(|step, entry| {
-            let Some(below) = enter(at, step) else { return true };
-            entry.member = false;
-            entry.below.forget_members(below, enter);
-            !entry.below.is_empty()
-        });
-    }
-
     /// Adds every step that leads to something in the set.
     pub(crate) fn mark_all_parents(&mut self) {
         self.mark_parents(&mut |_, below| {

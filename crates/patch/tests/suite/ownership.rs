@@ -30,7 +30,9 @@ fn custom_resources_own_their_spec_as_such() {
     let mut new = object(json!({"replicas": 1}));
     let time = at(1);
     let custom = Writer { builtin: false, ..writer("m", &time) };
-    track_update(app(), None, &mut new, &custom);
+    let spec = json!({"type": "object", "properties": {"replicas": {"type": "integer"}}});
+    let kind = Definitions::from_openapi(&json!({"definitions": {"T": {"type": "object", "properties": {"spec": spec}}}}));
+    track_update(kind.node("T").unwrap(), None, &mut new, &custom);
     assert_eq!(fields(&new, "m", "Update"), json!({"f:spec": {".": {}, "f:replicas": {}}}));
 }
 
@@ -83,7 +85,7 @@ fn status_has_an_entry_of_its_own() {
     assert_eq!(entries[1]["subresource"], "status");
     assert_eq!(
         entries[1]["fieldsV1"],
-        json!({"f:status": {"f:conditions": {".": {}, "k:{\"type\":\"Ok\"}": {".": {}, "f:status": {}, "f:type": {}}}, "f:ready": {}}})
+        json!({"f:status": {".": {}, "f:conditions": {".": {}, "k:{\"type\":\"Ok\"}": {".": {}, "f:status": {}, "f:type": {}}}, "f:ready": {}}})
     );
     assert_eq!(entries[0]["fieldsV1"], json!({"f:spec": {"f:replicas": {}}}), "the status subresource does not take the spec");
 }

@@ -80,10 +80,13 @@ fn an_owner_loses_what_changes_in_the_owners_version() {
     let live = created(&scalers);
     // Another goal behind the first is nothing that version 1 knows of.
     let more = scalers.updated(&live, "two", json!([50, 7]));
-    assert_eq!(fields(&more, "one", "Update"), json!({"f:spec": {"f:goal": {}, "f:max": {}}}));
+    assert_eq!(fields(&more, "one", "Update"), json!({"f:spec": {".": {}, "f:goal": {}, "f:max": {}}}));
     assert_eq!(fields(&more, "two", "Update"), json!({"f:spec": {"f:goals": {}}}));
     let other = scalers.updated(&more, "three", json!([60, 7]));
-    assert_eq!((fields(&other, "one", "Update"), fields(&other, "two", "Update")), (json!({"f:spec": {"f:max": {}}}), Value::Null));
+    assert_eq!(
+        (fields(&other, "one", "Update"), fields(&other, "two", "Update")),
+        (json!({"f:spec": {".": {}, "f:max": {}}}), Value::Null)
+    );
     let refused = scalers.applied(Some(&live), "x/v2", json!({"goals": [60]})).unwrap_err();
     assert_eq!(refused, "Apply failed with 1 conflict: conflict with \"one\" using x/v1: .spec.goal");
     assert!(scalers.applied(Some(&live), "x/v2", json!({"goals": [50, 7]})).is_ok());

@@ -10,7 +10,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// The ring keeps at most this many changes.
-const RING_CHANGES: usize = 8192;
+const RING_CHANGES: usize = 4096;
 /// The ring keeps at most about this many bytes of serialized objects, in all encodings, but never fewer changes than `RING_FLOOR`.
 const RING_BYTES: usize = 32 << 20;
 const RING_FLOOR: usize = 64;
@@ -186,9 +186,16 @@ impl State {
                 past.insert(key, change.previous.as_ref());
             }
         }
-        let mut merged: BTreeMap<&Arc<str>, &Arc<Object>> = present.filter(|(key, _)| !past.contains_key(key)).collect();
-        merged.extend(past.into_iter().filter_map(|(key, object)| Some((key, object?))));
-        Some(Box::new(merged.into_values()))
+        // Merged as far as somebody reads: a page of a long list does not pay for all that lies behind it.
+        let (mut present, mut past) = (present.peekable(), past.into_iter().peekable());
+        let merged = std::iter::from_fn(move || match past.next_if(|(then, _)| present.peek().is_none_or(|(now, _)| then <= now)) {
+            Some((key, was)) => {
+                present.next_if(|(now, _)| *now == key);
+                Some(was)
+            }
+            None => present.next().map(|(_, object)| Some(object)),
+        });
+        Some(Box::new(merged.flatten()))
     }
 }
 

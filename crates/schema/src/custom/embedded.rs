@@ -6,16 +6,14 @@ use tricorn_meta::{FieldError, FieldPath, names};
 use crate::kinds::check::At;
 use crate::kinds::metadata;
 
-const EMPTY: &str = "must not be empty";
-
 /// The rules for an object inside of another.
 pub(super) fn check(value: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
     let at = At { value, path: path.clone() };
     for key in ["apiVersion", "kind"] {
         let field = at.get(key);
         match field.value {
-            Value::Null if value.get(key).is_none() => field.required(EMPTY, errors),
-            Value::String(text) if text.is_empty() => field.invalid(EMPTY, errors),
+            Value::Null if value.get(key).is_none() => field.required("", errors),
+            Value::String(text) if text.is_empty() => field.invalid("must not be empty", errors),
             Value::String(text) if key == "apiVersion" && text.matches('/').count() > 1 => {
                 field.invalid(format!("unexpected GroupVersion string: {text}"), errors);
             }

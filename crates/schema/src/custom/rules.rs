@@ -118,7 +118,7 @@ impl Rules {
                     "minProperties",
                     fields.len(),
                     path,
-                    value,
+                    &fields.len().into(),
                     |limit| format!("should have at least {limit} properties"),
                     errors,
                 );
@@ -131,7 +131,15 @@ impl Rules {
                     self.check(&schema["items"], item, lists::counterpart(schema, item, old), &path.index(index), errors);
                 }
                 lists::single(schema, items, old, path, errors);
-                least(schema, "minItems", items.len(), path, value, |limit| format!("should have at least {limit} items"), errors);
+                least(
+                    schema,
+                    "minItems",
+                    items.len(),
+                    path,
+                    &items.len().into(),
+                    |limit| format!("should have at least {limit} items"),
+                    errors,
+                );
                 if let Some(max) = most(schema, "maxItems", items.len()) {
                     errors.push(FieldError::too_many(path, items.len(), max));
                 }
@@ -231,7 +239,7 @@ fn type_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",
-        Value::Number(_) if is_whole(value) => "integer",
+        Value::Number(number) if !number.is_f64() => "integer",
         Value::Number(_) => "number",
         Value::String(_) => "string",
         Value::Array(_) => "array",

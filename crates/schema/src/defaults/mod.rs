@@ -7,16 +7,11 @@ mod table;
 mod workloads;
 
 use serde_json::{Map, Value, json};
-use tricorn_meta::GroupVersionKind;
 use tricorn_meta::json::{list, text};
-
-use crate::{Resource, catalog};
 
 /// Fills the defaults of a kind into an object and brings it into its normal form. Doing it again changes nothing.
 pub fn default(group: &str, kind: &str, object: &mut Value) {
-    if let Some(node) = catalog().kind(&GroupVersionKind::of(object)).and_then(Resource::schema) {
-        crate::normalize(node, object);
-    }
+    crate::normalize_builtin(object);
     before(group, kind, object);
     table::apply(group, kind, object);
     after(group, kind, object);
@@ -76,9 +71,9 @@ fn template_paths(group: &str, kind: &str) -> &'static [&'static str] {
     }
 }
 
-/// Sets a key that is missing or null, or says nothing: to upstream an empty text is the same as none, and templates of charts leave such.
+/// Sets a key that is missing or null. Where an empty text is the same as none, the normal form has none.
 pub(crate) fn missing(map: &mut Map<String, Value>, key: &str, value: impl FnOnce() -> Value) {
-    if map.get(key).is_none_or(|said| said.is_null() || *said == "") {
+    if map.get(key).is_none_or(Value::is_null) {
         map.insert(key.to_owned(), value());
     }
 }
@@ -142,6 +137,9 @@ fn subjects(object: &mut Value) {
 fn definition(object: &mut Value) {
     let Some(names) = object.pointer_mut("/spec/names").and_then(Value::as_object_mut) else { return };
     let kind = names.get("kind").and_then(Value::as_str).unwrap_or_default().to_owned();
+    if kind.is_empty() {
+        return;
+    }
     missing(names, "singular", || Value::from(kind.to_lowercase()));
     missing(names, "listKind", || Value::from(format!("{kind}List")));
 }

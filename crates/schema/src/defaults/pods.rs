@@ -1,7 +1,6 @@
 //! Defaults of pods that depend on other fields.
 
 use serde_json::{Map, Value, json};
-use tricorn_meta::Quantity;
 
 use super::missing;
 use crate::usage::containers_total;
@@ -12,9 +11,7 @@ const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContain
 pub(super) fn spec(spec: &mut Value) {
     for list in CONTAINERS {
         items(spec, list).filter_map(Value::as_object_mut).for_each(pull_policy);
-        items(spec, list).for_each(whole_thousandths);
     }
-    whole_thousandths(spec);
     for volume in items(spec, "volumes") {
         if let Some(map) = volume.as_object_mut().filter(|m| m.len() <= 1 && m.contains_key("name")) {
             map.insert("emptyDir".to_owned(), json!({}));
@@ -24,18 +21,6 @@ pub(super) fn spec(spec: &mut Value) {
         }
     }
     service_account(spec);
-}
-
-/// Resources are asked for in thousandths at the least: whatever is smaller is rounded up.
-fn whole_thousandths(of: &mut Value) {
-    let Some(resources) = of.get_mut("resources").and_then(Value::as_object_mut) else { return };
-    for (_, amount) in resources.values_mut().filter_map(Value::as_object_mut).flatten() {
-        let Some(asked) = Quantity::from_json(amount) else { continue };
-        let rounded = Quantity::from_milli(asked.milli_value());
-        if rounded > asked {
-            *amount = rounded.to_string().into();
-        }
-    }
 }
 
 /// The old and the new name of the field always say the same.
@@ -74,11 +59,13 @@ fn policy_of(image: &str) -> &'static str {
 
 /// Whether the image's name can mean another image tomorrow.
 fn moves(image: &str) -> bool {
-    if image.contains('@') {
-        return false;
-    }
-    let last = image.rsplit('/').next().unwrap_or_default();
-    last.split_once(':').is_none_or(|(_, tag)| tag == "latest")
+    let (named, digest) = image.split_once('@').unwrap_or((image, ""));
+    let last = named.rsplit('/').next().unwrap_or_default();
+    let (name, tag) = last.split_once(':').unwrap_or((last, ""));
+    // What is no image's name has no tag either.
+    let is_name =
+        named.starts_with(char::is_alphanumeric) && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-'));
+    is_name && (tag == "latest" || (tag.is_empty() && digest.is_empty()))
 }
 
 fn host_ports(container: &mut Map<String, Value>) {
@@ -143,19 +130,5 @@ pub(super) fn as_a_whole(pod: &mut Value) {
     }
     for (part, amounts) in [("requests", requests), ("limits", limits)].into_iter().filter(|(_, amounts)| !amounts.is_empty()) {
         pod["spec"]["resources"][part] = amounts.into();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn less_than_a_thousandth_is_rounded_up() {
-        for (asked, expected) in [("333300u", "334m"), ("1n", "1m"), ("250m", "250m"), ("1Gi", "1Gi"), ("16Ei", "16Ei")] {
-            let mut pods = json!({"containers": [{"name": "c", "image": "a", "resources": {"requests": {"cpu": asked}}}]});
-            spec(&mut pods);
-            assert_eq!(pods["containers"][0]["resources"]["requests"]["cpu"], expected, "{asked}");
-        }
     }
 }

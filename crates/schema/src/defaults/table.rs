@@ -1,8 +1,8 @@
 //! Reads and applies `tables/defaults.txt`.
 
-use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use ahash::{HashMap, HashMapExt};
 use serde_json::{Map, Value};
 
 const TABLE: &str = include_str!("../../tables/defaults.txt");
@@ -23,8 +23,8 @@ enum Step {
 #[derive(Debug)]
 enum Action {
     Set(&'static str, Value),
-    /// The same, where 0 says nothing too.
-    SetNumber(&'static str, Value),
+    /// The same, where 0 or an empty text says nothing too.
+    SetZero(&'static str, Value),
     Shape(&'static str),
 }
 
@@ -55,8 +55,10 @@ fn walk(path: &[Step], action: &Action, at: &mut Value) {
                     super::missing(map, key, || value.clone());
                 }
             }
-            Action::SetNumber(key, value) => {
-                if let Some(map) = at.as_object_mut().filter(|map| map.get(*key).is_none_or(|said| said.is_null() || *said == 0)) {
+            Action::SetZero(key, value) => {
+                if let Some(map) =
+                    at.as_object_mut().filter(|map| map.get(*key).is_none_or(|said| said.is_null() || *said == 0 || *said == ""))
+                {
                     map.insert((*key).to_owned(), value.clone());
                 }
             }
@@ -93,7 +95,7 @@ fn parse(table: &'static str) -> Result<HashMap<&'static str, Vec<Rule>>, &'stat
         } else {
             let value = serde_json::from_str(rest).map_err(|_| line)?;
             let (parents, key) = path.rsplit_once('.').unwrap_or(("", path));
-            Rule { path: steps(parents), action: if sign == "=" { Action::Set(key, value) } else { Action::SetNumber(key, value) } }
+            Rule { path: steps(parents), action: if sign == "=" { Action::Set(key, value) } else { Action::SetZero(key, value) } }
         };
         rules.entry(section).or_default().push(rule);
     }
@@ -154,8 +156,10 @@ mod tests {
             }
             let at = at.unwrap_or_else(|| panic!("{section}: no such parent: {:?}", rule.path));
             match &rule.action {
-                Action::Set(key, value) | Action::SetNumber(key, value) => {
+                Action::Set(key, value) | Action::SetZero(key, value) => {
                     let field = at.field(key).unwrap_or_else(|| panic!("{section}: no such field: {:?} {key}", rule.path));
+                    let is_never_missing = field.written() == crate::Written::Always;
+                    assert_eq!(matches!(rule.action, Action::SetZero(..)), is_never_missing, "{section}: {key}: = or ~");
                     let wrong = crate::mismatches(field, value);
                     assert!(wrong.is_empty(), "{section}: {key}: {wrong:?}");
                 }

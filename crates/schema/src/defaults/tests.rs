@@ -4,7 +4,8 @@ use proptest::prelude::*;
 
 #[test]
 fn a_deployment_is_filled_in() {
-    let mut web = json!({"metadata": {"name": "web"}, "spec": {"selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": {"labels": {"a": "b"}},
+    let mut web = json!({"apiVersion": "apps/v1", "kind": "Deployment",
+        "metadata": {"name": "web"}, "spec": {"selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": {"labels": {"a": "b"}},
         "spec": {"serviceAccountName": "sa", "containers": [{"name": "c", "image": "registry:5000/web", "ports": [{"containerPort": 80}],
             "readinessProbe": {"httpGet": {"port": 80}}}], "volumes": [{"name": "v"}, {"name": "s", "secret": {"secretName": "x"}}]}}}});
     default("apps", "Deployment", &mut web);
@@ -49,12 +50,21 @@ fn a_pods_requests_follow_its_limits() {
 }
 
 #[test]
+fn less_than_a_thousandth_is_rounded_up() {
+    for (asked, expected) in [("333300u", "334m"), ("1n", "1m"), ("250m", "250m"), ("1Gi", "1Gi"), ("7Ei", "7Ei")] {
+        let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": [{"resources": {"requests": {"cpu": asked}}}]}});
+        default("", "Pod", &mut pod);
+        assert_eq!(pod["spec"]["containers"][0]["resources"]["requests"]["cpu"], expected, "{asked}");
+    }
+}
+
+#[test]
 fn what_says_nothing_is_filled_in() {
     let probe = json!({"tcpSocket": {"port": 1}, "timeoutSeconds": 0, "periodSeconds": 0, "successThreshold": 1, "failureThreshold": 2});
     let container =
         json!({"name": "c", "image": "a:1", "imagePullPolicy": "", "livenessProbe": probe, "ports": [{"containerPort": 8, "hostPort": 0}]});
     let spec = json!({"hostNetwork": true, "restartPolicy": "", "terminationGracePeriodSeconds": -5, "containers": [container]});
-    let mut pod = json!({"spec": spec});
+    let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": spec});
     default("", "Pod", &mut pod);
     let expected =
         json!({"tcpSocket": {"port": 1}, "timeoutSeconds": 1, "periodSeconds": 10, "successThreshold": 1, "failureThreshold": 2});

@@ -14,7 +14,6 @@ pub(super) fn deployment(object: &mut Value) {
 /// Only a set that names no strategy is given a whole one: beside a type that was named, nothing is made up.
 pub(super) fn stateful_set(object: &mut Value) {
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else { return };
-    missing(spec, "updateStrategy", || json!({}));
     let Some(strategy) = spec.get_mut("updateStrategy").and_then(Value::as_object_mut) else { return };
     if strategy.get("type").and_then(Value::as_str).unwrap_or_default().is_empty() {
         missing(strategy, "rollingUpdate", || json!({}));

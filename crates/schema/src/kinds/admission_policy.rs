@@ -79,7 +79,7 @@ fn policy(spec: &At<'_>, errors: &mut Errors) {
         if name.text().trim().is_empty() {
             name.required("name is not specified", errors);
         } else if !is_identifier(name.text()) {
-            name.invalid("name is not a valid CEL identifier", errors);
+            name.invalid("must be a valid CEL identifier", errors);
         }
         if expression.text().trim().is_empty() {
             expression.required("expression is not specified", errors);

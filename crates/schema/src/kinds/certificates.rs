@@ -146,6 +146,11 @@ pub(super) fn change(at: &At<'_>, before: &At<'_>, part: Option<&str>, errors: &
             certificate.forbidden("updates may not set certificate content", errors);
         } else if !was.is_empty() {
             certificate.forbidden("updates may not modify existing certificate content", errors);
+        } else if !STANDARD
+            .decode(certificate.text())
+            .is_ok_and(|pem| String::from_utf8_lossy(&pem).contains("-----BEGIN CERTIFICATE-----"))
+        {
+            certificate.invalid_as("<certificate data>", "must contain at least one CERTIFICATE PEM block", errors);
         }
     }
 }

@@ -166,7 +166,7 @@ impl<'a> At<'a> {
 
     /// The text must be one of these, where it is given.
     pub fn one_of(&self, supported: &[&str], errors: &mut Errors) {
-        if !self.is_empty() {
+        if self.is_set() {
             self.always_one_of(supported, errors);
         }
     }
@@ -251,7 +251,7 @@ impl<'a> At<'a> {
 
     /// The value must be what it was.
     pub fn unchanged(&self, old: &At<'_>, errors: &mut Errors) {
-        if !same(self.value, old.value) {
+        if self.value != old.value {
             self.invalid("field is immutable", errors);
         }
     }

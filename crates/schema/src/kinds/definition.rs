@@ -77,15 +77,21 @@ fn versions(spec: &At<'_>, errors: &mut Errors) {
         seen.push(name.text());
         stored += i32::from(version.get("storage").flag());
         warning(&version, errors);
+        // Upstream has what all versions agree on in one place, and complains of it there, once.
+        let shared = |key: &str, told: &str| {
+            let own = version.get(key);
+            let is_shared = versions.items().all(|other| other.get(key).value == own.value);
+            if is_shared && own.is_set() { (seen.len() == 1).then(|| own.told_at(spec.path.child(told))) } else { Some(own) }
+        };
         let schema = version.at("schema.openAPIV3Schema");
-        if schema.is_set() {
-            structural::rules(&schema, errors);
-        } else {
-            schema.required("schemas are required", errors);
+        if !schema.is_set() {
+            schema.required("", errors);
+        } else if let Some(validation) = shared("schema", "validation") {
+            structural::rules(&validation.get("openAPIV3Schema"), errors);
         }
-        subresources(&version.get("subresources"), errors);
-        version.get("additionalPrinterColumns").items().for_each(|c| column(&c, errors));
-        fields(&version.get("selectableFields"), &schema, errors);
+        shared("subresources", "subresources").iter().for_each(|at| subresources(at, errors));
+        shared("additionalPrinterColumns", "additionalPrinterColumns").iter().flat_map(At::items).for_each(|at| column(&at, errors));
+        shared("selectableFields", "selectableFields").iter().for_each(|at| fields(at, &schema, errors));
     }
     if twice {
         versions.invalid("must contain unique version names", errors);
@@ -115,6 +121,14 @@ fn warning(version: &At<'_>, errors: &mut Errors) {
         let words = format!("must only contain printable UTF-8 characters; non-printable character found at index {i}");
         warning.invalid(words, errors);
     }
+}
+
+/// The version that a new definition stores in is the first that has been stored in.
+pub(super) fn prepare(definition: &mut serde_json::Value) {
+    let mut versions = At::root(definition).at("spec.versions").items();
+    let stored = versions.find(|version| version.get("storage").flag()).map(|version| version.get("name").value.clone());
+    drop(versions);
+    tricorn_meta::json::set(definition, "status.storedVersions", Vec::from_iter(stored));
 }
 
 fn subresources(at: &At<'_>, errors: &mut Errors) {
@@ -257,7 +271,7 @@ fn conversion(at: &At<'_>, errors: &mut Errors) {
     let config = hook.get("clientConfig").told_at(at.path.child("webhookClientConfig"));
     let versions = hook.get("conversionReviewVersions").told_at(at.path.child("conversionReviewVersions"));
     if strategy.text() != "Webhook" {
-        for at in [&config, &versions].into_iter().filter(|at| !at.is_empty()) {
+        for at in [&config, &versions].into_iter().filter(|at| at.is_set()) {
             at.forbidden("should not be set when strategy is not set to Webhook", errors);
         }
         return;

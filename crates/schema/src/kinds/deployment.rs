@@ -15,7 +15,7 @@ pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
         spec.get(key).not_negative(errors);
     }
     let deadline = spec.get("progressDeadlineSeconds");
-    if deadline.int().is_some_and(|d| d >= 0 && d <= spec.get("minReadySeconds").int().unwrap_or(0)) {
+    if deadline.int().is_some_and(|d| d <= spec.get("minReadySeconds").int().unwrap_or(0)) {
         deadline.invalid("must be greater than minReadySeconds", errors);
     }
 }

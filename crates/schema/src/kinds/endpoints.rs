@@ -124,9 +124,6 @@ fn ports(list: &At<'_>, errors: &mut Errors) {
         name.maybe_named(names::dns1123_label, errors);
         name.unique(&mut seen, errors);
         port.get("protocol").required_one_of(&PROTOCOLS, errors);
-        if let Some(number) = port.get("port").int() {
-            names::port_number(number).into_iter().for_each(|wrong| port.get("port").invalid(wrong, errors));
-        }
         if port.get("appProtocol").is_set() {
             port.get("appProtocol").named(names::qualified_name, errors);
         }

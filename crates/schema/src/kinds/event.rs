@@ -3,20 +3,15 @@
 
 use tricorn_meta::{FieldPath, names};
 
-use super::check::{At, Errors, same};
+use super::check::{At, Errors};
 
 /// The most bytes of an instance, an action or a reason.
 const WORD_MAX_BYTES: usize = 128;
 /// The most bytes of a message.
 const NOTE_MAX_BYTES: usize = 1024;
 
-/// Upstream complains about the controller under the name that the newer API has for it.
-fn controller<'a>(at: &At<'a>) -> At<'a> {
-    at.get("reportingComponent").told_at(FieldPath::new("reportingController"))
-}
-
 /// The rules for an event, whichever API it came through. Only one that has an `eventTime` has the newer fields.
-pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
+pub(super) fn rules(group: &str, at: &At<'_>, errors: &mut Errors) {
     let (about, namespace) = (at.at("involvedObject.namespace"), at.at("metadata.namespace").text());
     let dated = at.get("eventTime").is_set();
     let fits = match (about.text(), dated) {
@@ -29,8 +24,10 @@ pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
         about.invalid_as(about.text(), "does not match event.namespace", errors);
     }
     if dated {
-        controller(at).need(errors);
-        controller(at).named(names::qualified_name, errors);
+        let name = if group.is_empty() { "reportingComponent" } else { "reportingController" };
+        let controller = at.get("reportingComponent").told_at(FieldPath::new(name));
+        controller.need(errors);
+        controller.named(names::qualified_name, errors);
         for (key, required, max) in [
             ("reportingInstance", true, WORD_MAX_BYTES),
             ("action", true, WORD_MAX_BYTES),
@@ -84,7 +81,7 @@ fn series(at: &At<'_>, errors: &mut Errors) {
 
 /// The newer API lets nothing of an event change but how often it happened: what happened stays.
 pub(super) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
-    if !same(at.get("series").value, before.get("series").value) {
+    if at.get("series").value != before.get("series").value {
         series(at, errors);
     }
     for key in [
@@ -103,5 +100,5 @@ pub(super) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
     ] {
         at.get(key).unchanged(&before.get(key), errors);
     }
-    controller(at).unchanged(&before.get("reportingComponent"), errors);
+    at.get("reportingComponent").told_at(FieldPath::new("reportingController")).unchanged(&before.get("reportingComponent"), errors);
 }

@@ -1,7 +1,7 @@
 //! Jobs.
 
 use serde_json::{Map, Value, json};
-use tricorn_meta::json::{ensure_object, flag, int, text};
+use tricorn_meta::json::{ensure_object, flag, text};
 use tricorn_meta::{FieldError, LabelSelector, Timestamp, names};
 
 use super::check::{At, Errors, same};
@@ -21,7 +21,7 @@ pub(super) fn prepare(job: &mut Value) {
         return;
     }
     let (uid, name) = (text(job, "metadata.uid").to_owned(), text(job, "metadata.name").to_owned());
-    if uid.is_empty() || int(job, "spec.completions") == Some(-1) {
+    if uid.is_empty() {
         return;
     }
     if let Some(labels) = ensure_object(job, "spec.template.metadata.labels") {
@@ -29,6 +29,9 @@ pub(super) fn prepare(job: &mut Value) {
         for (key, value) in own_labels(&uid, &name).into_iter().filter(|(_, value)| !value.is_empty()) {
             labels.entry(key).or_insert_with(|| json!(value));
         }
+    }
+    if job["metadata"].get("labels").is_none() {
+        job["metadata"]["labels"] = job["spec"]["template"]["metadata"]["labels"].clone();
     }
     if let Some(labels) = ensure_object(job, "spec.selector.matchLabels") {
         labels.entry(UID_LABEL).or_insert_with(|| json!(uid));

@@ -17,9 +17,7 @@ fn name_rule(group: &str, kind: &str) -> NameRule {
     match (group, kind) {
         ("", "Namespace" | "Service") | ("apps", "StatefulSet") => names::dns1123_label,
         ("rbac.authorization.k8s.io" | "apiregistration.k8s.io", _) => names::path_segment,
-        ("certificates.k8s.io", "CertificateSigningRequest") | ("policy", "PodDisruptionBudget") | ("" | "events.k8s.io", "Event") => {
-            names::path_segment
-        }
+        ("certificates.k8s.io", "CertificateSigningRequest") | ("policy", "PodDisruptionBudget") | ("", "Event") => names::path_segment,
         ("batch", "CronJob") => |name| {
             let mut wrong = names::dns1123_subdomain(name);
             if name.len() > 52 {
@@ -114,20 +112,17 @@ fn standard(at: &At<'_>, ours: bool, errors: &mut Errors) {
     }
 }
 
-/// Groups that hold kinds of the cluster's own, and nobody else's.
-const OURS: [&str; 16] = [
+/// The groups in which upstream holds finalizers to that rule.
+const OURS: [&str; 13] = [
     "",
     "apps",
     "autoscaling",
     "batch",
     "certificates.k8s.io",
-    "coordination.k8s.io",
     "discovery.k8s.io",
     "events.k8s.io",
     "flowcontrol.apiserver.k8s.io",
     "networking.k8s.io",
-    "node.k8s.io",
-    "policy",
     "rbac.authorization.k8s.io",
     "resource.k8s.io",
     "scheduling.k8s.io",

@@ -8,6 +8,7 @@ mod api_service;
 mod autoscaling;
 mod certificates;
 pub(crate) mod check;
+mod conditions;
 mod configuration;
 mod core;
 mod cron_job;
@@ -122,6 +123,13 @@ fn part_rules(group: &str, kind: &str, part: &str, at: &At<'_>, before: &At<'_>,
             for key in ["currentReplicas", "desiredReplicas", "disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"] {
                 at.get("status").get(key).not_negative(errors);
             }
+            if group == "policy" {
+                conditions::rules(&at.at("status.conditions"), errors);
+            }
+        }
+        ("admissionregistration.k8s.io", _, "status") => {
+            conditions::rules(&at.at("status.conditions"), errors);
+            at.at("status.typeChecking.expressionWarnings").items().for_each(|one| one.needs(&["fieldRef", "warning"], errors));
         }
         ("", "PersistentVolumeClaim", "status") => volume::claim::status(at, errors),
         ("storage.k8s.io", "VolumeAttachment", "status") => storage::status(&at.get("status"), errors),
@@ -143,7 +151,7 @@ fn object_rules(group: &str, kind: &str, at: &At<'_>, errors: &mut Errors) {
         ("batch", "CronJob") => cron_job::rules(at, errors),
         ("", "Service") => service::rules(at, errors),
         ("", "ConfigMap" | "Secret" | "Namespace" | "Binding") => core::rules(kind, at, errors),
-        ("" | "events.k8s.io", "Event") => event::rules(at, errors),
+        ("" | "events.k8s.io", "Event") => event::rules(group, at, errors),
         ("", "Node") => node::rules(at, errors),
         ("", "LimitRange") => quota::limit_range(at, errors),
         ("", "ResourceQuota") => quota::quota(at, errors),

@@ -12,15 +12,15 @@ use super::metadata;
 pub(super) fn prepare(service: &mut Value) {
     let (kind, address) = (text(service, "spec.type").to_owned(), text(service, "spec.clusterIP").to_owned());
     let Some(spec) = service.get_mut("spec").and_then(Value::as_object_mut) else { return };
+    if !address.is_empty() {
+        spec.entry("clusterIPs").or_insert_with(|| json!([address]));
+    }
     if kind == "ExternalName" {
         return;
     }
     spec.entry("ipFamilyPolicy").or_insert_with(|| json!("SingleStack"));
     let family = if address.contains(':') { "IPv6" } else { "IPv4" };
     spec.entry("ipFamilies").or_insert_with(|| json!([family]));
-    if !address.is_empty() {
-        spec.entry("clusterIPs").or_insert_with(|| json!([address]));
-    }
 }
 
 /// What was allocated stays where the writer says nothing of it, and goes where the new type has none.

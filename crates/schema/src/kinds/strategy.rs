@@ -6,7 +6,7 @@ use tricorn_meta::Timestamp;
 use tricorn_meta::json::{ensure_object, get, int, remove, set};
 
 use super::check::same;
-use super::{certificates, core, job, node, pod, service, volume, workload};
+use super::{certificates, core, definition, job, node, pod, service, volume, workload};
 
 /// Kinds whose status is written through the `status` subresource alone, and the status a new object begins with.
 fn first_status(group: &str, kind: &str) -> Option<Value> {
@@ -20,7 +20,7 @@ fn first_status(group: &str, kind: &str) -> Option<Value> {
             json!({"currentNumberScheduled": 0, "numberMisscheduled": 0, "desiredNumberScheduled": 0, "numberReady": 0})
         }
         ("policy", "PodDisruptionBudget") => json!({"disruptionsAllowed": 0, "currentHealthy": 0, "desiredHealthy": 0, "expectedPods": 0}),
-        ("autoscaling", "HorizontalPodAutoscaler") => json!({"currentReplicas": 0, "desiredReplicas": 0}),
+        ("autoscaling", "HorizontalPodAutoscaler") => json!({"desiredReplicas": 0}),
         ("storage.k8s.io", "VolumeAttachment") => json!({"attached": false}),
         ("", "ResourceQuota" | "Pod" | "Node")
         | ("apps", "Deployment")
@@ -73,8 +73,6 @@ pub fn prepare_for_create(group: &str, kind: &str, object: &mut Value) {
     }
     if has_generation(group, kind) {
         set(object, "metadata.generation", 1);
-    } else {
-        remove(object, "metadata.generation");
     }
     match (group, kind) {
         ("", "Namespace") => core::namespace_finalizer(object),
@@ -86,6 +84,7 @@ pub fn prepare_for_create(group: &str, kind: &str, object: &mut Value) {
         ("", "PersistentVolumeClaim") => volume::claim::prepare(object, &Value::Null),
         ("apps", "DaemonSet") => workload::count_templates(object, None),
         ("batch", "Job") => job::prepare(object),
+        ("apiextensions.k8s.io", "CustomResourceDefinition") => definition::prepare(object),
         _ => {}
     }
 }

@@ -11,9 +11,9 @@ const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "st
 pub(super) fn rules(schema: &At<'_>, errors: &mut Errors) {
     let found = errors.len();
     let kind = schema.get("type");
-    if kind.is_empty() {
+    if kind.is_empty() && !schema.get("x-kubernetes-preserve-unknown-fields").flag() {
         kind.required("must not be empty at the root", errors);
-    } else if kind.text() != "object" {
+    } else if !kind.is_empty() && kind.text() != "object" {
         kind.invalid("must be object at the root", errors);
     }
     if schema.get("nullable").flag() {

@@ -81,11 +81,7 @@ fn url(at: &At<'_>, errors: &mut Errors) {
 }
 
 fn service(at: &At<'_>, errors: &mut Errors) {
-    for (key, words) in [("name", "service name is required"), ("namespace", "service namespace is required")] {
-        if at.get(key).is_empty() {
-            at.get(key).required(words, errors);
-        }
-    }
+    at.needs(&["name", "namespace"], errors);
     let (port, path) = (at.get("port"), at.get("path"));
     if port.int().is_some_and(|n| !names::port_number(n).is_empty()) {
         port.invalid("port is not valid: must be between 1 and 65535, inclusive", errors);

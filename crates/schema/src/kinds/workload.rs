@@ -23,6 +23,8 @@ pub(super) fn selector(spec: &At<'_>, kind: &str, errors: &mut Errors) {
         return;
     }
     match LabelSelector::from_json(selector.value) {
+        Err(_) if kind == "daemonset" => {}
+        Err(_) if kind == "statefulset" => selector.invalid("", errors),
         Err(_) => selector.invalid("invalid label selector", errors),
         Ok(parsed) if !parsed.matches_object(spec.get("template").value) => mismatch(spec, errors),
         Ok(_) => {}
@@ -246,18 +248,23 @@ pub(super) fn status(kind: &str, status: &At<'_>, before: &At<'_>, errors: &mut 
     ];
     COUNTS.iter().for_each(|key| status.get(key).not_negative(errors));
     let number = |key: &str| status.get(key).int().unwrap_or(0);
-    for key in ["updatedReplicas", "fullyLabeledReplicas", "currentReplicas", "readyReplicas", "availableReplicas"] {
+    let own: &[&str] = match kind {
+        "Deployment" => &["updatedReplicas"],
+        "StatefulSet" => &["updatedReplicas", "currentReplicas"],
+        _ => &["fullyLabeledReplicas"],
+    };
+    for key in own.iter().copied().chain(["readyReplicas", "availableReplicas"]) {
         if number(key) > number("replicas") {
-            status.get(key).invalid("cannot be greater than status.replicas", errors);
+            status.get(key).invalid_as(number(key), "cannot be greater than status.replicas", errors);
         }
     }
     if number("availableReplicas") > number("readyReplicas") {
         let words =
             if kind == "StatefulSet" { "cannot be greater than status.readyReplicas" } else { "cannot be greater than readyReplicas" };
-        status.get("availableReplicas").invalid(words, errors);
+        status.get("availableReplicas").invalid_as(number("availableReplicas"), words, errors);
     }
     let (collisions, collisions_before) = (status.get("collisionCount"), before.get("collisionCount"));
-    if collisions.int().unwrap_or(0) < collisions_before.int().unwrap_or(0) {
+    if collisions_before.int().is_some_and(|before| collisions.int().unwrap_or(0) < before) {
         collisions.invalid("cannot be decremented", errors);
     }
     collisions.not_negative(errors);

@@ -33,6 +33,7 @@ fn path_item(out: &mut Message, item: &Value) {
 
 fn operation(out: &mut Message, of: &Value) {
     out.text(3, of.get("description"));
+    items(of.get("tags")).for_each(|tag| out.text(1, Some(tag)));
     out.text(5, of.get("operationId"));
     parameters(out, 6, of);
     if let Some(body) = of.get("requestBody") {

@@ -280,18 +280,6 @@ fn what_does_not_fit_is_said_by_name() {
     assert!(encode(&json!(["no", "object"])).is_err());
 }
 
-/// Fields of the API that the table has no tags for: they are newer than its source. Objects that have them lose them in protobuf.
-const WITHOUT_TAG: [&str; 8] = [
-    "core.v1.PodSpec.schedulingGroup",
-    "core.v1.ResourceHealth.message",
-    "core.v1.VolumeMountStatus.volumeStatus",
-    "resource.v1.Device.nodeAllocatableResourceMappings",
-    "resource.v1.DeviceAttribute.bools",
-    "resource.v1.DeviceAttribute.ints",
-    "resource.v1.DeviceAttribute.strings",
-    "resource.v1.DeviceAttribute.versions",
-];
-
 fn names_of(message: &Message, out: &mut Vec<&'static str>) {
     for field in message.fields() {
         match field.of {
@@ -302,7 +290,7 @@ fn names_of(message: &Message, out: &mut Vec<&'static str>) {
 }
 
 #[test]
-fn nearly_every_field_of_the_api_has_a_tag() {
+fn every_field_of_the_api_has_a_tag() {
     let mut without = Vec::new();
     for message in table().messages().iter().filter(|message| message.form == Form::Object) {
         let Some(node) = definitions().node(message.name).filter(|node: &Node<'_>| node.kind() == Kind::Object) else { continue };
@@ -311,8 +299,7 @@ fn nearly_every_field_of_the_api_has_a_tag() {
         let name = message.name.trim_start_matches("io.k8s.api.");
         without.extend(node.field_names().filter(|field| !known.contains(field)).map(|field| format!("{name}.{field}")));
     }
-    without.sort();
-    assert_eq!(without, WITHOUT_TAG);
+    assert!(without.is_empty(), "{without:?}");
 }
 
 proptest! {

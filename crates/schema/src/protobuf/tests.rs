@@ -302,7 +302,7 @@ fn what_is_posted_beside_objects() {
     );
     let scale = k8s_pb::api::autoscaling::v1::ScaleSpec { replicas: Some(0) };
     let scale = k8s_pb::api::autoscaling::v1::Scale { metadata: named("d"), spec: Some(scale), status: None };
-    assert_eq!(sent("autoscaling/v1", "Scale", &scale)["spec"], json!({"replicas": 0}));
+    assert_eq!(sent("autoscaling/v1", "Scale", &scale)["spec"], json!({}));
     let revision = apps::v1::ControllerRevision {
         metadata: None,
         data: Some(RawExtension { raw: Some(br#"{"spec":{}}"#.to_vec()) }),

@@ -1,19 +1,16 @@
 //! Generates `crates/schema/tables/protobuf`: which tag of which message is which field of the JSON. Tags and types come from the crate
 //! `k8s-pb`, names from our own schema graph: a field is found there by its name without case and separators.
 
-mod facts;
+mod later;
 mod source;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write as _;
 
 use anyhow::{Context, Result, bail, ensure};
-use tricorn_schema::{Kind, Node, catalog, definition_name, definitions};
+use tricorn_schema::{Kind, Node, Written, catalog, definition_name, definitions};
 
 use source::{Field, Messages, Shape, Type};
-
-/// The table, from the root of the workspace.
-const TABLE: &str = "crates/schema/tables/protobuf";
 
 /// What the table says about itself.
 const HEAD: &str = "\
@@ -58,10 +55,10 @@ const ANSWERS: &[&str] = &[
     "apimachinery.pkg.apis.meta.v1.Status",
 ];
 
-/// Writes the table, or with `check` only says whether it is what would be written.
-pub fn run(check: bool) -> Result<()> {
+/// The table.
+pub fn table() -> Result<String> {
     let mut messages = source::read()?;
-    facts::add_later(&mut messages);
+    later::add(&mut messages);
     let mut maker = Maker::new(&messages);
     for resource in catalog().resources() {
         maker.root(&resource.definition)?;
@@ -77,13 +74,7 @@ pub fn run(check: bool) -> Result<()> {
     for remark in &maker.remarks {
         eprintln!("schema-tables: {remark}");
     }
-    let made = format!("{HEAD}{}", maker.finish());
-    if !check {
-        return std::fs::write(TABLE, made).with_context(|| format!("write {TABLE}"));
-    }
-    let there = std::fs::read_to_string(TABLE).unwrap_or_default();
-    ensure!(there == made, "{TABLE} is not what k8s-pb says: run `cargo xtask schema-tables`");
-    Ok(())
+    Ok(format!("{HEAD}{}", maker.finish()))
 }
 
 /// Collects the lines of the table, beginning with what can be a body.
@@ -173,9 +164,8 @@ impl<'a> Maker<'a> {
         match (found.as_slice(), &field.of) {
             ([json], _) => {
                 let inner = node.field(json).context("a field that was just there")?;
-                let required = node.required().iter().any(|name| &**name == *json);
                 let mut word = self.word(field, Some(inner), owner)?;
-                if field.shape == Shape::One && omits_zero(owner, json, required, &word) {
+                if field.shape == Shape::One && inner.written() == Written::Nonzero {
                     word.push('?');
                 }
                 Ok(Some(((*json).to_owned(), word)))
@@ -227,21 +217,6 @@ fn shaped(shape: Shape, word: &str) -> String {
         Shape::One => word.to_owned(),
         Shape::List => format!("[{word}]"),
         Shape::Map => format!("{{{word}}}"),
-    }
-}
-
-/// Whether JSON leaves the field out when it is zero. What has to be there has no `omitempty`. Of what may be missing, texts are seldom
-/// behind pointers, numbers and booleans often: so each time the fewer are listed, and what is not known keeps its zeros.
-fn omits_zero(owner: &str, json: &str, required: bool, word: &str) -> bool {
-    let short = owner.rsplit('.').next().unwrap_or_default();
-    let of_owner = |entry: &&str| {
-        entry.strip_prefix(short).and_then(|rest| rest.strip_prefix('.')).is_some_and(|fields| fields.split(',').any(|f| f == json))
-    };
-    match word {
-        _ if required => false,
-        "string" | "bytes" => !facts::POINTERS.iter().any(&of_owner),
-        "bool" | "int32" | "int64" => facts::PLAIN.iter().any(of_owner),
-        _ => false,
     }
 }
 

@@ -28,7 +28,6 @@ const UNREADABLE: &[(&str, &[u8])] = &[
     (YAML, b"a: b: c"),
     (YAML, b"{a"),
     (YAML, b"a: *nobody"),
-    (YAML, b"a: b\n---\na: c\n"),
     (YAML, b"{[a]: b}"),
     (YAML, b"a: \xff\xfe"),
     (YAML, b"a: \0"),

@@ -79,7 +79,7 @@ pub async fn custom(api: &Api, case: &Case) {
         &bare,
         422,
         "Invalid",
-        "spec.cargo.apiVersion: Required value: must not be empty",
+        "spec.cargo.apiVersion: Required value",
     );
 
     // A definition that asks for more, of objects that were there before it did.

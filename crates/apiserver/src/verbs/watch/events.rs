@@ -85,6 +85,10 @@ impl Events {
                 encoded::event(encoding, kind.as_str(), &self.shown, object.body(), out);
                 Ok(())
             }
+            (Encoding::Json, View::Metadata(meta)) => {
+                encoded::event(encoding, kind.as_str(), &self.shown, respond::partial_text(object, meta).as_bytes(), out);
+                Ok(())
+            }
             (Encoding::Protobuf | Encoding::Cbor, _) => {
                 let item = encoded::item(&self.endpoint, self.form, object)?;
                 encoded::event(encoding, kind.as_str(), &self.shown, &item, out);

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use serde_json::{Value, json};
 use tricorn_meta::Status;
 use tricorn_patch::{FieldSet, Writer, apply, reset_fields, track_update};
-use tricorn_schema::{Definitions, Node};
+use tricorn_schema::{Definitions, Node, Written};
 
 /// The type `App`: a Deployment cut down to one of each kind of list and map.
 pub fn app() -> Node<'static> {
@@ -13,23 +13,28 @@ pub fn app() -> Node<'static> {
     let text = json!({"type": "string"});
     let map = json!({"type": "object", "additionalProperties": text});
     let definitions = DEFINITIONS.get_or_init(|| {
-        Definitions::from_openapi(&json!({"definitions": {
+        let mut all = Definitions::from_openapi(&json!({"definitions": {
             "App": {"type": "object", "properties": {"apiVersion": text, "kind": text, "metadata": {"$ref": "#/definitions/Meta"},
-                "spec": {"type": "object", "properties": {
-                    "replicas": {"type": "integer"}, "paused": {"type": "boolean"},
-                    "selector": {"type": "object", "x-kubernetes-map-type": "atomic", "properties": {"matchLabels": map}},
-                    "args": {"type": "array", "items": text, "x-kubernetes-list-type": "atomic"},
-                    "containers": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"], "items": {"$ref": "#/definitions/Container"}},
-                    "strategy": {"type": "object", "properties": {"type": text, "rolling": {"type": "object", "properties": {"surge": {"x-kubernetes-int-or-string": true}}}}}}},
+                "spec": {"$ref": "#/definitions/Spec"},
                 "status": {"type": "object", "properties": {"ready": {"type": "integer"},
                     "conditions": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["type"],
                         "items": {"type": "object", "properties": {"type": text, "status": text}}}}}}},
+            "Spec": {"type": "object", "properties": {
+                "replicas": {"type": "integer"}, "paused": {"type": "boolean"},
+                "selector": {"type": "object", "x-kubernetes-map-type": "atomic", "properties": {"matchLabels": map}},
+                "args": {"type": "array", "items": text, "x-kubernetes-list-type": "atomic"},
+                "containers": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"], "items": {"$ref": "#/definitions/Container"}},
+                "strategy": {"type": "object", "properties": {"type": text, "rolling": {"type": "object", "properties": {"surge": {"x-kubernetes-int-or-string": true}}}}}}},
             "Meta": {"type": "object", "properties": {"name": text, "namespace": text, "uid": text, "resourceVersion": text, "labels": map, "annotations": map,
                 "finalizers": {"type": "array", "items": text, "x-kubernetes-list-type": "set"},
                 "managedFields": {"type": "array", "items": {"type": "object"}}}},
             "Container": {"type": "object", "properties": {"name": text, "image": text, "resources": {"type": "object", "properties": {"limits": map}},
                 "ports": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["port", "protocol"],
-                    "items": {"type": "object", "properties": {"port": {"type": "integer"}, "protocol": {"type": "string", "default": "TCP"}, "name": text}}}}}}}))
+                    "items": {"type": "object", "properties": {"port": {"type": "integer"}, "protocol": {"type": "string", "default": "TCP"}, "name": text}}}}}}}));
+        all.set_written("App", "spec", Written::Always);
+        all.set_written("Spec", "strategy", Written::Always);
+        all.set_written("Spec", "containers", Written::OrNull);
+        all
     });
     definitions.node("App").unwrap()
 }

@@ -23,7 +23,7 @@ fn each_rule_is_told_in_its_words() {
         (json!({"maxLength": 1}), json!("ab"), "spec: Too long: may not be more than 1 "),
         (json!({"minLength": 1}), json!(""), "spec: Invalid value: \"\": spec in body should be at least 1 chars long"),
         (json!({"maxItems": 1}), json!([1, 2]), "spec: Too many: 2: must have at most 1 item"),
-        (json!({"minItems": 1}), json!([]), "spec: Invalid value: []: spec in body should have at least 1 items"),
+        (json!({"minItems": 1}), json!([]), "spec: Invalid value: 0: spec in body should have at least 1 items"),
         (json!({"minimum": 1}), json!(0), "spec: Invalid value: 0: spec in body should be greater than or equal to 1"),
         (json!({"minimum": 1, "exclusiveMinimum": true}), json!(1), "spec: Invalid value: 1: spec in body should be greater than 1"),
         (json!({"maximum": 1}), json!(2), "spec: Invalid value: 2: spec in body should be less than or equal to 1"),
@@ -101,7 +101,7 @@ fn objects_inside_of_others_are_whole() {
     let schema = json!({"type": "object", "x-kubernetes-embedded-resource": true});
     for (value, expected) in [
         (json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "n"}}), ""),
-        (json!({"kind": "Pod"}), "spec.apiVersion: Required value: must not be empty"),
+        (json!({"kind": "Pod"}), "spec.apiVersion: Required value"),
         (json!({"apiVersion": "v1", "kind": ""}), "spec.kind: Invalid value: \"\": must not be empty"),
         (json!({"apiVersion": "a/b/c", "kind": "Pod"}), "spec.apiVersion: Invalid value: \"a/b/c\": unexpected GroupVersion string: a/b/c"),
         (json!({"apiVersion": "v1", "kind": 1}), "spec.kind: Invalid value: 1: must be a string"),

@@ -1,12 +1,12 @@
 //! What is told of a claim: who uses it, which devices it was given, and how these are.
 
-use tricorn_meta::{FieldError, names};
+use tricorn_meta::names;
 
 use super::{binding_conditions, bounded, object, opaque, pool, reference, references, requested, text_of, toleration, unique};
 use crate::kinds::addresses::{block, without_zeros};
 use crate::kinds::check::{At, Errors};
 use crate::kinds::pod::scheduling;
-use crate::kinds::volume;
+use crate::kinds::{conditions, volume};
 
 const RESERVED_MAX: usize = 256;
 const RESULTS_MAX: usize = 32;
@@ -99,7 +99,7 @@ fn device(at: &At<'_>, given: &[String], errors: &mut Errors) {
         at.invalid_as(identity(at), "must be an allocated device in the claim", errors);
     }
     at.get("conditions").at_most_items(CONDITIONS_MAX, errors);
-    conditions(&at.get("conditions"), errors);
+    conditions::rules(&at.get("conditions"), errors);
     if at.get("data").is_set() {
         object(&at.get("data"), errors);
     }
@@ -125,41 +125,4 @@ fn interface_address(at: &At<'_>, errors: &mut Errors) {
     if canonical != text {
         at.invalid(format!("must be in canonical form ({canonical:?})"), errors);
     }
-}
-
-const REASON_MAX_BYTES: usize = 1024;
-const MESSAGE_MAX_BYTES: usize = 32 * 1024;
-const REASON: &str = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName',  or 'ReasonA,ReasonB',  or 'ReasonA:ReasonB', regex used for validation is '[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?')";
-
-/// Conditions of the general form.
-fn conditions(list: &At<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
-    for condition in list.items() {
-        let [kind, status, since, reason, message] =
-            ["type", "status", "lastTransitionTime", "reason", "message"].map(|key| condition.get(key));
-        kind.unique(&mut seen, errors);
-        kind.named(names::qualified_name, errors);
-        status.always_one_of(&["False", "True", "Unknown"], errors);
-        let generation = condition.get("observedGeneration");
-        if generation.int().is_some_and(|n| n < 0) {
-            generation.invalid("must be greater than or equal to zero", errors);
-        }
-        if since.is_empty() {
-            since.required("must be set", errors);
-        }
-        if reason.is_empty() {
-            reason.required("must be set", errors);
-        } else if !is_reason(reason.text()) {
-            errors.push(FieldError::invalid(&reason.path, reason.text(), REASON));
-        }
-        reason.at_most_bytes(REASON_MAX_BYTES, errors);
-        message.at_most_bytes(MESSAGE_MAX_BYTES, errors);
-    }
-}
-
-fn is_reason(text: &str) -> bool {
-    let is_word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
-    text.starts_with(|c: char| c.is_ascii_alphabetic())
-        && text.bytes().all(|b| is_word(b) || b == b',' || b == b':')
-        && text.bytes().next_back().is_some_and(is_word)
 }

@@ -35,6 +35,25 @@ pub(in crate::kinds) fn status(new: &At<'_>, old: &At<'_>, errors: &mut Errors) 
     transitions(&now.get("ephemeralContainerStatuses"), &then.get("ephemeralContainerStatuses"), |_, _| false, errors);
     claims(&now.get("resourceClaimStatuses"), &new.at("spec.resourceClaims"), errors);
     addresses(&now, errors);
+    for status in ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"].iter().flat_map(|list| now.get(list).items())
+    {
+        container(&status, errors);
+    }
+}
+
+/// Whom a container runs as, and how its devices are.
+fn container(status: &At<'_>, errors: &mut Errors) {
+    let user = status.at("user.linux");
+    for id in [user.get("uid"), user.get("gid")].into_iter().chain(user.get("supplementalGroups").items()) {
+        id.within(0, i32::MAX.into(), errors);
+    }
+    for allocated in status.get("allocatedResourcesStatus").items() {
+        let mut seen = Vec::new();
+        for resource in allocated.get("resources").items() {
+            resource.get("health").always_one_of(&["Healthy", "Unhealthy", "Unknown"], errors);
+            resource.get("resourceID").unique(&mut seen, errors);
+        }
+    }
 }
 
 /// The generation that something was looked at in.

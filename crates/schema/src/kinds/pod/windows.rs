@@ -10,7 +10,7 @@ pub(super) fn os(spec: &At<'_>, errors: &mut Errors) {
         return;
     }
     match os.get("name").text() {
-        "" => os.get("name").required("cannot be empty", errors),
+        "" => os.get("name").required("", errors),
         "linux" => linux(spec, errors),
         "windows" => windows(spec, errors),
         _ => os.get("name").told_at(os.path).unsupported(&["linux", "windows"], errors),

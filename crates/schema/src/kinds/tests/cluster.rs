@@ -230,7 +230,7 @@ fn events_of_both_apis() {
             json!({"involvedObject": {"namespace": "other"}}),
             "involvedObject.namespace: Invalid value: \"other\": does not match event.namespace",
         ),
-        (json!({"eventTime": "2026-01-01T00:00:00.000000Z"}), "reportingController: Required value"),
+        (json!({"eventTime": "2026-01-01T00:00:00.000000Z"}), "reportingComponent: Required value"),
     ]);
     old.changes(None, &[(json!({}), json!({"reason": "Retold"}), "")]);
     let new = Of::new(

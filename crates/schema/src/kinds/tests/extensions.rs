@@ -14,7 +14,7 @@ fn definitions() {
     let spec = |s: Value| json!({"spec": s});
     let with = |v: Value| json!({"spec": {"versions": [laid(version.clone(), &v)]}});
     let schema = |s: Value| with(json!({"schema": {"openAPIV3Schema": {"properties": {"spec": s}}}}));
-    const SPEC: &str = "spec.versions[0].schema.openAPIV3Schema.properties[spec]";
+    const SPEC: &str = "spec.validation.openAPIV3Schema.properties[spec]";
     let column = |path: &str| with(json!({"additionalPrinterColumns": [{"name": "a", "type": "string", "jsonPath": path}]}));
     let scale = |s: Value| with(json!({"subresources": {"scale": s}}));
     toys.takes(&[
@@ -54,26 +54,26 @@ fn definitions() {
             with(json!({"deprecationWarning": "x"})),
             "spec.versions[0].deprecationWarning: Invalid value: \"x\": can only be set for deprecated versions",
         ),
-        (with(json!({"schema": null})), "spec.versions[0].schema.openAPIV3Schema: Required value: schemas are required"),
+        (with(json!({"schema": null})), "spec.versions[0].schema.openAPIV3Schema: Required value"),
         (
             with(json!({"schema": {"openAPIV3Schema": {"type": "string"}}})),
-            "spec.versions[0].schema.openAPIV3Schema.type: Invalid value: \"string\": must be object at the root",
+            "spec.validation.openAPIV3Schema.type: Invalid value: \"string\": must be object at the root",
         ),
         (
             with(json!({"additionalPrinterColumns": [{"name": "a", "type": "x", "jsonPath": ".a"}]})),
-            "spec.versions[0].additionalPrinterColumns[0].type: Invalid value: \"x\": must be one of boolean,date,integer,number,string",
+            "spec.additionalPrinterColumns[0].type: Invalid value: \"x\": must be one of boolean,date,integer,number,string",
         ),
         (
             with(json!({"subresources": {"scale": {"specReplicasPath": ".a", "statusReplicasPath": ".status.a"}}})),
-            "spec.versions[0].subresources.scale.specReplicasPath: Invalid value: \".a\": should be a json path under .spec",
+            "spec.subresources.scale.specReplicasPath: Invalid value: \".a\": should be a json path under .spec",
         ),
         (
             scale(json!({"specReplicasPath": "spec.a", "statusReplicasPath": ".status.a"})),
-            "spec.versions[0].subresources.scale.specReplicasPath: Invalid value: \"spec.a\": must be a simple json path starting with .",
+            "spec.subresources.scale.specReplicasPath: Invalid value: \"spec.a\": must be a simple json path starting with .",
         ),
         (
             column("$.spec.a"),
-            "spec.versions[0].additionalPrinterColumns[0].JSONPath: Invalid value: \"$.spec.a\": must be a simple json path starting with .",
+            "spec.additionalPrinterColumns[0].JSONPath: Invalid value: \"$.spec.a\": must be a simple json path starting with .",
         ),
         (schema(json!({})), &format!("{SPEC}.type: Required value: must not be empty for specified object fields")),
         (schema(json!({"type": "array"})), &format!("{SPEC}.items: Required value: must be specified")),
@@ -131,7 +131,7 @@ fn definitions() {
         ),
         (
             with(json!({"schema": {"openAPIV3Schema": {"properties": {"metadata": {"type": "object", "properties": {"labels": {"type": "object"}}}}}}})),
-            "spec.versions[0].schema.openAPIV3Schema.properties[metadata]: Forbidden: must not specify anything other than name and generateName",
+            "spec.validation.openAPIV3Schema.properties[metadata]: Forbidden: must not specify anything other than name and generateName",
         ),
         (spec(json!({"preserveUnknownFields": true})), "spec.preserveUnknownFields: Invalid value: true: cannot set to true"),
         (
@@ -184,7 +184,7 @@ fn fields_to_select_by_are_plain_ones_that_the_schema_knows() {
         Of::new("apiextensions.k8s.io", "CustomResourceDefinition", false, toys).created(&json!({}))
     };
     assert_eq!(said(&[".spec.color", ".spec.size", ".spec.tags.any"]), Vec::<String>::new());
-    const WHERE: &str = "spec.versions[0].selectableFields";
+    const WHERE: &str = "spec.selectableFields";
     const TYPES: &str =
         "must point to a field of type string, boolean or integer. Enum string fields and strings with formats are allowed.";
     let cases = [
@@ -299,11 +299,11 @@ fn policies() {
         ),
         (
             spec(json!({"variables": [{"name": "a-b", "expression": "1"}]})),
-            "spec.variables[0].name: Invalid value: \"a-b\": name is not a valid CEL identifier",
+            "spec.variables[0].name: Invalid value: \"a-b\": must be a valid CEL identifier",
         ),
         (
             spec(json!({"variables": [{"name": "namespace", "expression": "1"}]})),
-            "spec.variables[0].name: Invalid value: \"namespace\": name is not a valid CEL identifier",
+            "spec.variables[0].name: Invalid value: \"namespace\": must be a valid CEL identifier",
         ),
         (
             spec(json!({"validations": [{"expression": "true", "reason": "Unauthorized"}]})),

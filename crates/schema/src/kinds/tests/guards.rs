@@ -165,7 +165,12 @@ fn certificates() {
     requests.changes(
         Some("status"),
         &[
-            (json!({}), json!({"status": {"certificate": "YQ=="}}), ""),
+            (json!({}), json!({"status": {"certificate": "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0t"}}), ""),
+            (
+                json!({}),
+                json!({"status": {"certificate": "YQ=="}}),
+                "status.certificate: Invalid value: \"<certificate data>\": must contain",
+            ),
             (json!({}), approved, "status.conditions: Forbidden: updates may not add a condition of type \"Approved\""),
         ],
     );
@@ -322,7 +327,7 @@ fn devices() {
         ),
         (condition(json!({"status": "x"})), "status.devices[0].conditions[0].status: Unsupported value: \"x\""),
         (condition(json!({"reason": "a b"})), "status.devices[0].conditions[0].reason: Invalid value: \"a b\": a condition reason must"),
-        (condition(json!({"lastTransitionTime": null})), "status.devices[0].conditions[0].lastTransitionTime: Required value: must be set"),
+        (condition(json!({"lastTransitionTime": null})), "status.devices[0].conditions[0].lastTransitionTime: Required value"),
     ];
     claims.changes(Some("status"), &rows.map(|(to, expected)| (claim(json!({})), to, expected)));
 }

@@ -102,7 +102,8 @@ fn pod(spec: Value) -> Value {
 }
 
 fn deployment(change: impl FnOnce(&mut Value)) -> Value {
-    let mut web = json!({"metadata": {"name": "web", "namespace": "default"}, "spec": {"selector": {"matchLabels": {"app": "web"}},
+    let mut web = json!({"apiVersion": "apps/v1", "kind": "Deployment",
+        "metadata": {"name": "web", "namespace": "default"}, "spec": {"selector": {"matchLabels": {"app": "web"}},
         "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "web:1"}]}}}});
     change(&mut web);
     crate::defaults::default("apps", "Deployment", &mut web);

@@ -4,7 +4,7 @@ use super::*;
 fn web(kind: &'static str) -> Of {
     let spec = json!({"selector": {"matchLabels": {"app": "web"}},
         "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "web:1"}]}}});
-    Of::new("apps", kind, true, json!({"spec": spec}))
+    Of::new("apps", kind, true, json!({"apiVersion": "apps/v1", "kind": kind, "spec": spec}))
 }
 
 #[test]

@@ -43,6 +43,9 @@ pub fn warnings(group: &str, kind: &str, new: &Value, old: Option<&Value>) -> Ve
             let subsets = at.get("subsets").items().flat_map(|s| ["addresses", "notReadyAddresses"].map(|key| s.get(key)));
             subsets.flat_map(|list| list.items()).for_each(|item| addresses::ip(&item.get("ip"), &mut said));
         }
+        ("discovery.k8s.io", "EndpointSlice") if at.get("addressType").text() == "FQDN" && old.is_none() => {
+            said.push("spec.addressType: FQDN endpoints are deprecated".to_owned());
+        }
         ("discovery.k8s.io", "EndpointSlice") if matches!(at.get("addressType").text(), "IPv4" | "IPv6") => {
             let items = at.get("endpoints").items().flat_map(|endpoint| endpoint.get("addresses").items());
             items.for_each(|item| addresses::ip(&item, &mut said));

@@ -82,6 +82,10 @@ struct PathItem {
     post: Option<Operation>,
     #[prost(message, optional, tag = "7")]
     delete: Option<Operation>,
+    #[prost(message, optional, tag = "8")]
+    options: Option<Operation>,
+    #[prost(message, optional, tag = "9")]
+    head: Option<Operation>,
     #[prost(message, optional, tag = "10")]
     patch: Option<Operation>,
     #[prost(message, repeated, tag = "13")]
@@ -90,6 +94,10 @@ struct PathItem {
 
 #[derive(Clone, PartialEq, Message)]
 struct Operation {
+    #[prost(string, repeated, tag = "1")]
+    tags: Vec<String>,
+    #[prost(string, tag = "5")]
+    id: String,
     #[prost(message, repeated, tag = "6")]
     parameters: Vec<ParameterOrReference>,
     #[prost(message, optional, tag = "7")]
@@ -397,6 +405,8 @@ fn operation(of: &Operation) -> Value {
         all.response_or_reference.iter().map(|one| (one.name.clone(), or_null(one.value.as_ref(), response))).collect()
     };
     let fields = vec![
+        ("tags", json!(of.tags)),
+        ("operationId", json!(of.id)),
         ("parameters", parameters(&of.parameters)),
         ("requestBody", or_null(of.request_body.as_ref(), body)),
         ("responses", or_null(of.responses.as_ref(), responses)),
@@ -405,7 +415,15 @@ fn operation(of: &Operation) -> Value {
 }
 
 fn path_item(item: &PathItem) -> Value {
-    let methods = [("get", &item.get), ("put", &item.put), ("post", &item.post), ("delete", &item.delete), ("patch", &item.patch)];
+    let methods = [
+        ("get", &item.get),
+        ("put", &item.put),
+        ("post", &item.post),
+        ("delete", &item.delete),
+        ("options", &item.options),
+        ("head", &item.head),
+        ("patch", &item.patch),
+    ];
     let mut fields: Vec<(&str, Value)> = methods.into_iter().map(|(name, of)| (name, or_null(of.as_ref(), operation))).collect();
     fields.push(("parameters", parameters(&item.parameters)));
     object(fields, &[])

@@ -1,0 +1,73 @@
+//! Bodies that nobody has read, as when a request is refused at once. In HTTP/1 the next request lies behind such a body: hyper would close the
+//! connection without a word, and a client that sends head and body one after the other, as Python's do, would fail with its next request.
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::header::{CONNECTION, EXPECT, HeaderValue};
+use http::{Request, Response, Version};
+use http_body::{Body as _, Frame, SizeHint};
+use hyper::body::Incoming;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// So much is read for nothing to keep a connection, as Go's servers do, and so long is waited for it.
+const MOST_BYTES: usize = 256 << 10;
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// A body that is handed back if it is dropped before its end.
+struct Lent(Option<(Incoming, oneshot::Sender<Incoming>)>);
+
+/// Where it comes back.
+pub(super) struct Unread {
+    body: oneshot::Receiver<Incoming>,
+    /// The client sends it only when it is asked to.
+    is_held_back: bool,
+}
+
+/// The request for whoever answers it.
+pub(super) fn lend(request: Request<Incoming>) -> (Request<Body>, Option<Unread>) {
+    if request.version() > Version::HTTP_11 || request.body().is_end_stream() {
+        return (request.map(Body::new), None);
+    }
+    let (back, body) = oneshot::channel();
+    let unread = Unread { body, is_held_back: request.headers().contains_key(EXPECT) };
+    (request.map(|body| Body::new(Lent(Some((body, back))))), Some(unread))
+}
+
+impl Unread {
+    /// Reads the rest, or else has the answer say that it is the last one.
+    pub(super) async fn settle(mut self, answer: &mut Response<Body>) {
+        let Ok(rest) = self.body.try_recv() else { return };
+        let read = axum::body::to_bytes(Body::new(rest), MOST_BYTES);
+        if self.is_held_back || !matches!(tokio::time::timeout(PATIENCE, read).await, Ok(Ok(_))) {
+            answer.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
+        }
+    }
+}
+
+impl http_body::Body for Lent {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let frame = self.0.as_mut().map_or(Poll::Ready(None), |(body, _)| Pin::new(body).poll_frame(context));
+        if matches!(frame, Poll::Ready(None)) {
+            self.0 = None;
+        }
+        frame
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.as_ref().map_or(SizeHint::with_exact(0), |(body, _)| body.size_hint())
+    }
+}
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        if let Some((body, back)) = self.0.take() {
+            let _answered_already = back.send(body);
+        }
+    }
+}
