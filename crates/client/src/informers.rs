@@ -38,10 +38,19 @@ impl Informers {
         if let Some(known) = caches.get(&TypeId::of::<K>()).and_then(|any| any.downcast_ref::<Shared<K>>()) {
             return known.clone();
         }
-        let shared = Shared::<K>::new();
+        let shared = self.start::<K>(watcher::Config::default());
         caches.insert(TypeId::of::<K>(), Box::new(shared.clone()));
-        let api = Api::<K>::all(self.inner.client.clone());
-        let feed = shared.clone().feed(api, watcher::Config::default(), self.inner.shutdown.clone());
+        shared
+    }
+
+    /// A cache of the caller's own, of the objects that have this name in their namespaces.
+    pub fn named<K: Kind>(&self, name: &str) -> Shared<K> {
+        self.start(watcher::Config::default().fields(&format!("metadata.name={name}")))
+    }
+
+    fn start<K: Kind>(&self, config: watcher::Config) -> Shared<K> {
+        let shared = Shared::<K>::new();
+        let feed = shared.clone().feed(Api::all(self.inner.client.clone()), config, self.inner.shutdown.clone());
         self.inner.tasks.spawn(feed);
         shared
     }

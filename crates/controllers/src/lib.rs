@@ -7,6 +7,7 @@ mod discovery;
 mod expectations;
 mod hands;
 mod history;
+mod outline;
 mod owners;
 mod pods;
 mod supervise;

@@ -32,7 +32,7 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
     let controller = Arc::new(Controller {
         objects: context.objects("root-ca-certificate-publisher"),
         namespaces: context.informers.of(),
-        maps: context.informers.of(),
+        maps: context.informers.named(NAME),
         ca_pem: context.config.root_ca_pem.clone(),
     });
     controller.namespaces.synced().await;
@@ -41,12 +41,7 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
     let wake = queue.clone();
     controller.namespaces.on_change(move |change| wake.add(Key::of(change.latest().as_ref())));
     let wake = queue.clone();
-    controller.maps.on_change(move |change| {
-        let meta = &change.latest().metadata;
-        if meta.name.as_deref() == Some(NAME) {
-            wake.add(Key::new("", meta.namespace.clone().unwrap_or_default()));
-        }
-    });
+    controller.maps.on_change(move |change| wake.add(Key::new("", Key::of(change.latest().as_ref()).namespace)));
     queue
         .run(WORKERS, context.shutdown.clone(), move |key| {
             let controller = controller.clone();

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kube::core::{DynamicObject, PartialObjectMeta};
 use kube::runtime::watcher;
 use kube::{Api, ResourceExt};
 use parking_lot::{Mutex, RwLock};
@@ -18,6 +17,7 @@ use super::act::Collector;
 use super::graph::{Graph, Identity};
 use crate::context::Context;
 use crate::discovery::{self, Found};
+use crate::outline::Outline;
 use crate::supervise::Failure;
 
 /// Objects that are looked at at a time.
@@ -28,8 +28,6 @@ const SYNC_SECONDS: u64 = 30;
 const GATHER_SECONDS: u64 = 1;
 /// Pause before discovery that failed in part is tried again, in seconds.
 const RETRY_SECONDS: u64 = 30;
-
-type Metadata = PartialObjectMeta<DynamicObject>;
 
 /// Runs the controller until shutdown.
 pub(crate) async fn run(context: Context) -> Result<(), Failure> {
@@ -79,7 +77,7 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
 }
 
 struct Monitor {
-    cache: Shared<Metadata>,
+    cache: Shared<Outline>,
     stop: CancellationToken,
 }
 
@@ -157,7 +155,7 @@ impl Monitors {
     }
 
     fn start(&self, found: &Found) -> Monitor {
-        let cache = Shared::<Metadata>::new();
+        let cache = Shared::<Outline>::new();
         let stop = self.stop.child_token();
         let collector = self.collector.clone();
         let (api_version, kind) = (found.resource.api_version.clone(), found.resource.kind.clone());
@@ -190,14 +188,14 @@ impl Monitors {
             };
             collector.wake(wake);
         });
-        let api: Api<Metadata> = Api::all_with(self.collector.client.clone(), &found.resource);
+        let api: Api<Outline> = Api::all_with(self.collector.client.clone(), &found.resource);
         self.tasks.spawn(cache.clone().feed(api, watcher::Config::default(), stop.clone()));
         Monitor { cache, stop }
     }
 }
 
 /// The kind is not served any more, so nothing is known of its objects.
-fn forget_all(collector: &Collector, cache: &Shared<Metadata>) {
+fn forget_all(collector: &Collector, cache: &Shared<Outline>) {
     for object in cache.all() {
         let wake = collector.graph.lock().remove(&object.uid().unwrap_or_default());
         collector.wake(wake);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ResourceQuota;
-use kube::core::{ApiResource, DynamicObject, PartialObjectMeta};
+use kube::core::{ApiResource, DynamicObject};
 use kube::runtime::watcher;
 use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
@@ -15,14 +15,13 @@ use tricorn_client::{Change, Context as _, RequestError, Shared};
 
 use super::{Wake, plan, since};
 use crate::discovery;
+use crate::outline::Outline;
 
 /// How long a first list may take before the count goes on without it, in seconds.
 const SYNC_SECONDS: u64 = 5;
 
-type Metadata = PartialObjectMeta<DynamicObject>;
-
 struct Watched {
-    cache: Shared<Metadata>,
+    cache: Shared<Outline>,
     resource: ApiResource,
     /// The watch ends with this.
     _stop: DropGuard,
@@ -62,7 +61,7 @@ impl Counted {
         Ok(synced.then(|| cache.in_namespace(namespace).len()))
     }
 
-    async fn cache(&self, group: &str, plural: &str) -> Result<Option<(Shared<Metadata>, ApiResource)>, RequestError> {
+    async fn cache(&self, group: &str, plural: &str) -> Result<Option<(Shared<Outline>, ApiResource)>, RequestError> {
         let name = (group.to_owned(), plural.to_owned());
         if let Some(watched) = self.watched.lock().get(&name) {
             return Ok(Some((watched.cache.clone(), watched.resource.clone())));
@@ -78,7 +77,7 @@ impl Counted {
     }
 
     fn watch(&self, found: &discovery::Found) -> Watched {
-        let cache = Shared::<Metadata>::new();
+        let cache = Shared::<Outline>::new();
         let wake = self.wake.clone();
         cache.on_change(move |change| {
             if !matches!(change, Change::Updated { .. }) {
@@ -86,7 +85,7 @@ impl Counted {
             }
         });
         let stop = self.stop.child_token();
-        let api: Api<Metadata> = Api::all_with(self.client.clone(), &found.resource);
+        let api: Api<Outline> = Api::all_with(self.client.clone(), &found.resource);
         self.tasks.spawn(cache.clone().feed(api, watcher::Config::default(), stop.clone()));
         Watched { cache, resource: found.resource.clone(), _stop: stop.drop_guard() }
     }
