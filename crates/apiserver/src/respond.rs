@@ -107,7 +107,11 @@ pub(crate) fn unstored(context: &Context, endpoint: &Endpoint, code: StatusCode,
 /// A list, or a page of one.
 pub(crate) fn list(context: &Context, endpoint: &Endpoint, listing: Listing) -> Answer {
     let form = object_form(context, offer(endpoint))?;
-    let metadata = list_metadata(&listing);
+    let mut metadata = list_metadata(&listing);
+    // Clients without types index by it, as upstream's lists of custom kinds always have it.
+    if !endpoint.is_builtin() && listing.continuation.is_none() && form.view == View::Object {
+        metadata["continue"] = "".into();
+    }
     if matches!(form.encoding, Encoding::Protobuf | Encoding::Cbor) {
         let items: Result<Vec<Bytes>, Status> = listing.objects.iter().map(|object| encoded::item(endpoint, form, object)).collect();
         let body = encoded::list(form.encoding, &Shown::list(endpoint, form.view), &metadata, &items?)?;

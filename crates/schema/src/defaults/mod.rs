@@ -11,7 +11,12 @@ use tricorn_meta::json::{list, text};
 
 /// Fills the defaults of a kind into an object and brings it into its normal form. Doing it again changes nothing.
 pub fn default(group: &str, kind: &str, object: &mut Value) {
+    // This empty list says something: that all owners are to be forgotten.
+    let forgets = object["metadata"]["managedFields"].as_array().is_some_and(Vec::is_empty);
     crate::normalize_builtin(object);
+    if forgets {
+        object["metadata"]["managedFields"] = json!([]);
+    }
     before(group, kind, object);
     table::apply(group, kind, object);
     after(group, kind, object);

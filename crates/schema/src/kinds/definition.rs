@@ -124,7 +124,7 @@ fn warning(version: &At<'_>, errors: &mut Errors) {
 }
 
 /// The version that a new definition stores in is the first that has been stored in.
-pub(super) fn prepare(definition: &mut serde_json::Value) {
+pub(super) fn prepare(definition: &mut Value) {
     let mut versions = At::root(definition).at("spec.versions").items();
     let stored = versions.find(|version| version.get("storage").flag()).map(|version| version.get("name").value.clone());
     drop(versions);
@@ -242,8 +242,8 @@ fn piece(path: &str) -> (&str, &str) {
     path.split_at(path.find(['.', '[', ']']).map_or(path.len(), |end| end.max(1)))
 }
 
-/// What the kind is called.
-fn words(at: &At<'_>, errors: &mut Errors) {
+/// The rules for what a kind is called.
+pub(super) fn words(at: &At<'_>, errors: &mut Errors) {
     const MIXED: &str = "may have mixed case, but should otherwise match: ";
     for (key, before) in [("plural", ""), ("singular", ""), ("kind", MIXED), ("listKind", MIXED)] {
         let word = at.get(key);

@@ -155,8 +155,9 @@ fn owners(owners: &At<'_>, errors: &mut Errors) {
     let mut controller: Option<&str> = None;
     for owner in owners.items() {
         let version = owner.get("apiVersion");
-        if version.is_empty() {
-            errors.push(FieldError::invalid(&version.path, "", "version must not be empty"));
+        let behind_group = version.text().split_once('/').map_or(version.text(), |(_, rest)| rest);
+        if behind_group.is_empty() || behind_group.contains('/') {
+            version.invalid_as(version.text(), "version must not be empty", errors);
         }
         for key in ["kind", "name", "uid"] {
             let at = owner.get(key);

@@ -131,6 +131,10 @@ fn part_rules(group: &str, kind: &str, part: &str, at: &At<'_>, before: &At<'_>,
             conditions::rules(&at.at("status.conditions"), errors);
             at.at("status.typeChecking.expressionWarnings").items().for_each(|one| one.needs(&["fieldRef", "warning"], errors));
         }
+        ("apiextensions.k8s.io", _, "status") => definition::words(&at.at("status.acceptedNames"), errors),
+        ("apiregistration.k8s.io", _, "status") => {
+            at.at("status.conditions").items().for_each(|one| one.get("status").always_one_of(&["True", "False", "Unknown"], errors));
+        }
         ("", "PersistentVolumeClaim", "status") => volume::claim::status(at, errors),
         ("storage.k8s.io", "VolumeAttachment", "status") => storage::status(&at.get("status"), errors),
         _ => {}

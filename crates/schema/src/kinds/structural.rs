@@ -216,7 +216,7 @@ fn lists_and_maps(schema: &At<'_>, errors: &mut Errors) {
     let kind = schema.get("type");
     for (key, wanted, known) in [
         ("x-kubernetes-map-type", "object", &["atomic", "granular"][..]),
-        ("x-kubernetes-list-type", "array", &["atomic", "map", "set"][..]),
+        ("x-kubernetes-list-type", "array", &["atomic", "set", "map"][..]),
     ] {
         let at = schema.get(key);
         if !at.is_set() {
