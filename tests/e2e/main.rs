@@ -16,4 +16,5 @@ mod operator;
 mod pods;
 mod up_and_down;
 mod upgrades;
+mod upstream;
 mod web;

@@ -14,6 +14,7 @@ mod members;
 mod ports;
 mod python;
 mod turn;
+mod upstream;
 mod wait;
 
 pub use command::{Ran, binary, run, run_within};
@@ -24,4 +25,5 @@ pub use members::{Members, spawn};
 pub use ports::{free_ports, free_urls};
 pub use python::python;
 pub use turn::{alone, together};
+pub use upstream::upstream;
 pub use wait::{until, within};

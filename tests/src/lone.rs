@@ -77,9 +77,7 @@ impl LoneServer {
     /// # Panics
     /// When the kernel does not say.
     pub fn most_memory(&self) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("the server's status");
-        let most = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-        most.expect("its most memory") * 1024
+        tricorn_bench::peak_bytes(self.pid()).expect("its most memory")
     }
 
     /// A file of the test's own.

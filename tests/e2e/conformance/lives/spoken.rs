@@ -74,13 +74,7 @@ pub async fn custom(api: &Api, case: &Case) {
     case.equal("an object inside of another", &made.body["spec"]["cargo"], &kept);
     case.equal("an object without fields", &made.body["spec"]["empty"], &json!({}));
     let bare = api.post(&all, &vessel("b", &json!({"cargo": {"kind": "ConfigMap"}}))).await;
-    case.refused(
-        "an object that does not say what it is",
-        &bare,
-        422,
-        "Invalid",
-        "spec.cargo.apiVersion: Required value",
-    );
+    case.refused("an object that does not say what it is", &bare, 422, "Invalid", "spec.cargo.apiVersion: Required value");
 
     // A definition that asks for more, of objects that were there before it did.
     let mut stricter = spec.clone();

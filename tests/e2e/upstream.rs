@@ -1,0 +1,103 @@
+//! Kubernetes' own programs beside ours: kube-apiserver on our store and as the measure of our API, and Helm.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::{ListParams, ObjectMeta, PostParams, VersionMatch, WatchEvent, WatchParams};
+use kube::{Api, ResourceExt};
+use tricorn_bench::{EtcdCluster, KubeApiserver};
+use tricorn_e2e::{LoneServer, Members, binary, python, run, run_within, until, upstream, within};
+
+const SOON: Duration = Duration::from_secs(120);
+/// Some ten thousand requests, one after the other.
+const ALL_QUESTIONS: Duration = Duration::from_secs(1500);
+/// What is on in the release that we follow, and off in the one that is to be had; and CBOR, which we speak.
+const GATES: &str = "CBORServingAndStorage ContainerRestartRules DRAConsumableCapacity DRADeviceBindingConditions DRADeviceTaints DRAExtendedResource \
+    DRAPartitionableDevices DeploymentReplicaSetTerminatingReplicas EnvFiles HPAConfigurableTolerance HostnameOverride ImageVolume \
+    MutableCSINodeAllocatableCount RelaxedServiceNameValidation ResourceHealthStatus StrictIPCIDRValidation";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn our_api_answers_as_kube_apiserver_does() {
+    let Some(program) = upstream("kube-apiserver").await else { return };
+    let python = python("yaml", &["pyyaml"]).await;
+    let ours = LoneServer::start().await;
+    let store = EtcdCluster::start(&binary(), &["etcd"], &ours.scratch("store"), 1).await.unwrap();
+    let gates = GATES.split(' ').map(|gate| format!("{gate}=true")).collect::<Vec<_>>().join(",");
+    let theirs =
+        KubeApiserver::start(&program, &store.target().endpoints, &["--feature-gates", &gates], &ours.scratch("upstream")).await.unwrap();
+    let questions = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/upstream");
+    eprintln!("{}", run_within(ALL_QUESTIONS, python, &[questions, ours.kubeconfig(), theirs.kubeconfig()], &[]).await.ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kube_apiserver_finds_all_it_uses_in_our_store_and_outlives_its_leader() {
+    let Some(program) = upstream("kube-apiserver").await else { return };
+    let mut members = Members::start().await;
+    let endpoints = [0, 1, 2].map(|member| members.endpoint(member).to_owned());
+    let flags = ["--etcd-compaction-interval=5s", "--event-ttl=2s"];
+    let server = KubeApiserver::start(&program, &endpoints, &flags, &members.scratch("upstream")).await.unwrap();
+    let client = server.client().await.unwrap();
+    let maps: Api<ConfigMap> = Api::default_namespaced(client.clone());
+    let first = maps.list(&ListParams::default()).await.unwrap().metadata.resource_version.unwrap();
+    let watch = maps.watch(&WatchParams::default().disable_bookmarks(), &first).await.unwrap();
+    let names: Vec<String> = (10..30).map(|number| format!("map-{number}")).collect();
+    for name in &names {
+        let map = ConfigMap { metadata: ObjectMeta { name: Some(name.clone()), ..ObjectMeta::default() }, ..ConfigMap::default() };
+        maps.create(&PostParams::default(), &map).await.unwrap();
+    }
+    let added = watch.take(names.len()).map_ok(|event| match event {
+        WatchEvent::Added(map) => map.name_any(),
+        other => format!("{other:?}"),
+    });
+    assert_eq!(within("the watch tells all", SOON, added.try_collect::<Vec<_>>()).await.unwrap(), names);
+
+    members.kill(members.leader().await).await;
+    let event = serde_json::json!({"metadata": {"generateName": "brief-"}, "involvedObject": {"namespace": "default"}});
+    let events: Api<k8s_openapi::api::core::v1::Event> = Api::default_namespaced(client);
+    let event = serde_json::from_value(event).unwrap();
+    let event = until("writes go on", SOON, async || events.create(&PostParams::default(), &event).await).await.name_any();
+    // Its cache answers a list only when the store has told it how far it has come.
+    let listed = until("lists go on", SOON, async || maps.list(&ListParams::default()).await).await;
+    assert_eq!(listed.iter().map(ResourceExt::name_any).collect::<Vec<_>>(), names);
+    until("an event goes with its lease", SOON, async || refused(404, events.get(&event).await)).await;
+    let past = ListParams::default().at(&first).matching(VersionMatch::Exact);
+    until("the past is compacted", SOON, async || refused(410, maps.list(&past).await)).await;
+    let log = server.log();
+    assert!(!log.contains("Unimplemented") && !log.contains("is not supported by"), "{log}");
+}
+
+fn refused<T: std::fmt::Debug>(code: u16, answer: kube::Result<T>) -> Result<(), String> {
+    match answer {
+        Err(kube::Error::Api(status)) if status.code == code => Ok(()),
+        other => Err(format!("{other:?}")),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn helm_installs_upgrades_rolls_back_and_uninstalls() {
+    let Some(helm) = upstream("helm").await else { return };
+    let server = LoneServer::start().await;
+    let (chart, home, kubeconfig) = (server.scratch("web").display().to_string(), server.scratch("home"), server.kubeconfig());
+    let tool = async |program: &Path, line: &str| {
+        run(program, &line.split(' ').collect::<Vec<_>>(), &[("KUBECONFIG", &kubeconfig), ("HOME", &home)]).await.ok()
+    };
+    let kubectl = helm.with_file_name("kubectl");
+    tool(&helm, &format!("create {chart}")).await;
+    for applies in [true, false] {
+        let there = format!("--namespace applies-{applies}");
+        // No pod would start, so none is asked for.
+        let release = format!("web {chart} {there} --server-side={applies} --wait --set replicaCount=0");
+        let shown = "jsonpath={.items[*].kind},{..containers[0].image},{..annotations.by}";
+        let state = async || tool(&kubectl, &format!("get deployments,services,ingresses {there} -o {shown}")).await;
+        tool(&helm, &format!("install {release},image.tag=1 --create-namespace")).await;
+        tool(&kubectl, &format!("annotate service/web by=hand {there}")).await;
+        tool(&helm, &format!("upgrade {release},image.tag=2,ingress.enabled=true")).await;
+        assert_eq!(state().await, "Deployment Service Ingress,nginx:2,hand");
+        tool(&helm, &format!("rollback web 1 {there} --wait")).await;
+        assert_eq!(state().await, "Deployment Service,nginx:1,hand");
+        tool(&helm, &format!("uninstall web {there} --wait")).await;
+        assert_eq!(state().await, ",,");
+    }
+}

@@ -1,0 +1,38 @@
+"""Asks our API server and Kubernetes' own the same, and fails where they answer differently, unless known.txt says why they do.
+
+    python tests/python/upstream KUBECONFIG-OF-OURS KUBECONFIG-OF-UPSTREAM
+
+Both servers must be new, and are of no other use afterwards.
+"""
+
+import collections
+import pathlib
+import re
+import sys
+
+import discovery
+import fields
+import verbs
+from differences import differences
+from server import Server
+
+lines = (pathlib.Path(__file__).parent / "known.txt").read_text(encoding="utf-8").splitlines()
+known = [re.compile(line) for line in lines if line and not line.startswith("#")]
+servers = [Server(path) for path in sys.argv[1:3]]
+counts, met = collections.Counter(), set()
+for area in (discovery, verbs, fields):
+    for name, ask in area.questions(servers):
+        verdict = "alike"
+        for difference in differences(*map(ask, servers)):
+            line = f"{name} => {difference}"
+            excuses = {pattern for pattern in known if pattern.search(line)}
+            met |= excuses
+            if not excuses:
+                print(line[:1000])
+            verdict = "known" if excuses and verdict != "different" else "different"
+        counts[verdict] += 1
+stale = [pattern.pattern for pattern in known if pattern not in met]
+for pattern in stale:
+    print(f"known.txt has a difference that is none any more: {pattern}")
+print(", ".join(f"{count} {verdict}" for verdict, count in counts.items()))
+sys.exit(1 if counts["different"] or stale else 0)

@@ -1,0 +1,164 @@
+"""Every field of every kind with good and bad values: in a new object, in a change, in a status. All are dry runs."""
+
+import copy
+import json
+import pathlib
+
+import yaml
+
+NAMESPACE = "fields"
+SAMPLES = pathlib.Path(__file__).parents[2] / "e2e/conformance/samples.yaml"
+# With the object comes what `kubectl get` would print of it.
+TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io"
+ROW = f"{TABLE}, application/json"
+DRY = "?dryRun=All&includeObject=Object"
+# Types that many kinds have: the kind in which all of their fields are tried. Elsewhere the first level is.
+SHARED = {"PodSpec": "Pod", "JobSpec": "Job", "PersistentVolumeSpec": "PersistentVolume", "ObjectMeta": "ConfigMap"}
+# Of these only one may be there: the sample's makes room for any of the others.
+RIVALS = {
+    "exactly": ["firstAvailable"],
+    "hostPath": """awsElasticBlockStore azureDisk azureFile cephfs cinder csi fc flexVolume flocker gcePersistentDisk glusterfs iscsi local nfs
+        photonPersistentDisk portworxVolume quobyte rbd scaleIO storageos vsphereVolume""".split(),
+}
+# Values by type or format. The first one is good in most places.
+VALUES = {
+    "Quantity": ["1", "-1", "0.0001", "1024Mi"],
+    "IntOrString": [1, 0, -1, "150%", "x"],
+    "Time": ["2020-01-01T00:00:00Z"],
+    "MicroTime": ["2020-01-01T00:00:00.000000Z"],
+    "byte": ["eA==", ""],
+    "string": ["x", "", "Bad_Value!", "/../a"],
+    "integer": [1, 0, -1, 70000],
+    "number": [1.5],
+    "boolean": [True, False],
+}
+
+
+class Schemas:
+    """The OpenAPI document of one version of a group."""
+
+    def __init__(self, document, kind):
+        self.all, self.kind = document["components"]["schemas"], kind
+
+    def root(self):
+        """The schema of the kind."""
+        return next(one for name, one in self.all.items() if name.endswith(f".{self.kind}") and "x-kubernetes-group-version-kind" in one)
+
+    def resolve(self, schema):
+        """The name of a type, if it has one, and its schema."""
+        name = schema.get("allOf", [schema])[0].get("$ref", "").split("/")[-1]
+        return name.split(".")[-1], self.all.get(name, schema)
+
+    def values(self, schema):
+        """What is tried in a place."""
+        name, schema = self.resolve(schema)
+        if "enum" in schema:
+            return list(dict.fromkeys([value for value in schema["enum"] if value] + ["", "x"]))
+        for key in (name, schema.get("format"), schema.get("type")):
+            if key in VALUES:
+                return VALUES[key]
+        if "items" in schema:
+            item = self.values(schema["items"])[0]
+            return [[item], [], [item, item]]
+        if "additionalProperties" in schema:
+            value = self.values(schema["additionalProperties"])[0]
+            return [{"cpu": value}, {}, {"Bad_Key!": value}]
+        least = {name: self.values(schema["properties"][name])[0] for name in schema.get("required", [])}
+        return [least, {}] if least else [{}]
+
+    def places(self, schema, way=(), types=(), levels=99):
+        """The ways to all that a schema has. A step is a key or an index, with the values that are tried there."""
+        name, schema = self.resolve(schema)
+        if levels == 0 or (name and name in types):
+            return
+        levels = 1 if SHARED.get(name, self.kind) != self.kind else levels
+        below = dict(schema.get("properties", {}))
+        below.update({key: schema[part] for key, part in [(0, "items"), ("cpu", "additionalProperties")] if part in schema})
+        for key, part in below.items():
+            further = (*way, (key, self.values(part)))
+            yield further
+            yield from self.places(part, further, (*types, name), levels - 1)
+
+
+def changed(whole, way, value):
+    """A copy with the value at the end of the way; what is missing on the way is made."""
+    whole = at = copy.deepcopy(whole)
+    for key, values in way:
+        if key == 0 and not at:
+            at.append(None)
+        for rival in [rival for rival, others in RIVALS.items() if key in others]:
+            at.pop(rival, None)
+        if (at[0] if key == 0 else at.get(key)) is None:
+            at[key] = copy.deepcopy(values[0])
+        parent, at = at, at[key]
+    parent[key] = value
+    return whole
+
+
+def told(answer, only=None):
+    """Of a table its one row. Of an object that is there only one part: controllers have a hand in the others."""
+    body = answer["body"]
+    if answer["code"] < 400:
+        row = body["rows"][0] if body["kind"] == "Table" else {"object": body}
+        for at, column in enumerate(body.get("columnDefinitions", [])):
+            if column["name"] == "Age":
+                row["cells"][at] = "SECONDS"
+        answer["body"] = row if only is None else {only: row["object"].get(only), "cells": row.get("cells") if only == "status" else None}
+    return answer
+
+
+def create(path, new):
+    """The question that makes an object."""
+    return lambda server: told(server.ask("POST", path + DRY, new, accept=ROW))
+
+
+def change(path, live, way, value):
+    """The question that changes what each server has of an object."""
+    part = way[0][0]
+
+    def ask(server):
+        patch = [{"op": "add", "path": f"/{part}", "value": changed(live.get(server, {}), way, value)[part]}]
+        return told(server.ask("PATCH", path + DRY, patch, "application/json-patch+json", accept=ROW), part)
+
+    return ask
+
+
+def of_kind(servers, root, resource, has_status, sample):
+    """The questions about one kind."""
+    upstream = servers[-1]
+    schemas = Schemas(upstream.get(f"/openapi/v3{root}"), resource["kind"])
+    path = f"{root}/namespaces/{NAMESPACE}/{resource['name']}" if resource["namespaced"] else f"{root}/{resource['name']}"
+    text = json.dumps({"metadata": {"name": "sample-$I"}} | sample).replace("$NAMESPACE", NAMESPACE).replace('"2026-', '"2020-')
+    old, new = (json.loads(text.replace("$I", number)) for number in "12")
+    if resource["kind"] == "Node":
+        # Or a controller would give it one.
+        old["spec"]["podCIDR"] = "10.42.9.0/24"
+    one = f"{path}/{old['metadata']['name']}"
+    live = {server: json.loads(server.send("POST", path, old)[1]) for server in servers}
+    for way in schemas.places(schemas.root()):
+        part, values = way[0][0], way[-1][1]
+        for value in values:
+            what = ".".join(str(key) for key, _ in way) + "=" + json.dumps(value)
+            if part == "status" and has_status:
+                yield f"status {what}", change(f"{one}/status", {}, way, value)
+            elif part not in ("apiVersion", "kind"):
+                yield f"create {what}", create(path, changed(new, way, value))
+                if part != "metadata" and (value is values[0] or len(way) <= 2):
+                    yield f"update {what}", change(one, live, way, value)
+    for server in servers:
+        server.send("DELETE", one)
+
+
+def questions(servers):
+    """Names, and how a server is asked. Kinds that upstream does not have yet are left out."""
+    for server in servers:
+        server.send("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE}})
+        server.send("POST", f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts", {"metadata": {"name": "default"}})
+    for name, sample in yaml.safe_load(SAMPLES.read_text(encoding="utf-8")).items():
+        version, plural = name.rsplit("/", 1)
+        root = f"/apis/{version}" if "/" in version else f"/api/{version}"
+        head, text = servers[-1].send("GET", root)
+        resources = {one["name"]: one for one in json.loads(text)["resources"]} if head.status == 200 else {}
+        if "update" in resources.get(plural, {}).get("verbs", []):
+            for what, ask in of_kind(servers, root, resources[plural], f"{plural}/status" in resources, sample["object"]):
+                yield f"{name} {what}", ask
