@@ -228,7 +228,8 @@ mod tests {
         }});
         let mut value = v2.clone();
         convert(&mut value, "autoscaling", "v1");
-        assert_eq!((&value["spec"][CPU_WANTED], &value["status"][CPU_MEASURED]), (&json!(50), &json!(40)));
+        assert_eq!(value["spec"], json!({CPU_WANTED: 50, "scaleTargetRef": {"kind": "Deployment", "name": "d"}, "maxReplicas": 2}));
+        assert_eq!(value["status"], json!({CPU_MEASURED: 40, "currentReplicas": 0, "desiredReplicas": 1}));
         let annotation = |name: &str| {
             let text = value["metadata"]["annotations"][format!("autoscaling.alpha.kubernetes.io/{name}")].as_str().unwrap();
             serde_json::from_str::<Value>(text).unwrap()

@@ -178,7 +178,8 @@ mod tests {
             assert_eq!(kinds::validate_create(GROUP, kind, false, &object), vec![], "{name}");
             let mut defaulted = object.clone();
             defaults::default(GROUP, kind, &mut defaulted);
-            assert_eq!(defaulted["spec"], object["spec"], "{name}");
+            assert_eq!(defaulted.as_object_mut().unwrap().remove("status"), Some(json!({})), "{name}");
+            assert_eq!(defaulted, object, "{name}");
             if kind == "PriorityLevelConfiguration" {
                 levels.insert(name.to_owned());
             } else {

@@ -68,6 +68,9 @@ fn versions(spec: &At<'_>, errors: &mut Errors) {
     let versions = spec.get("versions");
     let mut seen: Vec<&str> = Vec::new();
     let (mut stored, mut twice) = (0, false);
+    // Upstream has what all versions agree on in one place, and complains of it there, once.
+    let mut agreed = vec!["schema", "subresources", "additionalPrinterColumns", "selectableFields"];
+    agreed.retain(|key| versions.items().all(|version| version.value[*key] == versions.value[0][*key]));
     for version in versions.items() {
         let name = version.get("name");
         if !names::dns1035_label(name.text()).is_empty() {
@@ -77,11 +80,9 @@ fn versions(spec: &At<'_>, errors: &mut Errors) {
         seen.push(name.text());
         stored += i32::from(version.get("storage").flag());
         warning(&version, errors);
-        // Upstream has what all versions agree on in one place, and complains of it there, once.
         let shared = |key: &str, told: &str| {
             let own = version.get(key);
-            let is_shared = versions.items().all(|other| other.get(key).value == own.value);
-            if is_shared && own.is_set() { (seen.len() == 1).then(|| own.told_at(spec.path.child(told))) } else { Some(own) }
+            if agreed.contains(&key) && own.is_set() { (seen.len() == 1).then(|| own.told_at(spec.path.child(told))) } else { Some(own) }
         };
         let schema = version.at("schema.openAPIV3Schema");
         if !schema.is_set() {
