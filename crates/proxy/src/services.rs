@@ -247,7 +247,8 @@ fn endpoints(slices: &[&EndpointSlice], port_name: &str, protocol: Protocol, nod
             slice.ports.iter().flatten().filter(|port| {
                 port.name.as_deref().unwrap_or("") == port_name && Protocol::parse(port.protocol.as_deref()) == Some(protocol)
             });
-        for number in ports.filter_map(|port| u16::try_from(port.port?).ok()) {
+        // The API takes any number for the port of a slice.
+        for number in ports.filter_map(|port| u16::try_from(port.port?).ok()).filter(|number| *number > 0) {
             for endpoint in slice.endpoints.iter().flatten().filter_map(|e| read(e, number, node)) {
                 let known = found.entry((endpoint.ip, endpoint.port)).or_insert_with(|| endpoint.clone());
                 // An address may be in two slices for a moment: what says it is ready wins.
