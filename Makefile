@@ -39,8 +39,7 @@ lint: setup-build ## Check formatting, clippy, licences and the house's layers; 
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --release --workspace --all-targets -- -D warnings
 	$(CARGO) xtask house
-	@cargo deny --version >/dev/null 2>&1 || CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_DEBUG=0 $(CARGO) install --locked --quiet cargo-deny
-	$(CARGO) deny --log-level error check bans licenses sources
+	deploy/cargo-deny --log-level error check bans licenses sources
 
 fix: setup-build ## Format, and let clippy mend what it can
 	$(CARGO) clippy --release --workspace --all-targets --fix --allow-dirty --allow-staged

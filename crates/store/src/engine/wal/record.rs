@@ -178,7 +178,10 @@ pub(super) struct Behind {
 /// Looks behind `at` for what was written after a batch that is not whole.
 pub(super) fn behind(bytes: &[u8], at: usize, mark: u32) -> Behind {
     let mut seen = Behind::default();
-    for place in (at.next_multiple_of(ALIGNED)..bytes.len()).step_by(ALIGNED) {
+    // Nearly all of it has never been written, and no batch begins with nothing but zeros.
+    static BLANK: [u8; 4096] = [0; 4096];
+    let pages = (at.next_multiple_of(ALIGNED)..bytes.len()).step_by(BLANK.len()).filter(|page| !bytes[*page..].starts_with(&BLANK));
+    for place in pages.flat_map(|page| (page..page + BLANK.len()).step_by(ALIGNED)) {
         let Some(length) = claimed(bytes, place, mark) else { continue };
         seen.end = seen.end.max((place + HEADER).saturating_add(length).min(bytes.len()));
         if place > at
