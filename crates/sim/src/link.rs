@@ -284,8 +284,8 @@ impl Link for SimLink {
         self.call(within, false, ask).await
     }
 
-    async fn read_index(&self, within: Duration) -> LinkResult<peer::ReadIndexReply> {
-        let ask: Ask<_> = Arc::new(|handler: Arc<Handler>| Box::pin(async move { handler.read_index().await }));
+    async fn read_index(&self, request: peer::ReadIndexRequest, within: Duration) -> LinkResult<peer::ReadIndexReply> {
+        let ask: Ask<_> = Arc::new(move |handler: Arc<Handler>| Box::pin(async move { handler.read_index(request).await }));
         self.call(within, true, ask).await
     }
 

@@ -135,8 +135,8 @@ impl Handler {
     }
 
     /// How far a reader must have applied.
-    pub async fn read_index(&self) -> peer::ReadIndexReply {
-        match self.node.read_index(self.node.deadline()).await {
+    pub async fn read_index(&self, request: peer::ReadIndexRequest) -> peer::ReadIndexReply {
+        match self.node.read_index_for(request).await {
             Ok(Attempt::Done(index)) => peer::ReadIndexReply { index, failure: None },
             Ok(Attempt::Again) => peer::ReadIndexReply { index: 0, failure: Some(Error::NotLeader.to_failure()) },
             Err(error) => peer::ReadIndexReply { index: 0, failure: Some(error.to_failure()) },

@@ -10,7 +10,7 @@ use std::time::Duration;
 use thiserror::Error as ThisError;
 use tricorn_proto::peer::{
     Answer, AppendReply, AppendRequest, ChangeReply, ChangeRequest, ForwardRequest, GroupReply, HashKvReply, HashKvRequest, LeaseReply,
-    ReadIndexReply, SnapshotChunk, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
+    ReadIndexReply, ReadIndexRequest, SnapshotChunk, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
 };
 
 /// A message that got no answer.
@@ -69,7 +69,7 @@ pub trait Link: Send + Sync + 'static {
     /// Has the leader propose a command.
     async fn forward(&self, request: ForwardRequest, within: Duration) -> LinkResult<Answer>;
     /// Asks the leader how far a reader must have applied.
-    async fn read_index(&self, within: Duration) -> LinkResult<ReadIndexReply>;
+    async fn read_index(&self, request: ReadIndexRequest, within: Duration) -> LinkResult<ReadIndexReply>;
     /// Has the leader renew a lease.
     async fn keep_alive(&self, lease: i64, within: Duration) -> LinkResult<LeaseReply>;
     /// Asks the leader what is left of a lease.

@@ -1,15 +1,21 @@
 //! Linearizable reads: one question to the leader answers all readers that were waiting when it was asked, and one round of the leader
 //! answers all members whose questions were waiting when it began.
+//!
+//! The round shows that a quorum had voted for nobody newer when the readers came (Ongaro's dissertation, 6.4). A follower shows that of itself
+//! with its question, so where it and the leader are a quorum there is no round: see `docs/decisions/0016-a-question-is-an-acknowledgement.md`.
 
 use crate::error::{Error, Result};
 use crate::link::Lane;
 use crate::mutation::{Mutation, active};
 use crate::node::{Attempt, Node, queued, replaced};
-use openraft::ReadPolicy;
+use crate::types::{Types, vote_from_wire, vote_to_wire};
 use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::{RaftState, ReadPolicy};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
+use tricorn_proto::peer::ReadIndexRequest;
 
 /// Readers that may wait for one question.
 pub(crate) const QUEUE: usize = 65_536;
@@ -67,6 +73,21 @@ where
     }
 }
 
+/// What is committed, if member `me` leads, and with who asks is a quorum that says so.
+fn seconded(state: &RaftState<Types>, me: u64, request: ReadIndexRequest) -> Option<u64> {
+    let (vote, committed) = (state.vote_ref(), state.local_committed()?);
+    let leads = state.server_state.is_leader() && vote_from_wire(request.vote?) == *vote;
+    // Until an entry of its own is committed, a leader does not know how far those before it came.
+    let knows_all = committed.leader_id.term == vote.leader_id.term;
+    let voters = state.membership_state.effective().membership().get_joint_config();
+    (leads && knows_all && is_quorum(voters, &[me, request.from])).then(|| committed.index())
+}
+
+/// Whether members are most of each set of voters: there are two sets while the group changes.
+fn is_quorum(voters: &[BTreeSet<u64>], members: &[u64]) -> bool {
+    voters.iter().all(|set| set.iter().filter(|id| members.contains(id)).count() > set.len() / 2)
+}
+
 impl Node {
     /// Returns once everything that was committed when it was called has been applied here.
     pub async fn read_barrier(&self) -> Result<()> {
@@ -96,6 +117,21 @@ impl Node {
         queued(&self.indices, deadline, |waiter| waiter).await
     }
 
+    /// The same for another member, at once where that needs no round.
+    pub async fn read_index_for(&self, request: ReadIndexRequest) -> Result<Attempt<u64>> {
+        let (me, deadline) = (self.id, self.deadline());
+        match self.look(deadline, move |state| seconded(state, me, request)).await? {
+            Some(index) => Ok(Attempt::Done(index)),
+            None => self.read_index(deadline).await,
+        }
+    }
+
+    /// Looks at Raft's state as it is now. What Raft publishes may be older than a vote that it has given.
+    async fn look<T: Send + 'static>(&self, deadline: Instant, at: impl FnOnce(&RaftState<Types>) -> T + Send + 'static) -> Result<T> {
+        let seen = tokio::time::timeout_at(deadline, self.raft.with_raft_state(at)).await;
+        seen.map_err(|_| Error::Timeout)?.map_err(|error| self.fatal(&error))
+    }
+
     /// Finds out whether this member still leads, and up to where a reader must have applied.
     async fn confirm(&self) -> Result<Attempt<u64>> {
         let policy = if self.lease_reads { ReadPolicy::LeaseRead } else { ReadPolicy::ReadIndex };
@@ -113,12 +149,13 @@ impl Node {
 
     async fn read_index_there(&self, leader: u64, deadline: Instant) -> Result<Attempt<u64>> {
         let Ok(link) = self.links.get(leader, Lane::Control) else { return Ok(Attempt::Again) };
+        let request = ReadIndexRequest { from: self.id, vote: Some(self.look(deadline, |state| vote_to_wire(state.vote_ref())).await?) };
         // Asking changes nothing, so it may be asked again; a silent leader may have been replaced.
         let within = deadline.saturating_duration_since(Instant::now()).min(self.election_timeout * 2);
         let mut leadership = self.leadership.subscribe();
         let asked = tokio::select! {
             biased;
-            asked = link.read_index(within) => asked,
+            asked = link.read_index(request, within) => asked,
             // One that is cut off would not answer, and all readers of this member wait for this question.
             () = replaced(&mut leadership, leader) => return Ok(Attempt::Again),
         };
@@ -144,5 +181,20 @@ impl Node {
                 Err(_) => Err(Error::Timeout),
             },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quorum_is_most_of_each_set() {
+        let sets = |all: &[&[u64]]| all.iter().map(|set| set.iter().copied().collect()).collect::<Vec<_>>();
+        assert!(is_quorum(&sets(&[&[1]]), &[1, 9]));
+        assert!(is_quorum(&sets(&[&[1, 2, 3], &[1, 2, 4]]), &[1, 2]));
+        assert!(!is_quorum(&sets(&[&[1, 2, 3], &[1, 2, 4]]), &[1, 3]));
+        assert!(!is_quorum(&sets(&[&[1, 2, 3, 4]]), &[1, 2]));
+        assert!(!is_quorum(&sets(&[&[2, 3]]), &[1, 2]), "a leader that is leaving has no voice");
     }
 }

@@ -245,8 +245,8 @@ impl Link for GrpcLink {
         self.within(within, self.client()?.forward(request)).await
     }
 
-    async fn read_index(&self, within: Duration) -> LinkResult<peer::ReadIndexReply> {
-        self.within(within, self.client()?.read_index(peer::ReadIndexRequest {})).await
+    async fn read_index(&self, request: peer::ReadIndexRequest, within: Duration) -> LinkResult<peer::ReadIndexReply> {
+        self.within(within, self.client()?.read_index(request)).await
     }
 
     async fn keep_alive(&self, lease: i64, within: Duration) -> LinkResult<peer::LeaseReply> {

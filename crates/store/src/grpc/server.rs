@@ -236,8 +236,7 @@ impl Peer for Service {
     }
 
     async fn read_index(&self, request: Request<peer::ReadIndexRequest>) -> Result<Response<peer::ReadIndexReply>, Status> {
-        self.ours(request)?;
-        Ok(Response::new(self.handler.read_index().await))
+        Ok(Response::new(self.handler.read_index(self.ours(request)?).await))
     }
 
     async fn keep_alive(&self, request: Request<peer::KeepAliveRequest>) -> Result<Response<peer::LeaseReply>, Status> {

@@ -1,8 +1,9 @@
 //! Three members: what must hold while one of them comes and goes.
 
-use crate::group::{Group, get, put, until, value, within};
+use crate::group::{Group, calm, get, put, until, value, within};
 use std::time::Duration;
 use tokio::time::Instant;
+use tricorn_proto::peer::{ReadIndexRequest, Vote};
 use tricorn_store::{Bootstrap, Error, PeerListen, RocksOptions, Storage, Store, Timing, WatchMessage, WatchOptions};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -248,4 +249,27 @@ async fn a_member_that_has_forgotten_what_it_acknowledged_catches_up() {
     within(group.store(leader).put(put("after", "x"), None)).await.unwrap();
     assert_eq!(value(caught_up, "after").await.unwrap(), "x");
     group.shutdown().await;
+}
+
+/// All followers are dead, so whatever needs a round fails.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_makes_a_quorum_with_its_leader_reads_without_a_round() {
+    for members in [3, 5] {
+        let mut group = Group::of(members, false, calm()).await;
+        let seat = group.leader().await;
+        let (leader, term) = (group.store(seat).handler(), group.store(seat).leadership().borrow().term);
+        let (me, follower) = (leader.member_id(), group.store((seat + 1) % members).handler().member_id());
+        (0..members).filter(|other| *other != seat).for_each(|other| group.kill(other));
+        let answers = async |from, vote| within(leader.read_index(ReadIndexRequest { from, vote })).await.failure.is_none();
+        until("no round succeeds any more", async || !answers(follower, None).await).await;
+        let vote = Vote { term, candidate: me, committed: true };
+        let (newer, stranger, itself) = tokio::join!(
+            answers(follower, Some(Vote { term: term + 1, ..vote })),
+            answers(follower ^ 1, Some(vote)),
+            answers(me, Some(vote))
+        );
+        assert_eq!([newer, stranger, itself], [false; 3]);
+        assert_eq!(answers(follower, Some(vote)).await, members == 3);
+        group.shutdown().await;
+    }
 }
