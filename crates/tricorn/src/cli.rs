@@ -68,7 +68,7 @@ impl Verb {
         is_store.then(|| (all / 2).max(1))
     }
 
-    /// Gives up huge pages where nobody else would lose them: the allocator asks for them, and most of each would stay unused. Children
+    /// Gives up huge pages where nobody else would lose them: a system may give them unasked, and most of each would stay unused. Children
     /// inherit this, so an agent, under whom containers run, keeps them.
     fn save_memory(&self) {
         if matches!(self, Self::Etcd(_) | Self::Server(_))
