@@ -43,6 +43,10 @@ const PAST_RUNS: i32 = 16;
 /// room back then. To merge whenever much was forgotten would copy the rest again and again for as long as more is being forgotten.
 const PAST_SECONDS: u64 = 24 * 60 * 60;
 
+/// The blocks of a file that has been merged into others leave the cache with it. Left to age out, they would fill all of the cache on any
+/// member that is written to, however little it holds. The number says how long RocksDB looks for them: to the end.
+const UNCACHE: &str = "uncache_aggressiveness=10000";
+
 /// What a row takes in a batch beside its bytes, at most.
 const ROW_BYTES: usize = 16;
 
@@ -128,8 +132,8 @@ impl RocksDisk {
         Ok(options)
     }
 
-    fn family(&self, table: Table) -> Options {
-        let mut options = Options::default();
+    fn family(&self, table: Table) -> io::Result<Options> {
+        let mut options = Options::default().get_options_from_string(UNCACHE).map_err(failed)?;
         let mut blocks = BlockBasedOptions::default();
         blocks.set_block_cache(&self.cache);
         blocks.set_cache_index_and_filter_blocks(true);
@@ -169,7 +173,7 @@ impl RocksDisk {
             options.set_blob_gc_age_cutoff(MOVED_ON_USUALLY);
             options.set_blob_gc_force_threshold(0.5);
         }
-        options
+        Ok(options)
     }
 }
 
@@ -181,7 +185,8 @@ impl Disk for RocksDisk {
             return Ok(Arc::new(Wal::open(&path).map_err(|error| io::Error::new(error.kind(), what(&error)))?));
         }
         private_dir(&path)?;
-        let families = Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), self.family(table)));
+        let family = |table: Table| Ok(ColumnFamilyDescriptor::new(table.name(), self.family(table)?));
+        let families = Table::ALL.into_iter().map(family).collect::<io::Result<Vec<_>>>()?;
         let db = DB::open_cf_descriptors(&self.database()?, &path, families).map_err(|error| io::Error::other(what(&error)))?;
         Ok(Arc::new(RocksEngine { db }))
     }
@@ -369,7 +374,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = RocksDisk::new(dir.path(), RocksOptions::default());
         let families = Table::ALL.map(|table| {
-            let mut options = disk.family(table);
+            let mut options = disk.family(table).unwrap();
             options.set_compaction_style(DBCompactionStyle::Level);
             ColumnFamilyDescriptor::new(table.name(), options)
         });
@@ -440,6 +445,21 @@ mod tests {
         }
         disk.remove("state-1").unwrap();
         assert!(!dir.path().join("state-1").exists());
+    }
+
+    #[test]
+    fn the_cache_keeps_nothing_of_files_that_are_gone() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+        let engine = disk.open("state", Purpose::State).unwrap();
+        // The same two megabytes, ten times over.
+        for _ in 0..10 {
+            let rows: Vec<_> = past(0..2000).into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect();
+            engine.write(rows.clone(), true).unwrap();
+            assert!(rows.iter().all(|row| engine.get(row.table, &row.key).unwrap() == row.value));
+            engine.reclaim().unwrap();
+        }
+        assert!(disk.cache.get_usage() < 6_000_000, "{} bytes are kept", disk.cache.get_usage());
     }
 
     #[test]
