@@ -24,6 +24,7 @@ spec:
     matchLabels:
       app: web
   strategy:
+    type: RollingUpdate
     rollingUpdate:
       maxUnavailable: 0
       maxSurge: 1

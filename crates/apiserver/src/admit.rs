@@ -9,8 +9,9 @@ use serde_json::Value;
 use std::sync::Arc;
 use tricorn_admission::{List, Objects, Request};
 use tricorn_authz::{Attributes, Decision};
-use tricorn_meta::Status;
+use tricorn_meta::{FieldError, Status};
 use tricorn_registry::{Beside, ListQuery, Paged, Version};
+use tricorn_schema::kinds::{ADMIN_ACCESS, admin_access};
 
 /// The cluster as admission plugins see it.
 pub(crate) struct AdmissionObjects<'a>(&'a Server);
@@ -35,6 +36,13 @@ impl Server {
             }
         }
         Ok(beside)
+    }
+
+    /// What is wrong with an object only because of the namespace that it is in.
+    pub(crate) async fn out_of_place(&self, target: Target<'_>, old: Option<&Value>, new: &Value) -> Result<Option<FieldError>, Status> {
+        let Some(error) = admin_access(&target.endpoint.group, &target.endpoint.kind, new, old) else { return Ok(None) };
+        let namespace = self.admission_objects().get_fresh("", "namespaces", "", target.namespace).await?;
+        Ok(namespace.is_none_or(|namespace| namespace["metadata"]["labels"][ADMIN_ACCESS] != "true").then_some(error))
     }
 
     /// Roles and bindings may only be written by those who hold what they grant.

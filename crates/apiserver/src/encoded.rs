@@ -1,4 +1,4 @@
-//! Objects in protobuf and CBOR. An object's own bytes are made once for each encoding and kept with it; answers, lists and events of
+//! Objects in JSON, protobuf and CBOR. An object's own bytes are made once for each encoding and kept with it; answers, lists and events of
 //! watches are put around them.
 
 use crate::cbor;
@@ -44,6 +44,11 @@ impl Shown {
 /// An object's own bytes. Those of the stored version are kept, and so are those of the metadata, which no version changes.
 pub(crate) fn item(endpoint: &Endpoint, form: Form, object: &Object) -> Result<Bytes, Status> {
     let whole = form.view == View::Object && endpoint.serves_as_stored(object);
+    match (form.encoding, form.view) {
+        (Encoding::Json, _) if whole => return Ok(object.body().clone()),
+        (Encoding::Json, View::Metadata(meta)) => return Ok(respond::partial_text(object, meta).into()),
+        _ => {}
+    }
     // In protobuf the version stands beside the object.
     let metadata = match form.view {
         View::Metadata(meta) => meta == Meta::V1 || form.encoding == Encoding::Protobuf,
@@ -80,15 +85,30 @@ pub(crate) fn body(encoding: Encoding, shown: &Shown, item: &Bytes) -> Bytes {
     }
 }
 
-/// A whole answer with a list of items.
-pub(crate) fn list(encoding: Encoding, shown: &Shown, metadata: &Value, items: &[Bytes]) -> Result<Bytes, Status> {
+/// What a list has before and behind its items, which have these lengths.
+pub(crate) fn around_items(
+    encoding: Encoding,
+    shown: &Shown,
+    metadata: &Value,
+    lengths: impl ExactSizeIterator<Item = usize>,
+) -> Result<[Vec<u8>; 2], Status> {
+    let Shown { api_version, kind } = shown;
     Ok(match encoding {
-        Encoding::Protobuf => {
-            let items = items.iter().map(AsRef::as_ref);
-            protobuf::encode_list(&shown.api_version, &shown.kind, metadata, items).map_err(refused)?.into()
+        Encoding::Protobuf => protobuf::around_items(api_version, kind, metadata, lengths).map_err(refused)?,
+        Encoding::Cbor => cbor::around_items(api_version, kind, metadata, lengths.len()),
+        Encoding::Json | Encoding::Yaml => {
+            [format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{metadata},"items":["#).into(), "]}\n".into()]
         }
-        _ => cbor::encode_list(&shown.api_version, &shown.kind, metadata, items).into(),
     })
+}
+
+/// Appends what a list has before the item with this number and length.
+pub(crate) fn open_item(encoding: Encoding, number: usize, length: usize, out: &mut Vec<u8>) {
+    match encoding {
+        Encoding::Protobuf => protobuf::open_item(length, out),
+        Encoding::Json | Encoding::Yaml if number > 0 => out.push(b','),
+        _ => {}
+    }
 }
 
 /// Appends one event of a watch around an item.

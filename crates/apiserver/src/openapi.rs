@@ -102,12 +102,11 @@ pub(crate) fn v3(server: &Server, context: &Context) -> Answer {
         return moved.header(VARY, "Accept").body(Body::empty()).map_err(Status::internal);
     }
     let mut answer = tagged(context, &current, || {
-        let custom = custom_definitions(&endpoints);
-        let document = if custom.is_empty() {
+        let document = if endpoints.resources().all(|resource| resource.group != group || resource.schema().is_some()) {
             openapi::v3(group, version, &DEFINITIONS, endpoints.resources())
         } else {
             let mut definitions = DEFINITIONS.clone();
-            definitions.extend(custom);
+            definitions.extend(custom_definitions(&endpoints));
             openapi::v3(group, version, &definitions, endpoints.resources())
         };
         let body = if form == media::JSON { document.to_string().into_bytes() } else { openapi_proto::encode_v3(&document) };

@@ -270,7 +270,8 @@ impl Server {
         self.check_rules(context, target, None, &value)?;
         self.allocate(write, None, &mut value, held).await?;
         endpoint.normalize(&mut value);
-        let errors = endpoint.validate_create(&value);
+        let mut errors = endpoint.validate_create(&value);
+        errors.extend(self.out_of_place(target, None, &value).await?);
         if !errors.is_empty() {
             return Err(Status::invalid(&endpoint.group, &endpoint.kind, target.name, errors));
         }
@@ -350,7 +351,8 @@ impl Server {
         self.check_rules(context, target, Some(old.value()), &new)?;
         self.allocate(write, Some(old.value()), &mut new, &mut attempt.held).await?;
         endpoint.normalize(&mut new);
-        let errors = endpoint.validate_update(&new, old.value(), target.subresource);
+        let mut errors = endpoint.validate_update(&new, old.value(), target.subresource);
+        errors.extend(self.out_of_place(target, Some(old.value()), &new).await?);
         if !errors.is_empty() {
             return Err(Status::invalid(&endpoint.group, &endpoint.kind, target.name, errors));
         }

@@ -13,6 +13,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use futures::{FutureExt, StreamExt, stream};
 use http::header::{ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue, RETRY_AFTER, USER_AGENT, VARY};
 use http::{Response, StatusCode};
 use pieces::Pieces;
@@ -112,39 +113,41 @@ pub(crate) fn list(context: &Context, endpoint: &Endpoint, listing: Listing) -> 
     if !endpoint.is_builtin() && listing.continuation.is_none() && form.view == View::Object {
         metadata["continue"] = "".into();
     }
-    if matches!(form.encoding, Encoding::Protobuf | Encoding::Cbor) {
-        let items: Result<Vec<Bytes>, Status> = listing.objects.iter().map(|object| encoded::item(endpoint, form, object)).collect();
-        let body = encoded::list(form.encoding, &Shown::list(endpoint, form.view), &metadata, &items?)?;
-        return Ok(bytes(context, StatusCode::OK, form.encoding.media(), body));
+    let (shown, encoding) = (Shown::list(endpoint, form.view), form.encoding);
+    // What people read is laid out as a whole.
+    if encoding == Encoding::Yaml || matches!(form.view, View::Table(..)) || (encoding == Encoding::Json && is_for_people(context)) {
+        return written(context, StatusCode::OK, form, &list_tree(endpoint, form.view, &listing, metadata));
     }
-    let Shown { kind, api_version } = Shown::list(endpoint, form.view);
-    let head = format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{metadata},"items":["#);
     if form == Form::JSON && listing.objects.iter().all(|object| endpoint.serves_as_stored(object)) {
-        let pieces = Pieces::new(head, listing.objects);
-        if takes_gzip(context, pieces.len()) || is_for_people(context) {
-            return Ok(bytes(context, StatusCode::OK, media::JSON, for_people(context, pieces.whole())));
-        }
-        return Ok(plain(StatusCode::OK, media::JSON, Body::new(pieces)));
+        return Ok(streamed(context, encoding, Pieces::new(encoding, &shown, &metadata, listing.objects, |object| object.body())?));
     }
-    if let Form { encoding: Encoding::Json, view: View::Metadata(meta) } = form {
-        let items: Vec<String> = listing.objects.iter().map(|object| partial_text(object, meta)).collect();
-        let list = [&head, &items.join(","), "]}\n"].concat();
-        return Ok(bytes(context, StatusCode::OK, media::JSON, for_people(context, list.into())));
+    let items: Result<Vec<Bytes>, Status> = listing.objects.iter().map(|object| encoded::item(endpoint, form, object)).collect();
+    Ok(streamed(context, encoding, Pieces::new(encoding, &shown, &metadata, items?, |item| item)?))
+}
+
+fn streamed<T: Send + Unpin + 'static>(context: &Context, encoding: Encoding, pieces: Pieces<T>) -> Response<Body> {
+    if !takes_gzip(context, pieces.len()) {
+        return plain(StatusCode::OK, encoding.media(), Body::new(pieces));
     }
-    let trees: Vec<_> = listing.objects.iter().map(|object| object.glance()).collect();
-    let values: Vec<&Value> = trees.iter().map(AsRef::as_ref).collect();
-    let answer = match form.view {
-        View::Table(meta, include) => table::of(endpoint, &values, (meta, include), metadata, stamp::now()),
-        View::Metadata(meta) => json!({
-            "kind": "PartialObjectMetadataList", "apiVersion": meta.api_version(), "metadata": metadata,
-            "items": values.into_iter().map(|value| partial(value, meta)).collect::<Vec<_>>(),
-        }),
-        _ => json!({
-            "kind": endpoint.list_kind(), "apiVersion": endpoint.api_version(), "metadata": metadata,
-            "items": values.into_iter().map(|value| endpoint.shown(value)).collect::<Vec<_>>(),
-        }),
-    };
-    written(context, StatusCode::OK, form, &answer)
+    // A piece takes a millisecond, and a fast client would never make this wait: others have their turn in between.
+    let pieces = stream::iter(pieces.compressed()).filter(|piece| {
+        let has_bytes = !piece.as_ref().is_ok_and(Vec::is_empty);
+        tokio::task::yield_now().map(move |()| has_bytes)
+    });
+    in_gzip(plain(StatusCode::OK, encoding.media(), Body::from_stream(pieces)))
+}
+
+fn list_tree(endpoint: &Endpoint, view: View, listing: &Listing, metadata: Value) -> Value {
+    let trees = listing.objects.iter().map(|object| object.glance());
+    if let View::Table(meta, include) = view {
+        let trees: Vec<_> = trees.collect();
+        let values: Vec<&Value> = trees.iter().map(AsRef::as_ref).collect();
+        return table::of(endpoint, &values, (meta, include), metadata, stamp::now());
+    }
+    let Shown { kind, api_version } = Shown::list(endpoint, view);
+    let mut list = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata});
+    list["items"] = trees.map(|tree| viewed(endpoint, view, &tree)).collect();
+    list
 }
 
 fn list_metadata(listing: &Listing) -> Value {
@@ -185,8 +188,10 @@ pub(crate) fn page(context: &Context, value: &Value) -> Answer {
 }
 
 fn written(context: &Context, code: StatusCode, form: Form, value: &Value) -> Answer {
-    let body = document(form.encoding, value)?;
-    let body = if form.encoding == Encoding::Json { for_people(context, body) } else { body };
+    let body = match form.encoding {
+        Encoding::Json if is_for_people(context) => serde_json::to_vec_pretty(value).map_err(Status::internal)?.into(),
+        encoding => document(encoding, value)?,
+    };
     Ok(bytes(context, code, form.encoding.media(), body))
 }
 
@@ -216,7 +221,8 @@ fn document(encoding: Encoding, value: &Value) -> Result<Bytes, Status> {
             text.push(b'\n');
             text.into()
         }
-        Encoding::Yaml => serde_yaml_ng::to_string(value).map_err(Status::internal)?.into(),
+        // Clients read YAML 1.1, in which `no`, `1:30` and `2020-01-01` are no texts unless they are in quotes: this library sets them.
+        Encoding::Yaml => serde_saphyr::to_string(value).map_err(Status::internal)?.into(),
         Encoding::Protobuf | Encoding::Cbor => encoded::body(encoding, &Shown::of(value), &encoded::value_item(encoding, value)?),
     })
 }
@@ -241,10 +247,7 @@ impl Kept {
         if takes_gzip(context, self.whole.len())
             && let Some(compressed) = self.compressed.get_or_init(|| compressed(&self.whole))
         {
-            let mut response = plain(code, media, Body::from(compressed.clone()));
-            response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-            response.headers_mut().insert(VARY, HeaderValue::from_static("Accept-Encoding"));
-            return response;
+            return in_gzip(plain(code, media, Body::from(compressed.clone())));
         }
         plain(code, media, Body::from(self.whole.clone()))
     }
@@ -261,6 +264,12 @@ fn plain(code: StatusCode, media: &'static str, body: Body) -> Response<Body> {
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(media));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+    response
+}
+
+fn in_gzip(mut response: Response<Body>) -> Response<Body> {
+    response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    response.headers_mut().insert(VARY, HeaderValue::from_static("Accept-Encoding"));
     response
 }
 

@@ -19,6 +19,8 @@ use paths::{Dialect, add_paths};
 /// The largest set of definitions that is unpacked, in bytes; the build makes a fraction of it.
 const UNPACKED_LIMIT_BYTES: u64 = 64 << 20;
 
+const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity";
+
 /// All built-in types with their texts, by name. Unpacked anew at each call: keep the result while it is needed.
 pub fn described_definitions() -> Map<String, Value> {
     let packed: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/described.json.deflate"));
@@ -28,10 +30,31 @@ pub fn described_definitions() -> Map<String, Value> {
     let mut definitions: Map<String, Value> = serde_json::from_slice(&text).unwrap_or_default();
     add_merging(&mut definitions);
     add_values(&mut definitions);
+    add_machinery(&mut definitions);
     for resource in catalog().resources() {
         add_kind(&mut definitions, resource);
     }
     definitions
+}
+
+/// Adds what paths take and give beside objects.
+fn add_machinery(definitions: &mut Map<String, Value>) {
+    definitions.insert(
+        paths::PATCH.into(),
+        json!({"description": "A change of an object, of the sort that its media type names.", "type": "object"}),
+    );
+    let event = json!({
+        "description": "One thing that a watch tells.",
+        "type": "object",
+        "required": ["type", "object"],
+        "properties": {"object": {"$ref": "#/$defs/io.k8s.apimachinery.pkg.runtime.RawExtension"}, "type": {"type": "string"}},
+    });
+    definitions.insert(paths::WATCH_EVENT.into(), event);
+    for name in [paths::RESOURCES, paths::STATUS] {
+        if let Some(definition) = definitions.get_mut(name) {
+            definition["x-kubernetes-group-version-kind"] = json!([{"group": "", "kind": name.rsplit('.').next(), "version": "v1"}]);
+        }
+    }
 }
 
 /// Adds how lists and maps merge, which the types do not say themselves.
@@ -67,7 +90,12 @@ fn add_values(definitions: &mut Map<String, Value>) {
         };
         place["enum"] = words.split(',').collect();
     }
+    if let Some(amount) = definitions.get_mut(QUANTITY) {
+        *amount = json!({"description": amount["description"], "type": "string"});
+    }
     for (name, definition) in definitions.iter_mut().filter_map(|(name, definition)| Some((name, definition.as_object_mut()?))) {
+        // Version 2 has no such word: what may have several shapes may have any.
+        definition.shift_remove("oneOf");
         let name_is_optional =
             name.starts_with("io.k8s.api.core.") && field_of(name, "name").is_some_and(|of| of.written() == Written::Nonzero);
         let Some(Value::Array(required)) = definition.get_mut("required") else { continue };
@@ -135,18 +163,17 @@ pub fn v3<'a>(group: &str, version: &str, definitions: &Map<String, Value>, reso
     let mut wanted = BTreeSet::new();
     for resource in resources.filter(|r| r.group == group && r.version == version) {
         add_paths(&mut paths, resource, Dialect::V3);
-        wanted.insert(resource.definition.clone());
-        wanted.insert(format!("{}List", resource.definition));
-        for sub in &resource.subresources {
-            wanted.insert(crate::definition_name(&sub.kind.group, &sub.kind.version, &sub.kind.kind));
-        }
     }
-    wanted.extend([paths::DELETE_OPTIONS, paths::STATUS].map(str::to_owned));
+    paths.values().for_each(|path| collect_references(path, &mut |name| wanted.extend([name.to_owned()])));
     let mut schemas = Map::new();
     for name in with_references(definitions, wanted) {
         if let Some(definition) = definitions.get(&name) {
             schemas.insert(name.clone(), for_v3(&with_defaults(&name, definition.clone())));
         }
+    }
+    // Who checks manifests by this must let `cpu: 0.5` pass.
+    if let Some(amount) = schemas.get_mut(QUANTITY) {
+        *amount = json!({"description": amount["description"], "oneOf": [{"type": "string"}, {"type": "number"}]});
     }
     json!({"openapi": "3.0.0", "info": info(), "paths": paths, "components": {"schemas": schemas}})
 }

@@ -66,7 +66,8 @@ def bodies():
         yield "POST", f"{MAPS}?dryRun=All&fieldValidation={strictly}", text.replace('"name": "a"', '"name": "d"')
         yield "PUT", f"{MAPS}/a?dryRun=All&fieldValidation={strictly}", text
         yield "PATCH", f"{MAPS}/a?dryRun=All&fieldValidation={strictly}", text, MERGE
-    for end in ["", "data: {a: 1}", "data: {a: yes}", "immutable: yes", "data: {1: a}", "data: {a: b, a: c}", "data: {<<: {a: b}}", "---\na: b"]:
+    for end in ["", "data: {a: 1}", "data: {a: yes}", "immutable: yes", "data: {a: 'no'}", "data: {a: 0644}",
+                "data: {1: a}", "data: {a: b, a: c}", "data: {<<: {a: b}}", "---\na: b"]:
         yield "POST", f"{MAPS}?dryRun=All", "metadata: {name: d}\n" + end, "application/yaml"
     for media in ["text/plain", "application/json; charset=utf-8", "", "a"]:
         yield "POST", f"{MAPS}?dryRun=All", named("d"), media
@@ -235,3 +236,6 @@ def questions(servers):
     paths = [f"{MAPS}/a", f"{MAPS}/a?includeObject=None", f"{MAPS}/a?includeObject=x", f"{MAPS}?{MINE}", f"{MAPS}/none", THINGS, f"{THINGS}/a/scale"]
     for form, path in itertools.product(forms, paths):
         yield f"forms {path} {form}", lambda server, form=form, path=path: server.ask("GET", path, accept=form)
+    for text in ["no", "On", "y", "~", "0644", "1_000", "1:30", "1e3", "2020-01-01", "a: b", " a\n\nb \n", "a  b " * 40, "#", "\té\x01"]:
+        new = named("d") | {"data": {"a": text, "no": "", "1": ""}}
+        yield f"texts {text!r}", lambda server, new=new: server.ask("POST", f"{MAPS}?dryRun=All", new, accept="application/yaml")

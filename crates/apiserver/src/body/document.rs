@@ -52,7 +52,7 @@ impl Document {
     pub(super) fn json(bytes: &[u8]) -> Result<Self, serde_json::Error> {
         let (mut fields, mut left) = (Vec::new(), MAX_SAID);
         let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-        let value = Reader { twice: &mut fields, left: &mut left }.deserialize(&mut deserializer)?;
+        let value = Reader { twice: &mut fields, left: &mut left, yaml: None }.deserialize(&mut deserializer)?;
         deserializer.end()?;
         Ok(Self { value, twice: Twice { fields, lines: Vec::new() } })
     }
@@ -72,7 +72,7 @@ impl Document {
         let first = serde_yaml_ng::Deserializer::from_str(text)
             .next()
             .ok_or_else(|| <serde_yaml_ng::Error as Error>::custom("there is no document"))?;
-        let mut value = Reader { twice: &mut paths, left: &mut left }.deserialize(first)?;
+        let mut value = Reader { twice: &mut paths, left: &mut left, yaml: Some(text) }.deserialize(first)?;
         merge_keys(&mut value);
         let complaint = |path: &String| {
             let key = path.rsplit(['.', ']']).next().unwrap_or_default();
@@ -103,6 +103,20 @@ fn merge_keys(value: &mut Value) {
         }
         _ => {}
     }
+}
+
+/// What `word`, a part of `text`, is to upstream, if no text: it reads YAML 1.1, and our library 1.2.
+fn as_yaml_1_1(text: &str, word: &str) -> Option<Value> {
+    let value = match word {
+        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => true.into(),
+        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => false.into(),
+        // Modes of files are written so.
+        _ if word.starts_with('0') && word.len() < 24 => i64::from_str_radix(word, 8).ok()?.into(),
+        _ => return None,
+    };
+    // The library does not say how a word was written, but what stands before it does.
+    let before = text.get(..word.as_ptr().addr().checked_sub(text.as_ptr().addr())?)?;
+    (!before.ends_with(['"', '\'']) && !before.ends_with("!!str ")).then_some(value)
 }
 
 /// Whether a document in YAML may take a long time to read.
@@ -138,6 +152,8 @@ struct Reader<'a> {
     twice: &'a mut Vec<String>,
     /// What may still be said.
     left: &'a mut usize,
+    /// The whole document, if it is YAML.
+    yaml: Option<&'a str>,
 }
 
 impl Reader<'_> {
@@ -195,6 +211,10 @@ impl<'de> Visitor<'de> for Reader<'_> {
         Ok(value.into())
     }
 
+    fn visit_borrowed_str<E: Error>(self, value: &'de str) -> Result<Value, E> {
+        self.yaml.and_then(|text| as_yaml_1_1(text, value)).map_or_else(|| self.visit_str(value), Ok)
+    }
+
     fn visit_string<E: Error>(mut self, value: String) -> Result<Value, E> {
         self.count::<E>(value.len())?;
         Ok(value.into())
@@ -216,7 +236,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
         let mut list = Vec::new();
         loop {
             let before = self.twice.len();
-            let item = items.next_element_seed(Reader { twice: &mut *self.twice, left: &mut *self.left })?;
+            let item = items.next_element_seed(Reader { twice: &mut *self.twice, left: &mut *self.left, yaml: self.yaml })?;
             let Some(item) = item else { return Ok(Value::Array(list)) };
             if self.twice.len() > before {
                 self.prefix(before, &format!("[{}]", list.len()));
@@ -231,7 +251,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
         while let Some(name) = fields.next_key::<String>()? {
             self.count::<A::Error>(name.len())?;
             let before = self.twice.len();
-            let value = fields.next_value_seed(Reader { twice: &mut *self.twice, left: &mut *self.left })?;
+            let value = fields.next_value_seed(Reader { twice: &mut *self.twice, left: &mut *self.left, yaml: self.yaml })?;
             if self.twice.len() > before {
                 self.prefix(before, &name);
             }
@@ -266,6 +286,13 @@ mod tests {
         assert!(Document::json(b"{} x").is_err());
         let text = r#"{"n": 18446744073709551615, "i": -3, "s": "\u00e9", "e": 1e3, "z": []}"#;
         assert_eq!(Document::json(text.as_bytes()).unwrap().value, serde_json::from_str::<Value>(text).unwrap());
+    }
+
+    #[test]
+    fn bare_words_are_read_as_in_yaml_1_1() {
+        let text = "a: [yes, Off, &mode 0644, *mode]\nb: ['yes', \"0644\", !!str no, nope, 0644x]\nc: |-\n  no\n";
+        let read = json!({"a": [true, false, 420, 420], "b": ["yes", "0644", "no", "nope", "0644x"], "c": "no"});
+        assert_eq!(Document::yaml(text.as_bytes()).unwrap().value, read);
     }
 
     /// Paths are as long as the sender likes, and so is the number of fields.

@@ -1,7 +1,6 @@
 //! JSON into CBOR.
 
 use super::SELF_DESCRIBED;
-use bytes::Bytes;
 use ciborium_ll::{Encoder, Header, simple};
 use serde_json::{Number, Value};
 
@@ -17,22 +16,21 @@ pub(crate) fn seal(item: &[u8]) -> Vec<u8> {
     [&SELF_DESCRIBED, item].concat()
 }
 
-/// A whole body with a list of objects, whose items are given.
-pub(crate) fn encode_list(api_version: &str, kind: &str, metadata: &Value, items: &[Bytes]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(items.iter().map(Bytes::len).sum::<usize>() + 256);
-    out.extend_from_slice(&SELF_DESCRIBED);
+/// What the body of a list has before and behind its `count` items.
+pub(crate) fn around_items(api_version: &str, kind: &str, metadata: &Value, count: usize) -> [Vec<u8>; 2] {
+    let mut out = SELF_DESCRIBED.to_vec();
     // In the order that sorted keys have.
     push(&mut out, Header::Map(Some(4)));
     text("kind", &mut out);
     text(kind, &mut out);
     text("items", &mut out);
-    push(&mut out, Header::Array(Some(items.len())));
-    items.iter().for_each(|item| out.extend_from_slice(item));
+    push(&mut out, Header::Array(Some(count)));
+    let before = std::mem::take(&mut out);
     text("metadata", &mut out);
     item(metadata, &mut out);
     text("apiVersion", &mut out);
     text(api_version, &mut out);
-    out
+    [before, out]
 }
 
 /// Appends one event of a watch around an object's item. The object is a whole body in it, with a tag of its own.

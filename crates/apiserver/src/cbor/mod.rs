@@ -10,7 +10,7 @@ mod encode;
 mod tests;
 
 pub(crate) use decode::decode;
-pub(crate) use encode::{encode_item, encode_list, seal, write_event};
+pub(crate) use encode::{around_items, encode_item, seal, write_event};
 
 /// The media type of one item.
 pub(crate) const MEDIA_TYPE: &str = "application/cbor";

@@ -33,7 +33,7 @@ fn lists_and_events_are_put_around_items() {
     let items: Vec<Bytes> = [json!({"a": 1}), json!({"b": [2]})].iter().map(|value| encode_item(value).into()).collect();
     let metadata = json!({"resourceVersion": "7"});
     let expected = json!({"kind": "PodList", "apiVersion": "v1", "metadata": metadata, "items": [{"a": 1}, {"b": [2]}]});
-    let list = encode_list("v1", "PodList", &metadata, &items);
+    let list = around_items("v1", "PodList", &metadata, items.len()).join(items.concat().as_slice());
     assert_eq!(decode(&list).unwrap(), expected);
     // Keys stand where sorting would put them.
     assert_eq!(list, seal(&encode_item(&expected)));

@@ -145,3 +145,18 @@ async fn an_object_that_only_has_room_without_its_owners_is_stored_so() {
     }
     world.stop().await;
 }
+
+#[tokio::test]
+async fn devices_of_others_are_for_namespaces_that_say_so() {
+    let world = World::start().await;
+    let claims = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
+    let request = json!({"name": "a", "exactly": {"deviceClassName": "gpu", "adminAccess": true}});
+    let claim = json!({"metadata": {"name": "a"}, "spec": {"devices": {"requests": [request]}}});
+    let labelled = |value| json!({"metadata": {"labels": {"resource.kubernetes.io/admin-access": value}}});
+    for (label, code) in [(None, 422), (Some("true"), 201), (Some("false"), 422)] {
+        world.patch("/api/v1/namespaces/default", &labelled(label)).await;
+        assert_eq!(world.post(claims, &claim).await.0, code, "{label:?}");
+    }
+    assert_eq!(world.patch(&format!("{claims}/a"), &json!({"metadata": {"labels": {"a": "b"}}})).await.0, 200, "what is there stays");
+    world.stop().await;
+}

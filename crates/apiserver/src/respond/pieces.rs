@@ -1,34 +1,53 @@
-//! A list's text, put together piece by piece while it is sent: a list of any length takes the room of one piece beside its objects.
+//! A list, put together and compressed piece by piece while it is sent: a list of any length takes the room of one piece beside its objects.
 
+use crate::encoded::{self, Shown};
+use crate::media::Encoding;
 use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use http_body::{Body, Frame, SizeHint};
+use serde_json::Value;
 use std::convert::Infallible;
+use std::io::{self, Write};
+use std::iter::Enumerate;
+use std::mem::take;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::vec;
-use tricorn_registry::Object;
+use tricorn_meta::Status;
 
 /// A piece ends behind the object that it comes to this many bytes with.
 const PIECE: usize = 64 << 10;
 
-const END: &[u8] = b"]}\n";
-
-/// The text of a list, from texts that are there already.
-pub(super) struct Pieces {
-    /// What comes before the objects, until it has been sent.
-    head: Bytes,
-    objects: vec::IntoIter<Arc<Object>>,
+/// The bytes of a list, from those of its items, which are there already.
+pub(super) struct Pieces<T> {
+    encoding: Encoding,
+    /// What comes before the items, until it has been sent.
+    before: Vec<u8>,
+    items: Enumerate<vec::IntoIter<T>>,
+    bytes_of: fn(&T) -> &[u8],
+    behind: Vec<u8>,
     /// Bytes still to come.
     left: usize,
 }
 
-impl Pieces {
-    /// `head` goes as far as the bracket that opens the items.
-    pub(super) fn new(head: String, objects: Vec<Arc<Object>>) -> Self {
-        let items: usize = objects.iter().map(|object| object.body().len()).sum();
-        let left = head.len() + items + objects.len().saturating_sub(1) + END.len();
-        Self { head: head.into(), objects: objects.into_iter(), left }
+impl<T> Pieces<T> {
+    pub(super) fn new(
+        encoding: Encoding,
+        shown: &Shown,
+        metadata: &Value,
+        items: Vec<T>,
+        bytes_of: fn(&T) -> &[u8],
+    ) -> Result<Self, Status> {
+        let lengths = items.iter().map(|item| bytes_of(item).len());
+        let [before, behind] = encoded::around_items(encoding, shown, metadata, lengths.clone())?;
+        let (mut left, mut opening) = (before.len() + behind.len(), Vec::new());
+        for (number, length) in lengths.enumerate() {
+            opening.clear();
+            encoded::open_item(encoding, number, length, &mut opening);
+            left += opening.len() + length;
+        }
+        Ok(Self { encoding, before, items: items.into_iter().enumerate(), bytes_of, behind, left })
     }
 
     /// How many bytes are to come.
@@ -36,35 +55,41 @@ impl Pieces {
         self.left
     }
 
-    /// All that is to come, at once.
-    pub(super) fn whole(mut self) -> Bytes {
-        self.next(usize::MAX)
+    /// The same in gzip. Some pieces may be empty.
+    pub(super) fn compressed(mut self) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+        let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+        std::iter::from_fn(move || {
+            let written = gzip.write_all(&self.next()?).and_then(|()| if self.left == 0 { gzip.try_finish() } else { Ok(()) });
+            Some(written.map(|()| take(gzip.get_mut())))
+        })
     }
 
-    fn next(&mut self, enough: usize) -> Bytes {
-        let mut piece = Vec::with_capacity(self.left.min(enough.saturating_add(4 << 10)));
-        piece.extend_from_slice(&std::mem::take(&mut self.head));
-        while piece.len() < enough {
-            let Some(object) = self.objects.next() else { break };
-            piece.extend_from_slice(object.body());
-            if self.objects.len() > 0 {
-                piece.push(b',');
-            }
+    fn next(&mut self) -> Option<Bytes> {
+        if self.left == 0 {
+            return None;
         }
-        if self.objects.len() == 0 {
-            piece.extend_from_slice(END);
+        let mut piece = take(&mut self.before);
+        piece.reserve(self.left.min(PIECE + (4 << 10)));
+        while piece.len() < PIECE {
+            let Some((number, item)) = self.items.next() else { break };
+            let bytes = (self.bytes_of)(&item);
+            encoded::open_item(self.encoding, number, bytes.len(), &mut piece);
+            piece.extend_from_slice(bytes);
+        }
+        if self.items.len() == 0 {
+            piece.append(&mut self.behind);
         }
         self.left -= piece.len();
-        piece.into()
+        Some(piece.into())
     }
 }
 
-impl Body for Pieces {
+impl<T: Unpin> Body for Pieces<T> {
     type Data = Bytes;
     type Error = Infallible;
 
     fn poll_frame(mut self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Poll::Ready((self.left > 0).then(|| Ok(Frame::data(self.next(PIECE)))))
+        Poll::Ready(self.next().map(|piece| Ok(Frame::data(piece))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -80,27 +105,36 @@ impl Body for Pieces {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use http_body_util::BodyExt;
-    use serde_json::{Value, json};
+    use serde_json::json;
+    use std::io::Read;
 
-    #[tokio::test]
-    async fn pieces_are_the_whole_and_as_long_as_they_say() {
-        for (count, size) in [(0, 0), (1, 10), (3, 100_000), (2_000, 100)] {
-            let object = |n: usize| Arc::new(Object::unstored(json!({"n": n, "data": "x".repeat(size)})).unwrap());
-            let pieces = || Pieces::new("{\"items\":[".to_owned(), (0..count).map(object).collect());
-            let whole = pieces().whole();
-            let parsed: Value = serde_json::from_slice(&whole).unwrap();
-            assert_eq!(parsed["items"].as_array().unwrap().len(), count);
-            assert_eq!(pieces().len(), whole.len());
-            let mut body = pieces();
-            let mut text = Vec::new();
-            while let Some(frame) = body.frame().await {
-                let frame = frame.unwrap().into_data().unwrap();
-                assert!(frame.len() <= 2 * PIECE + size, "{} bytes", frame.len());
-                text.extend_from_slice(&frame);
-                assert_eq!(body.size_hint().exact(), Some((whole.len() - text.len()) as u64));
+    #[test]
+    fn pieces_are_the_whole_and_as_long_as_they_say() {
+        let shown = Shown { api_version: "v1".into(), kind: "ConfigMapList".into() };
+        for encoding in [Encoding::Json, Encoding::Protobuf, Encoding::Cbor] {
+            for (count, size) in [(0, 0), (1, 10), (3, 100_000), (2_000, 100)] {
+                let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "x".repeat(size)}});
+                let item = encoded::value_item(encoding, &object).unwrap();
+                let pieces = || Pieces::new(encoding, &shown, &json!({}), vec![item.clone(); count], |item| item).unwrap();
+                let (mut body, length, mut whole) = (pieces(), pieces().len(), Vec::new());
+                while let Some(piece) = body.next() {
+                    assert!(piece.len() <= 2 * PIECE + size, "{} bytes", piece.len());
+                    whole.extend_from_slice(&piece);
+                    assert_eq!(body.size_hint().exact(), Some((length - whole.len()) as u64));
+                }
+                if encoding == Encoding::Protobuf {
+                    // Nobody sends lists, so there is no reader of them: each item is a field with tag 2, and two empty ones end the envelope.
+                    let mut field = Vec::new();
+                    tricorn_schema::protobuf::open_item(item.len(), &mut field);
+                    field.extend_from_slice(&item);
+                    assert!(whole.starts_with(b"k8s\0") && whole.ends_with(&[field.repeat(count), b"\x1a\0\x22\0".into()].concat()));
+                } else {
+                    assert_eq!(crate::body::read_object(encoding.media(), &whole).unwrap()["items"], json!(vec![&object; count]));
+                }
+                let (packed, mut unpacked) = (pieces().compressed().flat_map(Result::unwrap).collect::<Vec<_>>(), Vec::new());
+                flate2::read::GzDecoder::new(packed.as_slice()).read_to_end(&mut unpacked).unwrap();
+                assert!(unpacked == whole, "{encoding:?}: {count} of {size} bytes");
             }
-            assert_eq!(text, whole);
         }
     }
 }

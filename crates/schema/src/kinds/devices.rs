@@ -4,7 +4,7 @@ mod slice;
 mod status;
 
 use serde_json::Value;
-use tricorn_meta::{FieldError, names};
+use tricorn_meta::{FieldError, FieldPath, names};
 
 use super::check::{At, Errors};
 use super::pod::resources::is_extended;
@@ -17,6 +17,26 @@ const CHOICES_MAX: usize = 8;
 const SELECTORS_MAX: usize = 32;
 const EXPRESSION_MAX_BYTES: usize = 10 * 1024;
 const PARAMETERS_MAX_BYTES: usize = 10 * 1024;
+
+/// The label of namespaces whose claims may have devices that others are using, if it says `true`.
+pub const ADMIN_ACCESS: &str = "resource.kubernetes.io/admin-access";
+
+/// What is wrong with a write unless its namespace has the label [`ADMIN_ACCESS`]. What was asked for or given before stays so.
+pub fn admin_access(group: &str, kind: &str, new: &Value, old: Option<&Value>) -> Option<FieldError> {
+    let first = |object, path, flag| At::root(object).at(path).items().position(|one| one.at(flag).flag());
+    let (requests, results) = ("spec.devices.requests", "status.allocation.devices.results");
+    // Upstream names a template's requests as those of a claim.
+    let (list, index) = match (group, kind, old) {
+        ("resource.k8s.io", "ResourceClaim", None) => (requests, first(new, requests, "exactly.adminAccess")?),
+        ("resource.k8s.io", "ResourceClaimTemplate", None) => (requests, first(&new["spec"], requests, "exactly.adminAccess")?),
+        ("resource.k8s.io", "ResourceClaim", Some(old)) if first(old, results, "adminAccess").is_none() => {
+            (results, first(new, results, "adminAccess")?)
+        }
+        _ => return None,
+    };
+    let why = format!("admin access to devices requires the `{ADMIN_ACCESS}: true` label on the containing namespace");
+    Some(FieldError::forbidden(&FieldPath::new(list).index(index).child("adminAccess"), why))
+}
 
 pub(super) fn rules(kind: &str, at: &At<'_>, errors: &mut Errors) {
     match kind {

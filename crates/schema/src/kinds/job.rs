@@ -340,6 +340,8 @@ pub(super) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
         let new = pod::replaced(template.value, was.value);
         if !same(new.get("spec").unwrap_or(&Value::Null), was.get("spec").value) {
             template.get("spec").invalid("field is immutable", errors);
+        } else if !same(&new["metadata"], was.get("metadata").value) {
+            template.invalid("field is immutable", errors);
         }
     } else {
         template.unchanged(&was, errors);

@@ -42,6 +42,7 @@ use tricorn_meta::FieldError;
 use check::{At, Errors};
 
 pub use definition::is_guarded;
+pub use devices::{ADMIN_ACCESS, admin_access};
 pub use metadata::ANNOTATIONS_MAX;
 pub use pod::qos_class;
 pub use strategy::{date_status, has_generation, has_status, prepare_for_create, prepare_for_update};

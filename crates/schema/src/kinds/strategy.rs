@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 use tricorn_meta::Timestamp;
-use tricorn_meta::json::{ensure_object, get, int, remove, set};
+use tricorn_meta::json::{ensure_object, get, int, list, remove, set};
 
 use super::check::same;
 use super::{certificates, core, definition, job, node, pod, service, volume, workload};
@@ -110,6 +110,7 @@ pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value,
         ("", "Namespace", None) => keep(new, old, &["spec", "status"]),
         ("", "Pod", Some("status")) => pod::prepare_status(new, old),
         ("certificates.k8s.io", "CertificateSigningRequest", None) => keep(new, old, &["spec"]),
+        ("apiextensions.k8s.io", _, Some("status")) if list(new, "status.storedVersions").is_empty() => definition::prepare(new),
         _ => {}
     }
     system_metadata(new, old);

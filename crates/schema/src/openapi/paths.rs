@@ -6,8 +6,11 @@ use tricorn_meta::GroupVersionKind;
 use super::group_version_path;
 use crate::catalog::{Resource, Subresource, definition_name};
 
-pub(super) const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
+const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 pub(super) const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
+pub(super) const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
+pub(super) const RESOURCES: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.APIResourceList";
+pub(super) const WATCH_EVENT: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent";
 
 /// Which of the two OpenAPI versions is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,29 +36,42 @@ const BOOLEANS: &str =
     "allowWatchBookmarks follow force orphanDependents previous sendInitialEvents stderr stdin stdout timestamps tty watch";
 const INTEGERS: &str = "gracePeriodSeconds limit limitBytes ports sinceSeconds tailLines timeoutSeconds";
 
+const EVERYWHERE: &str = "ForAllNamespaces";
+
 /// One path of a resource.
 #[derive(Clone, Copy)]
 struct Place<'a> {
     resource: &'a Resource,
     below: Option<&'a Subresource>,
-    /// Through all namespaces.
-    everywhere: bool,
+    /// What the names of its operations end with, to tell them from those of a like path.
+    suffix: &'a str,
     dialect: Dialect,
 }
 
 /// Adds the paths of a resource and of what is below its objects.
 pub(super) fn add_paths(paths: &mut Map<String, Value>, resource: &Resource, dialect: Dialect) {
-    let place = Place { resource, below: None, everywhere: false, dialect };
-    let base = group_version_path(&resource.group, &resource.version);
-    let scoped = format!("/{base}/{}{}", if resource.namespaced { "namespaces/{namespace}/" } else { "" }, resource.plural);
-    place.add(paths, scoped.clone(), &["list", "create", "deletecollection"]);
-    if resource.namespaced {
-        Place { everywhere: true, ..place }.add(paths, format!("/{base}/{}", resource.plural), &["list"]);
+    let place = Place { resource, below: None, suffix: "", dialect };
+    let (base, plural) = (group_version_path(&resource.group, &resource.version), &resource.plural);
+    let scoped = format!("{}{plural}", if resource.namespaced { "namespaces/{namespace}/" } else { "" });
+    let mut add = |base: &str, of_all: &[&str], of_one: &[&str]| {
+        place.add(paths, format!("/{base}/{scoped}"), of_all);
+        if resource.namespaced {
+            Place { suffix: EVERYWHERE, ..place }.add(paths, format!("/{base}/{plural}"), &of_all[..1]);
+        }
+        place.add(paths, format!("/{base}/{scoped}/{{name}}"), of_one);
+    };
+    add(&base, &["list", "create", "deletecollection"], &["get", "update", "patch", "delete"]);
+    if resource.schema().is_some() {
+        add(&format!("{base}/watch"), &["watchlist"], &["watch"]);
+        paths.entry(format!("/{base}/")).or_insert_with(|| place.discovery());
     }
-    place.add(paths, format!("{scoped}/{{name}}"), &["get", "update", "patch", "delete"]);
     for below in &resource.subresources {
-        let path = format!("{scoped}/{{name}}/{}", below.name);
-        Place { below: Some(below), ..place }.add(paths, path, &["get", "create", "update", "patch", "delete"]);
+        let (place, path) = (Place { below: Some(below), ..place }, format!("/{base}/{scoped}/{{name}}/{}", below.name));
+        let verbs = ["get", "create", "update", "patch", "delete", "head", "options"];
+        if below.name == "proxy" {
+            Place { suffix: "WithPath", ..place }.add(paths, format!("{path}/{{path}}"), &verbs);
+        }
+        place.add(paths, path, &verbs);
     }
 }
 
@@ -63,8 +79,12 @@ impl Place<'_> {
     /// Adds one path with those of `verbs` that there are.
     fn add(self, paths: &mut Map<String, Value>, path: String, verbs: &[&str]) {
         let known = self.below.map_or(&self.resource.verbs, |below| &below.verbs);
-        let mut item: Map<String, Value> =
-            verbs.iter().filter(|verb| known.iter().any(|one| one == *verb)).map(|verb| self.operation(verb)).collect();
+        let is_served = |verb: &str| match verb {
+            "head" | "options" => self.name_below() == "proxy",
+            "watchlist" => self.resource.has_verb("watch"),
+            _ => known.iter().any(|one| one == verb),
+        };
+        let mut item: Map<String, Value> = verbs.iter().filter(|verb| is_served(verb)).map(|verb| self.operation(verb)).collect();
         if item.is_empty() {
             return;
         }
@@ -90,13 +110,17 @@ impl Place<'_> {
             "delete" => (verb, verb, &["200", "202"]),
             "deletecollection" => ("delete", "delete", &["200"]),
             "list" => ("get", verb, &["200"]),
+            "watch" | "watchlist" => ("get", "watch", &["200"]),
             _ => (verb, "read", &["200"]),
         };
         let (action, id, codes) = match verb {
-            _ if kind.kind.ends_with("Options") && self.resource.group.is_empty() => ("connect", self.id("connect", method), &codes[..1]),
-            "deletecollection" => (verb, self.id(deed, "collection"), codes),
-            "list" => (verb, self.id(deed, ""), codes),
-            _ => (method, self.id(deed, ""), codes),
+            _ if kind.kind.ends_with("Options") && self.resource.group.is_empty() => {
+                ("connect", self.id("connect", method, ""), &codes[..1])
+            }
+            "deletecollection" => (verb, self.id(deed, "collection", ""), codes),
+            "watchlist" => (verb, self.id(deed, "", "list"), codes),
+            "list" | "watch" => (verb, self.id(deed, "", ""), codes),
+            _ => (method, self.id(deed, "", ""), codes),
         };
         let (body, answer) = self.types(action, &kind);
         let parameters: Vec<Value> = self.query(verb).split_whitespace().map(|name| self.parameter(name, "query")).collect();
@@ -104,17 +128,31 @@ impl Place<'_> {
             "tags": [self.tag()], "operationId": id, "parameters": parameters, "x-kubernetes-action": action,
             "x-kubernetes-group-version-kind": {"group": kind.group, "kind": kind.kind, "version": kind.version},
         });
-        for (code, description) in
-            [("200", "OK"), ("201", "Created"), ("202", "Accepted")].into_iter().filter(|(code, _)| codes.contains(code))
-        {
-            operation["responses"][code] = match self.dialect {
-                Dialect::V2 => json!({"description": description, "schema": answer}),
-                Dialect::V3 => json!({"description": description, "content": {"application/json": {"schema": answer}}}),
-            };
-        }
-        operation["responses"]["401"] = json!({"description": "Unauthorized"});
+        operation["responses"] = self.responses(codes, &answer);
         self.take(&mut operation, method, body);
         (method.to_owned(), operation)
+    }
+
+    /// The path that lists the resources of this version of the group.
+    fn discovery(self) -> Value {
+        let id = camel_case(&["get", self.group(), &self.resource.version, "APIResources"]);
+        let mut operation = json!({"tags": [self.tag()], "operationId": id, "responses": self.responses(&["200"], &self.named(RESOURCES))});
+        self.take(&mut operation, "get", None);
+        json!({"get": operation})
+    }
+
+    fn responses(self, codes: &[&str], answer: &Value) -> Value {
+        let good = [("200", "OK"), ("201", "Created"), ("202", "Accepted")].into_iter().filter(|(code, _)| codes.contains(code));
+        let good = good.map(|(code, description)| match self.dialect {
+            Dialect::V2 => (code, json!({"description": description, "schema": answer})),
+            Dialect::V3 => (code, json!({"description": description, "content": {"application/json": {"schema": answer}}})),
+        });
+        good.chain([("401", json!({"description": "Unauthorized"}))]).collect()
+    }
+
+    fn named(self, definition: &str) -> Value {
+        let prefix = if self.dialect == Dialect::V2 { "#/definitions/" } else { "#/components/schemas/" };
+        json!({"$ref": format!("{prefix}{definition}")})
     }
 
     /// Says what an operation is sent.
@@ -123,7 +161,7 @@ impl Place<'_> {
         let (media, required) = (if method == "patch" { patches } else { &DOCUMENTS[..] }, method != "delete");
         if self.dialect == Dialect::V2 {
             (operation["consumes"], operation["produces"]) = (json!(media), json!(DOCUMENTS));
-            if let Some(parameters) = operation["parameters"].as_array_mut() {
+            if let Some(parameters) = operation.get_mut("parameters").and_then(Value::as_array_mut) {
                 parameters.extend(body.map(|schema| json!({"in": "body", "name": "body", "required": required, "schema": schema})));
             }
         } else if let Some(schema) = body {
@@ -136,15 +174,15 @@ impl Place<'_> {
 
     /// The types of what is sent, if anything is, and of the answer.
     fn types(self, action: &str, kind: &GroupVersionKind) -> (Option<Value>, Value) {
-        let prefix = if self.dialect == Dialect::V2 { "#/definitions/" } else { "#/components/schemas/" };
-        let named = |definition: &str| json!({"$ref": format!("{prefix}{definition}")});
+        let named = |definition: &str| self.named(definition);
         let is_own = *kind == self.resource.gvk();
         let own = if is_own { self.resource.definition.clone() } else { definition_name(&kind.group, &kind.version, &kind.kind) };
         match (action, self.name_below()) {
             ("connect", _) | (_, "log") => (None, json!({"type": "string"})),
             ("list", _) => (None, named(&format!("{own}List"))),
             ("post" | "put", _) => (Some(named(&own)), named(&own)),
-            ("patch", _) => (Some(json!({"type": "object"})), named(&own)),
+            ("watch" | "watchlist", _) => (None, named(WATCH_EVENT)),
+            ("patch", _) => (Some(named(PATCH)), named(&own)),
             ("delete", _) if self.resource.returns_deleted() => (Some(named(DELETE_OPTIONS)), named(&own)),
             ("delete" | "deletecollection", _) => (Some(named(DELETE_OPTIONS)), named(STATUS)),
             _ => (None, named(&own)),
@@ -163,7 +201,7 @@ impl Place<'_> {
             ("patch", _) => format!("{WRITING} force pretty"),
             ("delete", _) => format!("{DELETING} pretty"),
             ("deletecollection", _) => format!("{SELECTING} {DELETING} pretty"),
-            ("list", _) => format!("allowWatchBookmarks {SELECTING} watch pretty"),
+            ("list" | "watch" | "watchlist", _) => format!("allowWatchBookmarks {SELECTING} watch pretty"),
             _ => "pretty".to_owned(),
         }
     }
@@ -191,10 +229,10 @@ impl Place<'_> {
     }
 
     /// `deleteAppsV1CollectionNamespacedDeployment`.
-    fn id(self, deed: &str, how: &str) -> String {
+    fn id(self, deed: &str, how: &str, form: &str) -> String {
         let Resource { version, kind, namespaced, .. } = self.resource;
-        let (before, behind) = if self.everywhere { ("", "ForAllNamespaces") } else { (if *namespaced { "Namespaced" } else { "" }, "") };
-        camel_case(&[deed, self.group(), version, how, before, kind, self.name_below(), behind])
+        let scope = if *namespaced && self.suffix != EVERYWHERE { "Namespaced" } else { "" };
+        camel_case(&[deed, self.group(), version, how, scope, kind, self.name_below(), form, self.suffix])
     }
 }
 

@@ -11,7 +11,7 @@ use prost::Message as _;
 use serde_json::{Map, Value, json};
 
 use super::table::{Form, Message, Shape, Type, table};
-use super::{decode, encode, encode_list, encode_raw, seal, write_event};
+use super::{around_items, decode, encode, encode_raw, open_item, seal, write_event};
 use crate::{Kind, Node, catalog, definitions};
 
 /// Draws values.
@@ -221,7 +221,12 @@ fn lists_and_events_are_put_around_what_is_there() {
         .map(|name| encode_raw(&json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}})).unwrap())
         .collect();
     let metadata = json!({"resourceVersion": "7", "continue": "c", "remainingItemCount": 300});
-    let body = encode_list("apps/v1", "DeploymentList", &metadata, items.iter().map(Vec::as_slice)).unwrap();
+    let [mut body, behind] = around_items("apps/v1", "DeploymentList", &metadata, items.iter().map(Vec::len)).unwrap();
+    for item in &items {
+        open_item(item.len(), &mut body);
+        body.extend(item);
+    }
+    body.extend(behind);
     let unknown = Unknown::decode(&body[4..]).unwrap();
     assert_eq!(unknown.type_meta.unwrap().kind.as_deref(), Some("DeploymentList"));
     let list = apps::v1::DeploymentList::decode(unknown.raw.unwrap().as_slice()).unwrap();

@@ -71,28 +71,32 @@ pub fn seal(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
     envelope::seal(api_version, kind, raw)
 }
 
-/// A whole body with a list of objects, whose own messages are given. Lists of all kinds look alike: `{1: metadata, 2: items}`.
+/// What the body of a list has before and behind its items, whose own messages have these `lengths`. Each item begins with [`open_item`].
 ///
 /// # Errors
 /// Metadata that is not that of a list.
-pub fn encode_list<'a>(
+pub fn around_items(
     api_version: &str,
     kind: &str,
     metadata: &Value,
-    items: impl Iterator<Item = &'a [u8]> + Clone,
-) -> Result<Vec<u8>, EncodeError> {
+    lengths: impl Iterator<Item = usize>,
+) -> Result<[Vec<u8>; 2], EncodeError> {
     let mut head = Vec::new();
     if let (Some(message), Some(metadata)) = (table::table().list_metadata(), metadata.as_object()) {
         head = encode::object(message, metadata)?;
     }
-    let length = field_length(1, head.len()) + items.clone().map(|item| field_length(2, item.len())).sum::<usize>();
-    let mut out = Vec::with_capacity(length + 64);
-    envelope::seal_into(api_version, kind, length, &mut out, |out| {
-        let mut writer = Writer::new(out);
-        writer.bytes(1, &head);
-        items.for_each(|item| writer.bytes(2, item));
+    let length = field_length(1, head.len()) + lengths.map(|length| field_length(2, length)).sum::<usize>();
+    let (mut before, mut behind) = (Vec::new(), Vec::new());
+    envelope::seal_into(api_version, kind, length, &mut behind, |out| {
+        Writer::new(out).bytes(1, &head);
+        before = std::mem::take(out);
     });
-    Ok(out)
+    Ok([before, behind])
+}
+
+/// Appends what a list has before an object's own message of `length` bytes.
+pub fn open_item(length: usize, out: &mut Vec<u8>) {
+    Writer::new(out).open(2, length);
 }
 
 /// Appends one event of a watch, as the stream has it, around an object's own message.

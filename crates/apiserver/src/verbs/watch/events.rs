@@ -2,7 +2,7 @@
 
 use crate::encoded::{self, Shown};
 use crate::endpoint::Endpoint;
-use crate::media::{Encoding, Form, View};
+use crate::media::{Form, View};
 use crate::respond;
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -79,23 +79,12 @@ impl Events {
     }
 
     fn object(&mut self, kind: ChangeKind, object: &Object, out: &mut Vec<u8>) -> Result<(), Status> {
-        let encoding = self.form.encoding;
-        match (encoding, self.form.view) {
-            (Encoding::Json, View::Object) if self.endpoint.serves_as_stored(object) => {
-                encoded::event(encoding, kind.as_str(), &self.shown, object.body(), out);
-                Ok(())
-            }
-            (Encoding::Json, View::Metadata(meta)) => {
-                encoded::event(encoding, kind.as_str(), &self.shown, respond::partial_text(object, meta).as_bytes(), out);
-                Ok(())
-            }
-            (Encoding::Protobuf | Encoding::Cbor, _) => {
-                let item = encoded::item(&self.endpoint, self.form, object)?;
-                encoded::event(encoding, kind.as_str(), &self.shown, &item, out);
-                Ok(())
-            }
-            _ => self.value(kind.as_str(), &object.glance(), out),
+        if matches!(self.form.view, View::Table(..)) {
+            return self.value(kind.as_str(), &object.glance(), out);
         }
+        let item = encoded::item(&self.endpoint, self.form, object)?;
+        encoded::event(self.form.encoding, kind.as_str(), &self.shown, &item, out);
+        Ok(())
     }
 
     /// A value that nothing is kept of.
@@ -115,7 +104,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::endpoint::Endpoints;
-    use crate::media::Meta;
+    use crate::media::{Encoding, Meta};
     use crate::table::Include;
 
     #[test]

@@ -361,6 +361,8 @@ fn cron_jobs() {
         ),
         (spec(json!({"timeZone": ""})), "spec.timeZone: Invalid value: \"\": timeZone must be nil or non-empty string"),
         (spec(json!({"timeZone": "a b"})), "spec.timeZone: Invalid value: \"a b\": unknown time zone a b"),
+        (spec(json!({"timeZone": "Europe/Bonn"})), "spec.timeZone: Invalid value: \"Europe/Bonn\": unknown time zone Europe/Bonn"),
+        (spec(json!({"timeZone": "utc"})), "spec.timeZone: Invalid value: \"utc\": unknown time zone utc"),
         (spec(json!({"timeZone": "Local"})), "spec.timeZone: Invalid value: \"Local\": timeZone must be an explicit time zone"),
         (
             spec(json!({"concurrencyPolicy": "x"})),
