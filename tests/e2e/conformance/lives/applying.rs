@@ -135,7 +135,7 @@ pub async fn lists(api: &Api, case: &Case) {
     case.equal("a set", &set.body["metadata"]["finalizers"], &json!(["example.com/a", "example.com/b"]));
     api.patch(&format!("{maps}/c"), MERGE, &json!({"metadata": {"finalizers": null}})).await;
 
-    let bytes = b"apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: y\ndata:\n  from: yaml\n".to_vec();
-    let yaml = api.send("PATCH", &format!("{maps}/y?fieldManager=m"), &[("content-type", APPLY)], bytes).await;
+    let bytes = b"apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: yaml\ndata:\n  from: yaml\n".to_vec();
+    let yaml = api.send("PATCH", &format!("{maps}/yaml?fieldManager=m"), &[("content-type", APPLY)], bytes).await;
     case.equal("an apply in YAML", (yaml.code, yaml.text("/data/from")), (201, "yaml"));
 }

@@ -83,7 +83,7 @@ pub async fn life(api: &Api, case: &Case) {
     let mut strange = api.get(&format!("{all}/a")).await.body;
     strange["metadata"]["unheardOf"] = json!("x");
     case.refused("in metadata", &api.put(&one, &strange).await, 400, "BadRequest", r#"unknown field "metadata.unheardOf""#);
-    let yaml = b"apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: y}\nspec:\n  replicas: 1\n  replicas: 2\n".to_vec();
+    let yaml = b"apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: yaml}\nspec:\n  replicas: 1\n  replicas: 2\n".to_vec();
     let yaml = api.send("POST", &format!("{all}?fieldValidation=Strict"), &[("content-type", "application/yaml")], yaml).await;
     case.refused("a duplicate in YAML", &yaml, 400, "BadRequest", "line 6: key \"replicas\" already set in map");
 }
