@@ -108,9 +108,9 @@ async fn run(k: &Kubectl) {
     k.fails(&format!("run alone {IMAGE}"), &["pods \"alone\" already exists"]).await;
     k.says("delete pod alone", &["deleted"]).await;
 
-    // With input, and gone when it has ended.
-    let eaten =
-        k.fed(&format!("run eater {IMAGE} --rm -i --command -- sh -c 'while read w; do echo \"ate $w\"; done'"), "bread\nsalt\n").await;
+    // With input, and gone when it has ended. containerd passes input on before it listens for output: an answer at once may go unheard.
+    let eater = "words=$(cat); sleep 1; for w in $words; do echo \"ate $w\"; done";
+    let eaten = k.fed(&format!("run eater {IMAGE} --rm -i --command -- sh -c '{eater}'"), "bread\nsalt\n").await;
     k.judge(eaten, 0, &["ate bread ate salt", "pod \"eater\" deleted"]);
     let failed = k.run(&format!("run failing {IMAGE} --rm -i --command -- sh -c 'exit 5'")).await;
     k.judge(failed, 5, &["pod \"failing\" deleted"]);
