@@ -4,12 +4,12 @@ SHELL := /bin/bash
 
 TARGET := $(if $(CARGO_TARGET_DIR),$(CARGO_TARGET_DIR),target)
 TRICORN := $(TARGET)/release/tricorn
-DIST := $(TARGET)/dist/tricorn
+DIST := $(TARGET)/tricorn
 DATA_DIR ?= tricorn-data
 MINUTES ?= 60
 CARGO := cargo
 
-.PHONY: help up down status build dist test lint fix bench sim jepsen fuzz setup-build setup-run setup-test
+.PHONY: help up down status build dist test lint fix bench sim jepsen fuzz setup-build setup-dist setup-run setup-test
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-8s %s\n", $$1, $$2}'
@@ -26,8 +26,9 @@ status: ## Show the cluster of `make up`
 build: setup-build ## Build the release binary
 	$(CARGO) build --release --package tricorn
 
-dist: setup-build ## Build the binary to install on servers: optimized as a whole, which takes long
-	$(CARGO) build --profile dist --package tricorn
+dist: setup-build setup-dist ## Build the binary to install on servers: optimized as a whole and laid out by what runs, which takes long
+	$(CARGO) rustc --profile dist --package tricorn --bin tricorn -- -Clink-arg=-Wl,--emit-relocs
+	[ $(DIST) -nt $(TARGET)/dist/tricorn ] || deploy/arrange $(TARGET)/dist/tricorn $(DIST)
 
 # The simulation wants the store with its planted bugs; beside it everything that stands on the store would be built a second time.
 test: setup-build setup-run setup-test ## Install what the tests need and run all of them
@@ -59,6 +60,9 @@ fuzz: setup-build ## Give every reader of bytes from outside what nobody meant, 
 
 setup-build:
 	@deploy/setup build
+
+setup-dist:
+	@deploy/setup dist client
 
 setup-run:
 	@deploy/setup run client
