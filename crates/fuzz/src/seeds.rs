@@ -50,7 +50,7 @@ pub fn commands() -> Result<Vec<Vec<u8>>> {
         Op::Alarm(AlarmRequest { action: 1, member_id: 3, alarm: 1 }),
         Op::Quota(SetQuota { bytes: 1 << 30 }),
     ];
-    let command = |op| Command { time_ms: 1_700_000_000_000, fence: None, caller: None, op: Some(op) };
+    let command = |op| Command { time_ms: 1_700_000_000_000, op: Some(op), ..Command::default() };
     Ok(ops.map(|op| command(op).encode_to_vec()).to_vec())
 }
 

@@ -57,7 +57,7 @@ impl Import {
 
     /// Takes one lease over; `remaining` seconds are left of it, 0 when it is full.
     pub fn lease(&self, pending: &mut Pending<'_>, id: i64, granted: i64, remaining: i64) {
-        let lease = Lease { id, granted: granted.max(1), remaining: remaining.max(0) };
+        let lease = Lease { id, granted: granted.max(1), remaining: remaining.max(0), grant: 0 };
         pending.put(Table::LEASE, Bytes::copy_from_slice(&lease_key(id)), lease.encode());
     }
 

@@ -21,6 +21,8 @@ pub struct Lease {
     pub granted: i64,
     /// Seconds that were left at the last checkpoint; 0 when it was full.
     pub remaining: i64,
+    /// The index of the entry that granted it, which tells it from others that have had its id; 0 when it was imported.
+    pub grant: u64,
 }
 
 impl Lease {
@@ -31,15 +33,23 @@ impl Lease {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let mut row = BytesMut::with_capacity(16);
+        let mut row = BytesMut::with_capacity(24);
         row.put_i64(self.granted);
         row.put_i64(self.remaining);
+        row.put_u64(self.grant);
         row.freeze()
     }
 
     fn decode(id: i64, row: &[u8]) -> Result<Self> {
         let remaining = read_i64(row.get(8..).unwrap_or_default(), "lease")?;
-        Ok(Self { id, granted: read_i64(row, "lease")?, remaining })
+        // Rows of earlier builds end here.
+        let grant = row.get(16..).and_then(<[u8]>::first_chunk).map_or(0, |grant| u64::from_be_bytes(*grant));
+        Ok(Self { id, granted: read_i64(row, "lease")?, remaining, grant })
+    }
+
+    /// Whether it is the one of this grant, where one is named.
+    fn is_of(&self, grant: Option<&u64>) -> bool {
+        grant.is_none_or(|grant| *grant == self.grant)
     }
 }
 
@@ -86,7 +96,13 @@ impl Reader<'_> {
     }
 }
 
-pub(crate) fn grant(pending: &mut Pending<'_>, revision: i64, request: &LeaseGrantRequest) -> Result<(LeaseGrantResponse, Lease)> {
+/// Makes a lease, in the entry with this index.
+pub(crate) fn grant(
+    pending: &mut Pending<'_>,
+    revision: i64,
+    index: u64,
+    request: &LeaseGrantRequest,
+) -> Result<(LeaseGrantResponse, Lease)> {
     if request.id == 0 {
         return Err(Error::LeaseNotFound);
     }
@@ -97,28 +113,30 @@ pub(crate) fn grant(pending: &mut Pending<'_>, revision: i64, request: &LeaseGra
     if pending.get(Table::LEASE, &key)?.is_some() {
         return Err(Error::LeaseExists);
     }
-    let lease = Lease { id: request.id, granted: request.ttl.max(1), remaining: 0 };
+    let lease = Lease { id: request.id, granted: request.ttl.max(1), remaining: 0, grant: index };
     pending.put(Table::LEASE, Bytes::copy_from_slice(&key), lease.encode());
     Ok((LeaseGrantResponse { header: header(revision), id: lease.id, ttl: lease.granted, error: String::new() }, lease))
 }
 
-/// Writes down what is left; returns the leases that exist.
-pub(crate) fn checkpoint(pending: &mut Pending<'_>, marks: &[LeaseCheckpoint]) -> Result<Vec<Lease>> {
+/// Writes down what is left; returns the leases that exist, and are those of `grants` if any are named.
+pub(crate) fn checkpoint(pending: &mut Pending<'_>, marks: &[LeaseCheckpoint], grants: &[u64]) -> Result<Vec<Lease>> {
     let mut changed = Vec::new();
-    for mark in marks {
+    for (at, mark) in marks.iter().enumerate() {
         let key = lease_key(mark.id);
         let Some(row) = pending.get(Table::LEASE, &key)? else { continue };
         let lease = Lease { remaining: mark.remaining_ttl.max(0), ..Lease::decode(mark.id, &row)? };
-        pending.put(Table::LEASE, Bytes::copy_from_slice(&key), lease.encode());
-        changed.push(lease);
+        if lease.is_of(grants.get(at)) {
+            pending.put(Table::LEASE, Bytes::copy_from_slice(&key), lease.encode());
+            changed.push(lease);
+        }
     }
     Ok(changed)
 }
 
 impl Writer<'_, '_> {
-    /// Ends a lease and deletes its keys, in order, at one revision.
-    pub fn revoke(&mut self, id: i64) -> Result<LeaseRevokeResponse> {
-        if self.reader().lease(id)?.is_none() {
+    /// Ends a lease and deletes its keys, in order, at one revision. Where a grant is named, no other lease with this id is meant.
+    pub fn revoke(&mut self, id: i64, grant: Option<&u64>) -> Result<LeaseRevokeResponse> {
+        if !self.reader().lease(id)?.is_some_and(|lease| lease.is_of(grant)) {
             return Err(Error::LeaseNotFound);
         }
         let mut keys = Vec::new();

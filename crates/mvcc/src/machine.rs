@@ -128,7 +128,7 @@ impl Machine {
         let mut effects = Effects::default();
         let answer = match command.fence {
             Some(fence) if fence != place.term => Err(Error::Fenced { fence, term: place.term }),
-            _ => self.admit(&writer, command).and_then(|()| self.run(&mut writer, command.op.as_ref(), place, &mut effects)),
+            _ => self.admit(&writer, command).and_then(|()| self.run(&mut writer, command, place, &mut effects)),
         };
         let revision = writer.revision();
         let events = std::mem::take(&mut writer.events);
@@ -156,24 +156,24 @@ impl Machine {
         if self.is_on(AlarmType::Nospace) && takes_space(op) { Err(Error::NoSpace) } else { Ok(()) }
     }
 
-    fn run(&mut self, writer: &mut Writer<'_, '_>, op: Option<&Op>, place: Place, effects: &mut Effects) -> Result<Reply> {
-        match op {
+    fn run(&mut self, writer: &mut Writer<'_, '_>, command: &Command, place: Place, effects: &mut Effects) -> Result<Reply> {
+        match &command.op {
             Some(Op::Put(put)) => writer.put(put).map(Reply::Put),
             Some(Op::DeleteRange(delete)) => writer.delete_range(delete).map(Reply::DeleteRange),
             Some(Op::Txn(txn)) => writer.txn(txn).map(Reply::Txn),
             Some(Op::Compact(compact)) => self.compact(writer.pending, compact.revision),
             Some(Op::LeaseGrant(request)) => {
-                let (response, lease) = lease::grant(writer.pending, self.revision, request)?;
+                let (response, lease) = lease::grant(writer.pending, self.revision, place.index, request)?;
                 effects.leases.push(LeaseChange::Granted(lease));
                 Ok(Reply::LeaseGrant(response))
             }
             Some(Op::LeaseRevoke(request)) => {
-                let response = writer.revoke(request.id)?;
+                let response = writer.revoke(request.id, command.grants.first())?;
                 effects.leases.push(LeaseChange::Revoked(request.id));
                 Ok(Reply::LeaseRevoke(response))
             }
             Some(Op::LeaseCheckpoint(request)) => {
-                let marked = lease::checkpoint(writer.pending, &request.checkpoints)?;
+                let marked = lease::checkpoint(writer.pending, &request.checkpoints, &command.grants)?;
                 effects.leases.extend(marked.into_iter().map(LeaseChange::Marked));
                 Ok(Reply::LeaseCheckpoint(LeaseCheckpointResponse { header: header(self.revision) }))
             }

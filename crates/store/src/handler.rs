@@ -146,7 +146,7 @@ impl Handler {
     /// Renews a lease.
     pub async fn keep_alive(&self, lease: i64) -> peer::LeaseReply {
         match self.node.renew_here(lease).await {
-            Ok(Renewal::Renewed { seconds, .. }) => peer::LeaseReply { granted: seconds, remaining: seconds, failure: None },
+            Ok(Renewal::Renewed { lease, .. }) => peer::LeaseReply { granted: lease.granted, remaining: lease.granted, failure: None },
             Ok(Renewal::Gone) => peer::LeaseReply::default(),
             Err(error) => peer::LeaseReply { failure: Some(error.to_failure()), ..peer::LeaseReply::default() },
         }

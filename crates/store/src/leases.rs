@@ -13,7 +13,7 @@ use openraft::Instant as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use tricorn_mvcc::{Access, Reader};
+use tricorn_mvcc::{Access, Lease, Reader};
 use tricorn_proto::etcdserverpb::{
     LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -30,7 +30,7 @@ const ENDS: usize = 256;
 const MARKS: usize = 1000;
 
 pub(crate) fn command(op: Op, fence: Option<u64>) -> peer::Command {
-    peer::Command { time_ms: host::wall_ms(), fence, caller: None, op: Some(op) }
+    peer::Command { time_ms: host::wall_ms(), fence, op: Some(op), ..peer::Command::default() }
 }
 
 /// Ends leases while this member leads.
@@ -42,7 +42,7 @@ pub(crate) async fn drive(node: Arc<Node>) {
             continue;
         }
         node.mark(leadership.term).await;
-        let ends = node.state.lessor.take_expired(ENDS).into_iter().map(|id| node.end_lease(id, leadership.term));
+        let ends = node.state.lessor.take_expired(ENDS).into_iter().map(|lease| node.end_lease(lease, leadership.term));
         futures::future::join_all(ends).await;
     }
 }
@@ -133,13 +133,13 @@ impl Store {
 }
 
 impl Node {
-    async fn end_lease(&self, id: i64, term: u64) {
-        let revoke = command(Op::LeaseRevoke(LeaseRevokeRequest { id }), Some(term));
-        match self.propose(&revoke).await {
+    async fn end_lease(&self, lease: Lease, term: u64) {
+        let revoke = command(Op::LeaseRevoke(LeaseRevokeRequest { id: lease.id }), Some(term));
+        match self.propose(&peer::Command { grants: vec![lease.grant], ..revoke }).await {
             Ok(_) | Err(Error::Refused(tricorn_mvcc::Error::LeaseNotFound)) => {}
             Err(error) => {
-                tracing::debug!(lease = id, %error, "an expired lease could not be ended yet");
-                self.state.lessor.retry(id);
+                tracing::debug!(lease = lease.id, %error, "an expired lease could not be ended yet");
+                self.state.lessor.retry(lease);
             }
         }
     }
@@ -151,15 +151,17 @@ impl Node {
         if marks.is_empty() {
             return;
         }
-        if let Err(error) = self.write_marks(marks, term).await {
+        if let Err(error) = self.write_marks(&marks, term).await {
             tracing::debug!(%error, "what is left of leases could not be written down");
         }
         self.state.lessor.marks_written();
     }
 
-    async fn write_marks(&self, checkpoints: Vec<LeaseCheckpoint>, term: u64) -> Result<()> {
-        let request = LeaseCheckpointRequest { checkpoints };
-        self.propose(&command(Op::LeaseCheckpoint(request), Some(term))).await.map(drop)
+    async fn write_marks(&self, leases: &[Lease], term: u64) -> Result<()> {
+        let (checkpoints, grants) =
+            leases.iter().map(|lease| (LeaseCheckpoint { id: lease.id, remaining_ttl: lease.remaining }, lease.grant)).unzip();
+        let marks = command(Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints }), Some(term));
+        self.propose(&peer::Command { grants, ..marks }).await.map(drop)
     }
 
     /// Renews a lease on the leader. What was written down of its end is cleared before anybody hears of the renewal.
@@ -170,11 +172,11 @@ impl Node {
             return Err(Error::NotLeader);
         }
         let renewal = self.state.lessor.renew(id);
-        if let Renewal::Renewed { marked: true, .. } = renewal
+        if let Renewal::Renewed { lease, marked: true } = renewal
             && !active(Mutation::MarkNotCleared)
         {
             let _order = self.marking.read().await;
-            self.write_marks(vec![LeaseCheckpoint { id, remaining_ttl: 0 }], leadership.term).await?;
+            self.write_marks(&[Lease { remaining: 0, ..lease }], leadership.term).await?;
         }
         Ok(renewal)
     }
@@ -196,7 +198,7 @@ impl Node {
             let leader = leadership.borrow_and_update().leader;
             match leader {
                 Some(leader) if leader == self.id => match self.renew_here(id).await {
-                    Ok(Renewal::Renewed { seconds, .. }) => return Ok(seconds),
+                    Ok(Renewal::Renewed { lease, .. }) => return Ok(lease.granted),
                     Ok(Renewal::Gone) => return Err(tricorn_mvcc::Error::LeaseNotFound.into()),
                     Err(Error::NotLeader) => {}
                     Err(error) => return Err(error),

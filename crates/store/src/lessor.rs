@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use tricorn_mvcc::{Lease, LeaseChange};
-use tricorn_proto::etcdserverpb::LeaseCheckpoint;
 
 /// Seconds of a lease's life that are written down even if that is less than half of it.
 const MARK_SECONDS: i64 = 5;
@@ -58,8 +57,8 @@ pub(crate) struct Lessor {
 pub(crate) enum Renewal {
     /// There is no such lease.
     Gone,
-    /// It lives for so many seconds more; `marked` says that a shorter rest is written down and must be cleared first.
-    Renewed { seconds: i64, marked: bool },
+    /// It has all of its granted seconds again; `marked` says that a shorter rest is written down and must be cleared first.
+    Renewed { lease: Lease, marked: bool },
 }
 
 fn seconds(seconds: i64) -> Duration {
@@ -138,7 +137,7 @@ impl Lessor {
             return Renewal::Gone;
         }
         kept.deadline = Some(Instant::now() + seconds(kept.lease.granted));
-        Renewal::Renewed { seconds: kept.lease.granted, marked: kept.marked }
+        Renewal::Renewed { lease: kept.lease, marked: kept.marked }
     }
 
     /// Granted and remaining seconds.
@@ -154,7 +153,7 @@ impl Lessor {
     }
 
     /// Leases whose time is up, at most `limit`; each is named until [`Lessor::retry`] or its end.
-    pub fn take_expired(&self, limit: usize) -> Vec<i64> {
+    pub fn take_expired(&self, limit: usize) -> Vec<Lease> {
         let now = Instant::now();
         let mut inner = self.inner.lock();
         if inner.leading.is_none() || active(Mutation::ExpiredLeaseKept) {
@@ -165,21 +164,21 @@ impl Lessor {
         due.take(limit)
             .map(|kept| {
                 kept.end = End::Proposed;
-                kept.lease.id
+                kept.lease
             })
             .collect()
     }
 
-    /// Nobody knows whether the log has taken the end of a lease.
-    pub fn retry(&self, id: i64) {
-        if let Some(kept) = self.inner.lock().leases.get_mut(&id) {
+    /// Nobody knows whether the log has taken the end of a lease. If it has, another one may have its id by now.
+    pub fn retry(&self, lease: Lease) {
+        if let Some(kept) = self.inner.lock().leases.get_mut(&lease.id).filter(|kept| kept.lease.grant == lease.grant) {
             kept.end = End::Unknown;
         }
     }
 
-    /// What should be written down: leases much further on than the log knows. A renewal from now on clears it again, after it has
+    /// What should be written down: leases much further on than the log knows, with what is left of them. A renewal from now on clears it again, after it has
     /// been written; [`Lessor::marks_written`] says that nothing is on its way any more.
-    pub fn marks(&self, limit: usize) -> Vec<LeaseCheckpoint> {
+    pub fn marks(&self, limit: usize) -> Vec<Lease> {
         let now = Instant::now();
         let mut inner = self.inner.lock();
         let marks = inner.leases.values_mut().filter_map(|kept| {
@@ -187,10 +186,10 @@ impl Lessor {
             let behind = kept.lease.left() - left > MARK_SECONDS.max(kept.lease.granted / 2).min(300);
             (behind && left > 0).then(|| {
                 kept.marked = true;
-                LeaseCheckpoint { id: kept.lease.id, remaining_ttl: left }
+                Lease { remaining: left, ..kept.lease }
             })
         });
-        let marks: Vec<LeaseCheckpoint> = marks.take(limit).collect();
+        let marks: Vec<Lease> = marks.take(limit).collect();
         inner.marking = !marks.is_empty();
         marks
     }
@@ -217,27 +216,27 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_renewal_clears_a_rest_that_is_on_its_way_to_the_log() {
         let lessor = Lessor::default();
-        let lease = Lease { id: 7, granted: 60, remaining: 0 };
+        let lease = Lease { id: 7, granted: 60, remaining: 0, grant: 1 };
         lessor.changed(&[LeaseChange::Granted(lease)]);
         lessor.lead(1);
-        assert_eq!(lessor.renew(7), Renewal::Renewed { seconds: 60, marked: false });
+        assert_eq!(lessor.renew(7), Renewal::Renewed { lease, marked: false });
         tokio::time::advance(Duration::from_secs(40)).await;
-        assert_eq!(lessor.marks(10), [LeaseCheckpoint { id: 7, remaining_ttl: 20 }]);
+        assert_eq!(lessor.marks(10), [Lease { remaining: 20, ..lease }]);
         // The log has not taken it yet; what was cleared before says nothing about it.
-        assert_eq!(lessor.renew(7), Renewal::Renewed { seconds: 60, marked: true });
+        assert_eq!(lessor.renew(7), Renewal::Renewed { lease, marked: true });
         lessor.changed(&[LeaseChange::Marked(lease)]);
-        assert_eq!(lessor.renew(7), Renewal::Renewed { seconds: 60, marked: true });
+        assert_eq!(lessor.renew(7), Renewal::Renewed { lease, marked: true });
         lessor.changed(&[LeaseChange::Marked(Lease { remaining: 20, ..lease })]);
         lessor.marks_written();
-        assert_eq!(lessor.renew(7), Renewal::Renewed { seconds: 60, marked: true });
+        assert_eq!(lessor.renew(7), Renewal::Renewed { lease: Lease { remaining: 20, ..lease }, marked: true });
         lessor.changed(&[LeaseChange::Marked(lease)]);
-        assert_eq!(lessor.renew(7), Renewal::Renewed { seconds: 60, marked: false });
+        assert_eq!(lessor.renew(7), Renewal::Renewed { lease, marked: false });
     }
 
     #[tokio::test(start_paused = true)]
     async fn whoever_leads_in_another_term_keeps_the_time_anew() {
         let lessor = Lessor::default();
-        lessor.changed(&[LeaseChange::Granted(Lease { id: 7, granted: 60, remaining: 0 })]);
+        lessor.changed(&[LeaseChange::Granted(Lease { id: 7, granted: 60, remaining: 0, grant: 1 })]);
         lessor.lead(5);
         tokio::time::advance(Duration::from_secs(40)).await;
         lessor.lead(5);
@@ -250,16 +249,30 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_lease_whose_end_may_be_in_the_log_is_not_renewed() {
         let lessor = Lessor::default();
-        lessor.changed(&[LeaseChange::Granted(Lease { id: 7, granted: 3, remaining: 0 })]);
+        let lease = Lease { id: 7, granted: 3, remaining: 0, grant: 1 };
+        lessor.changed(&[LeaseChange::Granted(lease)]);
         lessor.lead(1);
         tokio::time::advance(Duration::from_secs(4)).await;
-        assert_eq!(lessor.take_expired(10), [7]);
+        assert_eq!(lessor.take_expired(10), [lease]);
         assert_eq!((lessor.take_expired(10), lessor.renew(7)), (vec![], Renewal::Gone));
-        lessor.retry(7);
-        assert_eq!((lessor.renew(7), lessor.take_expired(10)), (Renewal::Gone, vec![7]));
+        lessor.retry(lease);
+        assert_eq!((lessor.renew(7), lessor.take_expired(10)), (Renewal::Gone, vec![lease]));
         // The next leader has seen all that was in the log.
         lessor.follow();
         lessor.lead(2);
-        assert_eq!(lessor.renew(7), Renewal::Renewed { seconds: 3, marked: false });
+        assert_eq!(lessor.renew(7), Renewal::Renewed { lease, marked: false });
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn doubt_about_the_end_of_a_lease_leaves_the_next_with_its_id_alone() {
+        let lessor = Lessor::default();
+        let [first, next] = [1, 2].map(|grant| Lease { id: 7, granted: 3, remaining: 0, grant });
+        lessor.changed(&[LeaseChange::Granted(first)]);
+        lessor.lead(1);
+        tokio::time::advance(Duration::from_secs(4)).await;
+        assert_eq!(lessor.take_expired(10), [first]);
+        lessor.changed(&[LeaseChange::Revoked(7), LeaseChange::Granted(next)]);
+        lessor.retry(first);
+        assert_eq!(lessor.renew(7), Renewal::Renewed { lease: next, marked: false });
     }
 }

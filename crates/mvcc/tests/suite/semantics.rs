@@ -520,6 +520,26 @@ fn leases_take_their_keys_along_in_one_revision() {
 }
 
 #[test]
+fn what_is_meant_for_one_lease_leaves_another_with_its_id_alone() {
+    let mut host = Host::new();
+    host.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 })).answer.unwrap();
+    let lease = host.reader().lease(1).unwrap().unwrap();
+    assert_ne!(lease.grant, 0);
+    let mark = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints: vec![LeaseCheckpoint { id: 1, remaining_ttl: 2 }] });
+    let revoke = Op::LeaseRevoke(LeaseRevokeRequest { id: 1 });
+    for (op, grant, left) in [
+        (&mark, lease.grant - 1, Some(60)),
+        (&revoke, lease.grant - 1, Some(60)),
+        (&mark, lease.grant, Some(2)),
+        (&revoke, lease.grant, None),
+    ] {
+        let applied = host.apply_in(Command { grants: vec![grant], op: Some(op.clone()), ..Command::default() }, 1);
+        assert_eq!(applied.leases.len(), usize::from(grant == lease.grant), "{op:?} of {grant}");
+        assert_eq!(host.reader().lease(1).unwrap().map(|lease| lease.left()), left, "{op:?} of {grant}");
+    }
+}
+
+#[test]
 fn a_fenced_command_changes_nothing_in_another_term() {
     let mut host = Host::new();
     let command = Command { fence: Some(4), op: Some(Op::Put(put("a", "1"))), ..Command::default() };
