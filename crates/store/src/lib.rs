@@ -47,6 +47,7 @@ mod space;
 mod start;
 mod state;
 mod store;
+mod succession;
 mod ticks;
 mod tokens;
 mod trim;

@@ -20,7 +20,7 @@ use crate::state::State;
 use crate::store::Store;
 use crate::tokens::Tokens;
 use crate::types::Member;
-use crate::{compactor, corruption, force, host, leases, members, proposer, reads, trim};
+use crate::{compactor, corruption, force, host, leases, members, proposer, reads, succession, trim};
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
 use sha2::{Digest, Sha256};
@@ -332,6 +332,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     let mine = Member { name: config.name, client_urls: config.client_urls, ..Member::default() };
     let mut tasks: Vec<JoinHandle<()>> = served.tasks;
     tasks.push(host::spawn(leadership::follow(node.clone())));
+    tasks.push(host::spawn(succession::drive(node.clone())));
     tasks.push(host::spawn(reads::serve_barriers(node.clone(), readers)));
     tasks.push(host::spawn(reads::serve_indices(node.clone(), questions)));
     tasks.push(host::spawn(proposer::serve(node.clone(), proposed)));

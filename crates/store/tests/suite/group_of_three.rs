@@ -88,6 +88,22 @@ async fn a_killed_leader_is_replaced_and_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_is_gone_is_replaced_before_its_silence_would_tell() {
+    let timing = Timing { election: (Duration::from_millis(2900), Duration::from_secs(3)), ..Timing::default() };
+    let mut group = Group::of_three(false, timing).await;
+    let first = group.leader().await;
+    let other = (first + 1) % 3;
+    let heard = Instant::now();
+    within(group.store(other).put(put("before", "x"), None)).await.unwrap();
+    group.kill(first);
+    until("a write succeeds", async || within(group.store(other).put(put("after", "x"), None)).await.is_ok()).await;
+    // No vote is given before the lease is over; by Raft's own clock nobody asks for one before the shortest timeout has passed, too.
+    let took = heard.elapsed();
+    assert!((timing.election.1..timing.election.1 + timing.election.0).contains(&took), "{took:?}");
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_has_lost_its_disk_is_not_let_back_as_who_it_was() {
     let mut group = Group::of_three(true, Timing::default()).await;
     until("all have told where their clients find them", async || {
