@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt, try_unfold};
-use sha2::{Digest, Sha256};
 use tonic::{Request, Response, Status};
 use tricorn_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use tricorn_proto::etcdserverpb::maintenance_server::Maintenance;
@@ -19,6 +18,8 @@ use crate::shared::{Shared, answer};
 
 /// Bytes of a snapshot that go into one message, as with etcd: many clients take no more than 4 MiB, and one value may be as large.
 const CHUNK: usize = 32 << 10;
+/// Bytes of a snapshot's last message. Clients tell it by its length, too: a database is made of whole pages.
+const CHECKSUM: usize = 32;
 
 #[tonic::async_trait]
 impl Maintenance for Shared {
@@ -80,7 +81,7 @@ impl Maintenance for Shared {
     async fn snapshot(&self, request: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let stream = self.admit(&request)?.database().await.map_err(|error| status_of(&error))?;
         let header = ResponseHeader { revision: stream.revision, ..self.store.header() };
-        let outgoing = Outgoing { header: Some(header), stream, rest: Bytes::new(), digest: Some(Sha256::new()) };
+        let outgoing = Outgoing { header: Some(header), stream, rest: Bytes::new() };
         Ok(Response::new(try_unfold(outgoing, Outgoing::next).boxed()))
     }
 
@@ -140,29 +141,10 @@ struct Outgoing {
     stream: SnapshotStream,
     /// Has come and not been sent.
     rest: Bytes,
-    /// Of all that was sent; it follows as the last chunk, and is gone then. Clients see by the length that it is there: a database is made of
-    /// whole pages.
-    digest: Option<Sha256>,
 }
 
 impl Outgoing {
     async fn next(mut self) -> Result<Option<(SnapshotResponse, Self)>, Status> {
-        let Some(mut digest) = self.digest.take() else { return Ok(None) };
-        let blob = match self.chunk().await? {
-            Some(chunk) => {
-                digest.update(&chunk);
-                self.digest = Some(digest);
-                chunk
-            }
-            None => Bytes::copy_from_slice(&digest.finalize()),
-        };
-        // How much follows is not known: the state is streamed, not first written to a file.
-        let remaining_bytes = u64::from(self.digest.is_some());
-        let response = SnapshotResponse { header: self.header, remaining_bytes, blob, version: STORAGE_VERSION.to_owned() };
-        Ok(Some((response, self)))
-    }
-
-    async fn chunk(&mut self) -> Result<Option<Bytes>, Status> {
         while self.rest.is_empty() {
             match self.stream.chunks.recv().await {
                 Some(Ok(pages)) => self.rest = pages,
@@ -170,6 +152,9 @@ impl Outgoing {
                 None => return Ok(None),
             }
         }
-        Ok(Some(self.rest.split_to(CHUNK.min(self.rest.len()))))
+        let blob = self.rest.split_to(CHUNK.min(self.rest.len()));
+        // How much follows is not known: the state is streamed, not first written to a file.
+        let remaining_bytes = u64::from(blob.len() != CHECKSUM);
+        Ok(Some((SnapshotResponse { header: self.header, remaining_bytes, blob, version: STORAGE_VERSION.to_owned() }, self)))
     }
 }

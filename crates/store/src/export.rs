@@ -8,6 +8,7 @@ use crate::state::Position;
 use bytes::Bytes;
 use prost::Message;
 use serde_json::json;
+use sha2::{Digest, Sha256};
 use std::cell::RefCell;
 use std::io;
 use tricorn_mvcc::{HistoryLimits, Reader, Span};
@@ -16,7 +17,7 @@ type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 /// Key and value in one piece, behind the length of the key.
 type Whole = (usize, Box<[u8]>);
 
-/// Streams what stands in the engine now.
+/// Streams what stands in the engine now, and as the last chunk its SHA-256.
 pub(crate) fn stream_database(engine: &dyn Engine, cluster_id: u64, head_known: Announce, chunks: Pass<'_>) -> io::Result<()> {
     let chunks = RefCell::new(chunks);
     let view = engine.view()?;
@@ -40,7 +41,12 @@ pub(crate) fn stream_database(engine: &dyn Engine, cluster_id: u64, head_known: 
     if head_known.send(head).is_err() {
         return Ok(());
     }
-    write(&mut buckets, &mut |pages| chunks.borrow_mut()(Ok(pages)))
+    let mut digest = Sha256::new();
+    write(&mut buckets, &mut |pages| {
+        digest.update(&pages);
+        chunks.borrow_mut()(Ok(pages))
+    })?;
+    chunks.borrow_mut()(Ok(Bytes::copy_from_slice(&digest.finalize())))
 }
 
 /// Every revision that is kept.

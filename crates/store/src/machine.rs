@@ -59,25 +59,18 @@ impl StateMachine {
     }
 }
 
-/// Dropping compacted rows is no hurry: after each step so many times its length go by.
-const REST: u32 = 4;
-/// What is to be applied waits no longer than this for a rest.
-const NAP: Duration = Duration::from_micros(500);
+/// Dropping compacted rows is no hurry: after each step so many times its length go by while clients write, and else once its length.
+const REST: u32 = 8;
+/// For so long after an entry more are expected.
+const BUSY: Duration = Duration::from_millis(100);
 
 async fn run(mut applier: Applier, mut queue: Queue<Task>) {
-    let mut resting = Duration::ZERO;
+    let (mut rested, mut applied) = (Instant::now(), Instant::now());
     loop {
-        let task = match queue.try_next() {
+        let rest = if applier.has_idle_work() { rested.saturating_duration_since(Instant::now()) } else { Duration::ZERO };
+        let task = match queue.next_within(rest) {
             Ok(task) => Some(task),
-            Err(mpsc::error::TryRecvError::Empty) if applier.has_idle_work() => {
-                if resting > Duration::ZERO {
-                    // In small pieces: what is to be applied does not wait for the rest of it.
-                    host::nap(NAP);
-                    resting = resting.saturating_sub(NAP);
-                    continue;
-                }
-                None
-            }
+            Err(mpsc::error::TryRecvError::Empty) if applier.has_idle_work() => None,
             Err(mpsc::error::TryRecvError::Empty) => match queue.next().await {
                 Some(task) => Some(task),
                 None => return,
@@ -94,10 +87,11 @@ async fn run(mut applier: Applier, mut queue: Queue<Task>) {
                     tracing::error!(%error, "could not drop compacted rows");
                     return;
                 }
-                resting = begun.elapsed() * REST;
+                rested = Instant::now() + begun.elapsed() * if applied.elapsed() < BUSY { REST } else { 1 };
                 continue;
             }
         };
+        applied = Instant::now();
         if let Err(error) = &result {
             let position = applier.position().applied.map(|id| id.to_string());
             tracing::error!(%error, applied = position, "apply failed");

@@ -181,7 +181,7 @@ impl Store {
         self.stream(snapshot::stream_rows).await
     }
 
-    /// The same as a database file of etcd's, without the checksum that follows one in a snapshot. See [`crate::restore_etcd`].
+    /// The same as a snapshot of etcd's: chunks of whole pages of a database, then one of its SHA-256. See [`crate::restore_etcd`].
     pub async fn database(&self) -> Result<SnapshotStream> {
         self.stream(stream_database).await
     }

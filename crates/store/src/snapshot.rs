@@ -18,12 +18,15 @@ use tricorn_proto::peer;
 
 const MAGIC: &[u8; 8] = b"TRICSNAP";
 const FORMAT: u32 = 1;
-const CHUNK: usize = 512 << 10;
+/// Bytes that are read, and summed up, between two rests.
+const CHUNK: usize = 64 << 10;
+/// Bytes of rows that are stored together when they come in.
+const STORED: usize = 512 << 10;
 const CHECKSUM: usize = 32;
 /// Snapshots that etcd's tools have saved are as long as a whole number of these, and a checksum.
 const BLOCK: usize = 512;
 /// How many times as long as it reads the thread that reads a snapshot rests.
-const REST: u32 = 2;
+const REST: u32 = 3;
 /// A read that took longer has waited for others already.
 const LONGEST_REST: Duration = Duration::from_millis(20);
 /// Largest key or value that is believed.
@@ -307,7 +310,7 @@ impl Loader {
     pub fn feed(&mut self, chunk: &[u8]) -> io::Result<()> {
         self.decoder.feed(chunk, &mut self.rows)?;
         self.waiting += chunk.len();
-        if self.waiting > CHUNK { self.store() } else { Ok(()) }
+        if self.waiting > STORED { self.store() } else { Ok(()) }
     }
 
     fn store(&mut self) -> io::Result<()> {

@@ -32,8 +32,8 @@ use tricorn_proto::peer::command::Op;
 
 /// Row of the META table that says what has been applied: log id and membership.
 pub(crate) const RAFT: &[u8] = b"raft";
-/// Log rows looked at by one step of giving compacted space back.
-const SWEEP_ROWS: usize = 256;
+/// Log rows looked at by one step of giving compacted space back: what is to be applied waits for it.
+const SWEEP_ROWS: usize = 64;
 /// Bytes of rows written together.
 const BATCH_BYTES: usize = 4 << 20;
 

@@ -4,6 +4,8 @@
 use crate::host::{self, Host};
 use std::future::Future;
 use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -26,7 +28,28 @@ pub(crate) struct Queue<T> {
     stop: CancellationToken,
 }
 
+/// A thread that waits for work, or for its time to be over.
+struct Sleeper(std::thread::Thread);
+
+impl Wake for Sleeper {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
 impl<T> Queue<T> {
+    /// What comes within so long. The thread sleeps meanwhile; the task of a simulated host has none, and does not wait.
+    pub fn next_within(&mut self, time: Duration) -> Result<T, mpsc::error::TryRecvError> {
+        if Host::current().is_none() && !time.is_zero() {
+            let waker = Waker::from(Arc::new(Sleeper(std::thread::current())));
+            if let Poll::Ready(job) = self.jobs.poll_recv(&mut Context::from_waker(&waker)) {
+                return job.ok_or(mpsc::error::TryRecvError::Disconnected);
+            }
+            std::thread::park_timeout(time);
+        }
+        self.try_next()
+    }
+
     /// What is there already.
     pub fn try_next(&mut self) -> Result<T, mpsc::error::TryRecvError> {
         self.jobs.try_recv()

@@ -47,6 +47,9 @@ const PAST_SECONDS: u64 = 24 * 60 * 60;
 /// member that is written to, however little it holds. The number says how long RocksDB looks for them: to the end.
 const UNCACHE: &str = "uncache_aggressiveness=10000";
 
+/// Bytes of a table that go to the disk at once. A sync of the log waits for all that the disk has been given.
+const BURST_BYTES: u64 = 256 << 10;
+
 /// What a row takes in a batch beside its bytes, at most.
 const ROW_BYTES: usize = 16;
 
@@ -124,7 +127,8 @@ impl RocksDisk {
         options.set_keep_log_file_num(2);
         options.set_max_log_file_size(8 << 20);
         options.set_max_open_files(512);
-        options.set_bytes_per_sync(1 << 20);
+        options.set_bytes_per_sync(BURST_BYTES);
+        options.set_writable_file_max_buffer_size(BURST_BYTES);
         options.set_atomic_flush(true);
         options.set_db_write_buffer_size(self.options.write_buffer_bytes);
         // One thread writes: it need not agree with others on where.

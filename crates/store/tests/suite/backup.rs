@@ -91,7 +91,7 @@ async fn a_database_of_etcds_holds_what_was_compacted_and_what_came_after() {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(&collect(store.database().await.unwrap()).await).unwrap();
     let disk = MemoryDisk::default();
-    assert_eq!(restore_etcd(&file, true, plan(&disk)).unwrap().revision, store.revision());
+    assert_eq!(restore_etcd(&file, false, plan(&disk)).unwrap().revision, store.revision());
     let again = within(Store::start(config(&disk))).await.unwrap();
     for revision in [compacted, compacted + 1, compacted + 50, store.revision()] {
         assert_eq!(again.hash_kv(revision).await.unwrap(), store.hash_kv(revision).await.unwrap(), "at {revision}");
