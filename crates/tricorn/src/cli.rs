@@ -124,8 +124,11 @@ pub fn main() -> ExitCode {
         }
     };
     cli.verb.save_memory();
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    if let Some(threads) = cli.verb.threads() {
+    let threads = cli.verb.threads();
+    // One thread has nobody to share its work with, and need not keep account of it.
+    let mut runtime =
+        if threads == Some(1) { tokio::runtime::Builder::new_current_thread() } else { tokio::runtime::Builder::new_multi_thread() };
+    if let Some(threads) = threads {
         runtime.worker_threads(threads);
     }
     let runtime = match runtime.enable_all().build() {
