@@ -28,7 +28,7 @@ build: setup-build ## Build the release binary
 
 dist: setup-build setup-dist ## Build the binary to install on servers: optimized as a whole and laid out by what runs, which takes long
 	$(CARGO) rustc --profile dist --package tricorn --bin tricorn -- -Clink-arg=-Wl,--emit-relocs
-	[ $(DIST) -nt $(TARGET)/dist/tricorn ] || deploy/arrange $(TARGET)/dist/tricorn $(DIST)
+	[ $(DIST) -nt $(TARGET)/dist/tricorn ] && [ $(DIST) -nt deploy/arrange ] || deploy/arrange $(TARGET)/dist/tricorn $(DIST)
 
 # The simulation wants the store with its planted bugs; beside it everything that stands on the store would be built a second time.
 test: setup-build setup-run setup-test ## Install what the tests need and run all of them

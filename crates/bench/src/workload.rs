@@ -121,11 +121,18 @@ impl Pace {
         let Some(step) = self.step else { return Instant::now() };
         let due = self.next;
         self.next += step;
-        tokio::time::sleep_until(due.into()).await;
+        // The runtime's timers end up to two milliseconds late, which is longer than many operations take, and would count as theirs.
+        tokio::time::sleep_until(due.checked_sub(TIMER_SLACK).unwrap_or(due).into()).await;
+        if Instant::now() < due {
+            #[allow(clippy::disallowed_methods)] // not on a thread of the runtime's
+            let _slept = tokio::task::spawn_blocking(move || std::thread::sleep(due.saturating_duration_since(Instant::now()))).await;
+        }
         due
     }
 }
 
+/// How late a timer of the runtime may end.
+const TIMER_SLACK: Duration = Duration::from_millis(2);
 /// A request that takes longer has failed.
 const REQUEST: Duration = Duration::from_secs(10);
 /// Keys of a large range.
