@@ -61,8 +61,8 @@ pub(crate) fn object(context: &Context, endpoint: &Endpoint, code: StatusCode, o
             let body = encoded::body(form.encoding, &Shown::object(endpoint, form.view), &item);
             Ok(bytes(context, code, form.encoding.media(), body))
         }
-        Encoding::Json if form.view == View::Object && endpoint.serves_as_stored(object) => {
-            Ok(bytes(context, code, media::JSON, for_people(context, object.body().clone())))
+        Encoding::Json if form.view == View::Object && endpoint.serves_as_stored(object) && !is_for_people(context) => {
+            Ok(bytes(context, code, media::JSON, object.body().clone()))
         }
         _ => written(context, code, form, &viewed(endpoint, form.view, &object.glance())),
     }
@@ -184,15 +184,11 @@ pub(crate) fn json_document(context: &Context, value: &Value) -> Answer {
 
 /// The same for a document that upstream writes for people, whoever reads it.
 pub(crate) fn page(context: &Context, value: &Value) -> Answer {
-    Ok(bytes(context, StatusCode::OK, media::JSON, serde_json::to_vec_pretty(value).map_err(Status::internal)?.into()))
+    Ok(bytes(context, StatusCode::OK, media::JSON, in_lines(value)?))
 }
 
 fn written(context: &Context, code: StatusCode, form: Form, value: &Value) -> Answer {
-    let body = match form.encoding {
-        Encoding::Json if is_for_people(context) => serde_json::to_vec_pretty(value).map_err(Status::internal)?.into(),
-        encoding => document(encoding, value)?,
-    };
-    Ok(bytes(context, code, form.encoding.media(), body))
+    Ok(bytes(context, code, form.encoding.media(), document_for(Some(context), form.encoding, value)?))
 }
 
 /// Whether somebody is going to read the answer: so `pretty` says, or the name of the program that asks.
@@ -204,13 +200,13 @@ fn is_for_people(context: &Context) -> bool {
     }
 }
 
-/// JSON in lines, where somebody is going to read it.
-fn for_people(context: &Context, body: Bytes) -> Bytes {
-    if !is_for_people(context) {
-        return body;
-    }
-    let lines = serde_json::from_slice::<Value>(&body).and_then(|value| serde_json::to_vec_pretty(&value));
-    lines.map_or(body, Bytes::from)
+/// A whole document in an encoding; JSON in lines, where somebody is going to read it.
+fn document_for(context: Option<&Context>, encoding: Encoding, value: &Value) -> Result<Bytes, Status> {
+    if encoding == Encoding::Json && context.is_some_and(is_for_people) { in_lines(value) } else { document(encoding, value) }
+}
+
+fn in_lines(value: &Value) -> Result<Bytes, Status> {
+    Ok(serde_json::to_vec_pretty(value).map_err(Status::internal)?.into())
 }
 
 /// A whole document in an encoding.
@@ -298,8 +294,7 @@ pub(crate) fn refusal(context: Option<&Context>, status: &Status) -> Response<Bo
     let accept = context.map_or("", |context| context.header(ACCEPT));
     let form = media::negotiate(accept, Offer::Plain).unwrap_or(Form::JSON);
     let answer = status.to_json();
-    let (media, body) = match document(form.encoding, &answer) {
-        Ok(body) if form.encoding == Encoding::Json => (media::JSON, context.map_or(body.clone(), |context| for_people(context, body))),
+    let (media, body) = match document_for(context, form.encoding, &answer) {
         Ok(body) => (form.encoding.media(), body),
         Err(_) => (media::JSON, answer.to_string().into()),
     };

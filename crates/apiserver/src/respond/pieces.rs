@@ -105,6 +105,8 @@ impl<T: Unpin> Body for Pieces<T> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use futures::FutureExt;
+    use http_body_util::BodyExt;
     use serde_json::json;
     use std::io::Read;
 
@@ -113,23 +115,27 @@ mod tests {
         let shown = Shown { api_version: "v1".into(), kind: "ConfigMapList".into() };
         for encoding in [Encoding::Json, Encoding::Protobuf, Encoding::Cbor] {
             for (count, size) in [(0, 0), (1, 10), (3, 100_000), (2_000, 100)] {
-                let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "x".repeat(size)}});
-                let item = encoded::value_item(encoding, &object).unwrap();
-                let pieces = || Pieces::new(encoding, &shown, &json!({}), vec![item.clone(); count], |item| item).unwrap();
+                let object = |n: usize| json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": format!("{n}{}", "x".repeat(size))}});
+                let objects: Vec<_> = (0..count).map(object).collect();
+                let items: Vec<_> = objects.iter().map(|object| encoded::value_item(encoding, object).unwrap()).collect();
+                let pieces = || Pieces::new(encoding, &shown, &json!({}), items.clone(), |item| item).unwrap();
                 let (mut body, length, mut whole) = (pieces(), pieces().len(), Vec::new());
-                while let Some(piece) = body.next() {
+                while let Some(frame) = body.frame().now_or_never().unwrap() {
+                    let piece = frame.unwrap().into_data().unwrap();
                     assert!(piece.len() <= 2 * PIECE + size, "{} bytes", piece.len());
                     whole.extend_from_slice(&piece);
                     assert_eq!(body.size_hint().exact(), Some((length - whole.len()) as u64));
                 }
                 if encoding == Encoding::Protobuf {
                     // Nobody sends lists, so there is no reader of them: each item is a field with tag 2, and two empty ones end the envelope.
-                    let mut field = Vec::new();
-                    tricorn_schema::protobuf::open_item(item.len(), &mut field);
-                    field.extend_from_slice(&item);
-                    assert!(whole.starts_with(b"k8s\0") && whole.ends_with(&[field.repeat(count), b"\x1a\0\x22\0".into()].concat()));
+                    let mut fields = Vec::new();
+                    for item in &items {
+                        tricorn_schema::protobuf::open_item(item.len(), &mut fields);
+                        fields.extend_from_slice(item);
+                    }
+                    assert!(whole.starts_with(b"k8s\0") && whole.ends_with(&[fields, b"\x1a\0\x22\0".into()].concat()));
                 } else {
-                    assert_eq!(crate::body::read_object(encoding.media(), &whole).unwrap()["items"], json!(vec![&object; count]));
+                    assert_eq!(crate::body::read_object(encoding.media(), &whole).unwrap()["items"], json!(objects));
                 }
                 let (packed, mut unpacked) = (pieces().compressed().flat_map(Result::unwrap).collect::<Vec<_>>(), Vec::new());
                 flate2::read::GzDecoder::new(packed.as_slice()).read_to_end(&mut unpacked).unwrap();
