@@ -97,9 +97,12 @@ pub(crate) fn check_namespace(target: Target<'_>, value: &Value) -> Result<(), S
     Err(Status::bad_request("the namespace of the provided object does not match the namespace sent on the request"))
 }
 
-/// Checks type and place of what a client sent, and writes them in where they are missing.
+/// Checks type and place of what a client sent, and writes them in where they are missing. Its numbers are written as they will be stored.
 pub(crate) fn settle(target: Target<'_>, value: &mut Value) -> Result<(), Status> {
     let endpoint = target.endpoint;
+    if !endpoint.is_builtin() {
+        tricorn_schema::normalize_custom(value);
+    }
     let sent = GroupVersionKind::of(value);
     let expected = endpoint.gvk();
     if !sent.kind.is_empty() && sent.kind != expected.kind {
@@ -338,7 +341,7 @@ impl Server {
         if !context.is_patch() {
             single_owners(context, &mut new, "");
         }
-        self.prepare(write, Some(old.value()), &mut new);
+        self.prepare(write, Some(&endpoint.as_read(old.value())), &mut new);
         // What the server writes down itself is nobody's.
         endpoint.date_status(&mut new, old.value(), target.subresource, stamp::now());
         let mut request = self.admission_request(context, target, Operation::Update, parameters.dry_run);

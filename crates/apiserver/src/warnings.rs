@@ -33,8 +33,10 @@ impl Endpoint {
 
     /// Tells a client what there is to say of an object that was made or changed. Changes through subresources go without.
     pub(crate) fn warn(&self, context: &Context, subresource: &str, new: &Value, old: Option<&Value>) {
-        if self.is_builtin() && subresource.is_empty() {
-            kinds::warnings(&self.group, &self.kind, new, old).into_iter().for_each(|text| context.warn(text));
+        if subresource.is_empty() {
+            let said =
+                if self.is_builtin() { kinds::warnings(&self.group, &self.kind, new, old) } else { kinds::custom_warnings(new, old) };
+            said.into_iter().for_each(|text| context.warn(text));
         }
     }
 }

@@ -257,6 +257,8 @@ fn renew_last_applied(object: &mut Value, applied: &Value) {
     if let Some(own) = applied.get_mut("metadata").and_then(|m| m.get_mut("annotations")).and_then(Value::as_object_mut) {
         own.shift_remove(LAST_APPLIED);
     }
+    // As kubectl writes it, or its next apply would find a change.
+    applied.sort_all_objects();
     annotations.insert(LAST_APPLIED.into(), Value::String(format!("{applied}\n")));
     let size = |(name, value): (&String, &Value)| name.len() + value.as_str().map_or(0, str::len);
     if annotations.iter().map(size).sum::<usize>() > ANNOTATIONS_MAX {

@@ -33,6 +33,21 @@ pub fn normalize_builtin(object: &mut Value) {
     }
 }
 
+/// The normal form of an object of a custom kind, which Go holds without types: a whole number has no fraction, however it was sent.
+pub fn normalize_custom(value: &mut Value) {
+    match value {
+        Value::Object(map) => map.values_mut().for_each(normalize_custom),
+        Value::Array(list) => list.iter_mut().for_each(normalize_custom),
+        Value::Number(number) if number.is_f64() => {
+            // Rust prints such a number with all of its digits, and with no point where it has no fraction.
+            if let Some(whole) = number.as_f64().and_then(|number| number.to_string().parse::<i64>().ok()) {
+                *value = whole.into();
+            }
+        }
+        _ => {}
+    }
+}
+
 /// An item of a list or a value of a map, which cannot be nothing.
 fn part(node: Node<'_>, value: &mut Value) {
     if value.is_null() { *value = zero(node) } else { normalize(node, value) }
@@ -117,6 +132,13 @@ mod tests {
 
     fn pod() -> Node<'static> {
         catalog().resource("", "v1", "pods").and_then(Resource::schema).unwrap()
+    }
+
+    #[test]
+    fn whole_numbers_of_custom_kinds_have_no_fraction() {
+        let mut value = json!({"a": [1.0, -2e3, 1.5, 1e30], "b": {"c": 7}});
+        normalize_custom(&mut value);
+        assert_eq!(value, json!({"a": [1, -2000, 1.5, 1e30], "b": {"c": 7}}));
     }
 
     #[test]

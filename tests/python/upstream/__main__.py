@@ -10,8 +10,10 @@ import pathlib
 import re
 import sys
 
+import definitions
 import discovery
 import fields
+import stories
 import verbs
 from differences import differences
 from server import Server
@@ -20,7 +22,7 @@ lines = (pathlib.Path(__file__).parent / "known.txt").read_text(encoding="utf-8"
 known = [re.compile(line) for line in lines if line and not line.startswith("#")]
 servers = [Server(path) for path in sys.argv[1:3]]
 counts, met = collections.Counter(), set()
-for area in (discovery, verbs, fields):
+for area in (discovery, verbs, definitions, stories, fields):
     for name, ask in area.questions(servers):
         verdict = "alike"
         for difference in differences(*map(ask, servers)):

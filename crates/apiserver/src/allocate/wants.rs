@@ -1,6 +1,7 @@
 //! What a Service needs, read from its spec.
 
 use serde_json::{Value, json};
+use tricorn_meta::json::{list, text};
 use tricorn_meta::{FieldError, FieldPath};
 
 pub(super) fn kind(service: &Value) -> &str {
@@ -91,11 +92,12 @@ pub(super) fn carry_over(old: Option<&Value>, new: &mut Value) {
         }
     }
     if needs_ports(new) && needs_ports(old) {
-        let before = old["spec"]["ports"].as_array().cloned().unwrap_or_default();
+        let (before, taken) = (list(old, "spec.ports"), used_ports(new));
         for port in ports_of(new).filter(|port| port["nodePort"].as_i64().unwrap_or(0) == 0) {
-            let same = |other: &&Value| other["port"] == port["port"] && other["protocol"] == port["protocol"];
-            if let Some(number) = before.iter().find(same).and_then(|other| other.get("nodePort")) {
-                port["nodePort"] = number.clone();
+            // A port is known by its name: its number may be what changes.
+            let same = before.iter().find(|other| text(other, "name") == text(port, "name"));
+            if let Some(number) = same.and_then(|other| other["nodePort"].as_i64()).filter(|number| !taken.contains(number)) {
+                port["nodePort"] = number.into();
             }
         }
     }
@@ -163,10 +165,14 @@ mod tests {
     #[test]
     fn an_update_keeps_address_and_ports_that_it_leaves_out() {
         let old = json!({"spec": {"type": "NodePort", "clusterIP": "10.43.1.1", "clusterIPs": ["10.43.1.1"], "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30001}]}});
-        let mut new = json!({"spec": {"type": "NodePort", "ports": [{"port": 80, "protocol": "TCP"}, {"port": 81, "protocol": "TCP"}]}});
+        let mut new = json!({"spec": {"type": "NodePort", "ports": [{"port": 81}, {"name": "b", "port": 80}]}});
         carry_over(Some(&old), &mut new);
         assert_eq!(new["spec"]["clusterIP"], "10.43.1.1");
-        assert_eq!(used_ports(&new), [30001]);
+        assert_eq!(new["spec"]["ports"], json!([{"port": 81, "nodePort": 30001}, {"name": "b", "port": 80}]));
+        let ports = json!([{"port": 80}, {"name": "b", "port": 81, "nodePort": 30001}]);
+        let mut new = json!({"spec": {"type": "NodePort", "ports": ports}});
+        carry_over(Some(&old), &mut new);
+        assert_eq!(new["spec"]["ports"], ports, "another has taken it");
     }
 
     #[test]

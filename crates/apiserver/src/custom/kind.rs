@@ -386,7 +386,7 @@ mod tests {
         assert_eq!(endpoint.shown(&old), whole);
         // To write down what was shown is no change of what is wanted.
         let mut new = whole.clone();
-        endpoint.prepare_for_update(&mut new, &old, "");
+        endpoint.prepare_for_update(&mut new, &endpoint.as_read(&old), "");
         assert_eq!(new["metadata"]["generation"], 1);
     }
 

@@ -37,6 +37,16 @@ impl Endpoint {
         value
     }
 
+    /// A stored object as its readers find it, but for its version. What a newer schema fills in or leaves out is no writer's doing, and neither is
+    /// the fraction that an earlier build has left on a whole number.
+    pub(crate) fn as_read<'v>(&self, value: &'v Value) -> Cow<'v, Value> {
+        let Source::Custom(kind) = &self.source else { return Cow::Borrowed(value) };
+        let mut read = value.clone();
+        kind.renew(&mut read, self.is_version(stamp::api_version(value)));
+        tricorn_schema::normalize_custom(&mut read);
+        Cow::Owned(read)
+    }
+
     /// Group and version in which objects are stored.
     fn storage(&self) -> (&str, &str) {
         match (self.group.as_str(), self.plural.as_str()) {

@@ -67,7 +67,7 @@ impl Endpoint {
         }
     }
 
-    /// Keeps what this way of updating may not change.
+    /// Keeps what this way of updating may not change of `old`, which is [`Endpoint::as_read`].
     pub(crate) fn prepare_for_update(&self, new: &mut Value, old: &Value, subresource: &str) {
         if let Some(confined) = crate::subresources::confined(subresource, new, old) {
             *new = confined;
@@ -77,12 +77,7 @@ impl Endpoint {
                 let subresource = Some(subresource).filter(|name| !name.is_empty());
                 tricorn_schema::kinds::prepare_for_update(self.stored_group(), &self.kind, new, old, subresource);
             }
-            Source::Custom(kind) => {
-                let mut old = old.clone();
-                let is_own = self.is_version(stamp::api_version(&old));
-                kind.renew(&mut old, is_own);
-                self.prepare_custom(new, &old, subresource);
-            }
+            Source::Custom(_) => self.prepare_custom(new, old, subresource),
         }
     }
 

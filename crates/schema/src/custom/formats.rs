@@ -1,12 +1,35 @@
 //! Formats that a schema may ask of texts. One that is not known asks for nothing.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::collections::HashMap;
+use std::net::Ipv6Addr;
+use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use tricorn_meta::{Timestamp, names};
+use regex::Regex;
+use tricorn_meta::Timestamp;
 
 use crate::kinds::addresses::block;
+
+/// What texts of some formats look like, beside what else is asked of them.
+static LOOKS: LazyLock<HashMap<&str, Regex>> = LazyLock::new(|| {
+    let (sign, share) = (r"[0-9\pL\pS]", r" *(25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0-9]) *");
+    let looks = [
+        ("bsonobjectid", "[[:xdigit:]]{24}".to_owned()),
+        ("hexcolor", "#?([[:xdigit:]]{3}){1,2}".to_owned()),
+        ("rgbcolor", format!(r"rgb\({share},{share},{share}\)")),
+        ("ssn", "[0-9]{3}[- ][0-9]{2}[- ][0-9]{4}".to_owned()),
+        // One label has a dash in the second place or not at all, and of several the last is of letters: so upstream has it.
+        ("hostname", format!(r"{sign}-?{sign}*|({sign}+(-+{sign}+)*\.)+\pL{{2,}}")),
+        // Of its digits: who has issued it, and how long theirs are.
+        ("creditcard", "4(.{12}|.{15})|5[1-5].{14}|6(011|5..).{12}|3[47].{13}|3(0[0-5]|[68].).{11}|(2131|1800|35...).{11}".to_owned()),
+    ];
+    looks.into_iter().filter_map(|(format, look)| Some((format, Regex::new(&format!("^({look})$")).ok()?))).collect()
+});
+
+fn looks_like(format: &str, text: &str) -> bool {
+    LOOKS.get(format).is_some_and(|look| look.is_match(text))
+}
 
 /// Whether the text has the format.
 pub(super) fn fits(format: &str, text: &str) -> bool {
@@ -14,19 +37,54 @@ pub(super) fn fits(format: &str, text: &str) -> bool {
         "date-time" | "datetime" => Timestamp::parse(text).is_some(),
         "date" => text.len() == 10 && Timestamp::parse(&format!("{text}T00:00:00Z")).is_some(),
         "duration" => is_duration(text),
-        "ipv4" => text.parse::<Ipv4Addr>().is_ok(),
+        "ipv4" => is_ipv4(text),
         "ipv6" => text.contains(':') && text.parse::<Ipv6Addr>().is_ok(),
         "cidr" => block(text).is_some(),
         "mac" => is_mac(text),
         "uuid" | "uuid3" | "uuid4" | "uuid5" => is_uuid(format, text),
-        "byte" => STANDARD.decode(text).is_ok(),
-        "hostname" => names::dns1123_subdomain(&text.to_lowercase()).is_empty(),
-        "email" => {
-            text.rsplit_once('@').is_some_and(|(local, host)| !local.is_empty() && !host.is_empty() && !text.contains(char::is_whitespace))
-        }
+        "byte" => !text.is_empty() && STANDARD.decode(text).is_ok(),
+        "hostname" => text.len() <= 255 && text.split('.').all(|label| label.len() <= 63) && looks_like(format, text),
+        "bsonobjectid" | "hexcolor" | "rgbcolor" | "ssn" => looks_like(format, text),
+        "isbn" => is_isbn(text, 10) || is_isbn(text, 13),
+        "isbn10" => is_isbn(text, 10),
+        "isbn13" => is_isbn(text, 13),
+        "creditcard" => is_card(text),
+        "email" => is_email(text),
         "uri" => is_uri(text),
         _ => true,
     }
+}
+
+/// Four numbers, which may begin with zeros.
+fn is_ipv4(text: &str) -> bool {
+    text.split('.').count() == 4 && text.split('.').all(|part| !part.starts_with('+') && part.parse::<u8>().is_ok())
+}
+
+/// An address, alone or in angle brackets behind a name.
+fn is_email(text: &str) -> bool {
+    let address = text.strip_suffix('>').and_then(|text| text.rsplit_once('<')).map_or(text, |(_, address)| address);
+    address.rsplit_once('@').is_some_and(|(local, host)| !local.is_empty() && !host.is_empty() && !address.contains(char::is_whitespace))
+}
+
+/// So many digits, the last of which checks the others (ISO 2108). That of ten may be an `X`.
+fn is_isbn(text: &str, length: usize) -> bool {
+    let signs = text.chars().filter(|sign| *sign != '-' && !sign.is_ascii_whitespace()).enumerate();
+    let digits: Option<Vec<u32>> =
+        signs.map(|(at, sign)| if (length, at, sign) == (10, 9, 'X') { Some(10) } else { sign.to_digit(10) }).collect();
+    let Some(digits) = digits.filter(|digits| digits.len() == length) else { return false };
+    if length == 10 {
+        digits.iter().zip(1..).map(|(digit, weight)| digit * weight).sum::<u32>().is_multiple_of(11)
+    } else {
+        digits.iter().zip([1, 3].repeat(7)).map(|(digit, weight)| digit * weight).sum::<u32>().is_multiple_of(10)
+    }
+}
+
+/// Its digits, whatever stands between them, pass Luhn's check.
+fn is_card(text: &str) -> bool {
+    let digits: String = text.chars().filter(char::is_ascii_digit).collect();
+    let weighed =
+        digits.chars().rev().filter_map(|digit| digit.to_digit(10)).zip([1, 2].into_iter().cycle()).map(|(digit, weight)| digit * weight);
+    looks_like("creditcard", &digits) && weighed.map(|number| number / 10 + number % 10).sum::<u32>().is_multiple_of(10)
 }
 
 /// As Go writes durations: `1h30m`, `-1.5s`; or a number with a word, `3 days`.
@@ -126,7 +184,17 @@ mod tests {
             ("uuid4", "f47ac10b-58cc-4372-a567-0e02b2c3d479", "f47ac10b-58cc-1372-a567-0e02b2c3d479"),
             ("byte", "YQ==", "%"),
             ("hostname", "a.example", "a_b"),
+            ("hostname", "é", "1.2.3.4"),
+            ("bsonobjectid", "507f1f77bcf86cd799439011", "507f"),
+            ("hexcolor", "#fFf", "#ffff"),
+            ("rgbcolor", "rgb(0, 99,255)", "rgb(0,99,256)"),
+            ("ssn", "111-11-1111", "111111111"),
+            ("isbn10", "0-8044-2957-X", "0-8044-2957-1"),
+            ("isbn13", "978-0321751041", "0321751043"),
+            ("isbn", "0321751043", "978-0321751042"),
+            ("creditcard", "5555 5555 5555 4444", "5555 5555 5555 4445"),
             ("email", "a@b.c", "a"),
+            ("email", "A <a@b.c>", "A a@b.c"),
             ("uri", "https://a.example/b", "a b"),
         ] {
             assert!(fits(format, good), "{format}: {good}");

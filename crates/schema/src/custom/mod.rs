@@ -5,6 +5,7 @@ mod defaults;
 mod embedded;
 mod formats;
 mod lists;
+pub(crate) mod pattern;
 mod rules;
 mod shape;
 

@@ -6,7 +6,7 @@ use regex::Regex;
 use serde_json::Value;
 use tricorn_meta::{FieldError, FieldPath};
 
-use super::{embedded, formats, lists};
+use super::{embedded, formats, lists, pattern};
 
 /// A schema that objects are checked against. Its patterns are read once.
 pub struct Rules {
@@ -19,7 +19,7 @@ fn patterns(schema: &Value, found: &mut HashMap<String, Regex>) {
     match schema {
         Value::Object(fields) => {
             if let Some(pattern) = fields.get("pattern").and_then(Value::as_str)
-                && let Ok(regex) = Regex::new(pattern).or_else(|_| Regex::new(&with_plain_braces(pattern)))
+                && let Some(regex) = pattern::compile(pattern)
             {
                 found.insert(pattern.to_owned(), regex);
             }
@@ -28,25 +28,6 @@ fn patterns(schema: &Value, found: &mut HashMap<String, Regex>) {
         Value::Array(items) => items.iter().for_each(|item| patterns(item, found)),
         _ => {}
     }
-}
-
-/// The pattern with a backslash before each brace that begins no count: elsewhere such a brace stands for itself.
-fn with_plain_braces(pattern: &str) -> String {
-    let mut plain = String::with_capacity(pattern.len() + 2);
-    let (mut escaped, mut in_class) = (false, false);
-    for (at, letter) in pattern.char_indices() {
-        let is_count = || {
-            let inside = pattern[at + 1..].split_once('}').map_or("", |(inside, _)| inside);
-            inside.starts_with(|c: char| c.is_ascii_digit()) && inside.chars().all(|c| c.is_ascii_digit() || c == ',')
-        };
-        if letter == '{' && !escaped && !in_class && !is_count() {
-            plain.push('\\');
-        }
-        in_class = if escaped { in_class } else { letter == '[' || (in_class && letter != ']') };
-        escaped = letter == '\\' && !escaped;
-        plain.push(letter);
-    }
-    plain
 }
 
 impl Rules {
@@ -62,13 +43,13 @@ impl Rules {
         &self.schema
     }
 
-    /// Checks an object that was `old` before, if it was anything. Its name and metadata have rules of their own.
+    /// Checks an object that was `old` before, if it was anything. Its metadata has rules of its own, which the schema may narrow for its name.
     ///
     /// A part that is what it was is let through, so that a rule that came later holds nobody up who changes something else.
     pub fn check_object(&self, object: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
         let root = FieldPath::root();
         for (name, property) in self.schema["properties"].as_object().into_iter().flatten() {
-            if !matches!(name.as_str(), "apiVersion" | "kind" | "metadata")
+            if !matches!(name.as_str(), "apiVersion" | "kind")
                 && let Some(field) = object.get(name)
             {
                 self.check(property, field, old.and_then(|old| old.get(name)), &FieldPath::new(name.as_str()), errors);

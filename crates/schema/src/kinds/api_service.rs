@@ -3,15 +3,14 @@
 use tricorn_meta::names;
 
 use super::check::{At, Errors};
+use super::metadata;
 
 /// The rules for an APIService.
 pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
     let spec = at.get("spec");
-    let (group, version, name) = (spec.get("group"), spec.get("version"), at.at("metadata.name"));
+    let (group, version) = (spec.get("group"), spec.get("version"));
     let expected = format!("{}.{}", version.text(), group.text());
-    if name.text() != expected {
-        name.invalid(format!("must be `spec.version+\".\"+spec.group`: {expected:?}"), errors);
-    }
+    metadata::called(at, &expected, &format!("must be `spec.version+\".\"+spec.group`: {expected:?}"), errors);
     if group.is_empty() && version.text() != "v1" {
         group.required("only v1 may have an empty group and it better be legacy kube", errors);
     }

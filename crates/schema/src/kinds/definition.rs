@@ -4,15 +4,13 @@ use serde_json::Value;
 use tricorn_meta::{FieldError, names};
 
 use super::check::{At, Errors};
-use super::{structural, webhook};
+use super::{metadata, structural, webhook};
 
 /// The rules for a definition.
 pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
     let spec = at.get("spec");
-    let (group, plural, name) = (spec.get("group"), spec.at("names.plural"), at.at("metadata.name"));
-    if name.text() != format!("{}.{}", plural.text(), group.text()) {
-        name.invalid("must be spec.names.plural+\".\"+spec.group", errors);
-    }
+    let (group, plural) = (spec.get("group"), spec.at("names.plural"));
+    metadata::called(at, &format!("{}.{}", plural.text(), group.text()), "must be spec.names.plural+\".\"+spec.group", errors);
     if group.need(errors) {
         joined(&group, names::dns1123_subdomain(group.text()), "", errors);
         if !group.text().contains('.') {
@@ -89,6 +87,9 @@ fn versions(spec: &At<'_>, errors: &mut Errors) {
             schema.required("", errors);
         } else if let Some(validation) = shared("schema", "validation") {
             structural::rules(&validation.get("openAPIV3Schema"), errors);
+            if version.at("subresources.status").is_set() {
+                structural::beside_status(&validation.get("openAPIV3Schema"), errors);
+            }
         }
         shared("subresources", "subresources").iter().for_each(|at| subresources(at, errors));
         shared("additionalPrinterColumns", "additionalPrinterColumns").iter().flat_map(At::items).for_each(|at| column(&at, errors));

@@ -55,6 +55,17 @@ pub(crate) fn create(group: &str, kind: &str, namespaced: bool, object: &Value, 
     common(group, &metadata, errors);
 }
 
+/// The rule for an object whose name follows from what it says: none is made up for it.
+pub(super) fn called(at: &At<'_>, expected: &str, words: &str, errors: &mut Errors) {
+    let (name, prefix) = (at.at("metadata.name"), at.at("metadata.generateName"));
+    if !prefix.is_empty() && prefix.text() != expected {
+        prefix.invalid(words, errors);
+    }
+    if name.text() != expected {
+        name.invalid(words, errors);
+    }
+}
+
 /// The rules for the metadata of an object inside of another. It may have a name, and a namespace.
 pub(crate) fn embedded(metadata: &At<'_>, errors: &mut Errors) {
     metadata.get("name").maybe_named(names::path_segment, errors);
@@ -107,9 +118,14 @@ pub(crate) fn finalizer(at: &At<'_>, ours: bool, errors: &mut Errors) {
 
 /// In kinds of the cluster's own, a finalizer without a domain is one of three.
 fn standard(at: &At<'_>, ours: bool, errors: &mut Errors) {
-    if ours && !at.text().contains('/') && !["kubernetes", "orphan", "foregroundDeletion"].contains(&at.text()) {
+    if ours && is_unqualified(at.text()) {
         at.invalid("name is neither a standard finalizer name nor is it fully qualified", errors);
     }
+}
+
+/// Whether a finalizer has no domain, and is none of the three that need none.
+pub(super) fn is_unqualified(finalizer: &str) -> bool {
+    !finalizer.contains('/') && !["kubernetes", "orphan", "foregroundDeletion"].contains(&finalizer)
 }
 
 /// The groups in which upstream holds finalizers to that rule.

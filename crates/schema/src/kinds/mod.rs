@@ -46,7 +46,7 @@ pub use devices::{ADMIN_ACCESS, admin_access};
 pub use metadata::ANNOTATIONS_MAX;
 pub use pod::qos_class;
 pub use strategy::{date_status, has_generation, has_status, prepare_for_create, prepare_for_update};
-pub use warnings::{early_warnings, warnings};
+pub use warnings::{custom_warnings, early_warnings, warnings};
 
 /// What is wrong with a new object. It has been defaulted and prepared, and has its name and namespace. It is in the form in which it is stored;
 /// for an Event, `group` is that of the API it came through, since the newer one asks for more.

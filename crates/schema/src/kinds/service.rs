@@ -23,7 +23,7 @@ pub(super) fn prepare(service: &mut Value) {
     spec.entry("ipFamilies").or_insert_with(|| json!([family]));
 }
 
-/// What was allocated stays where the writer says nothing of it, and goes where the new type has none.
+/// Its addresses stay where the writer says nothing of them, and go where the new type has none.
 pub(super) fn prepare_update(new: &mut Value, old: &Value) {
     let (now, then) = (text(new, "spec.type").to_owned(), text(old, "spec.type").to_owned());
     if now != "LoadBalancer" && !list(new, "status.loadBalancer.ingress").is_empty() {
@@ -33,6 +33,9 @@ pub(super) fn prepare_update(new: &mut Value, old: &Value) {
     if now == "ExternalName" {
         if then != "ExternalName" {
             ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"].iter().for_each(|k| drop(spec.remove(*k)));
+            if spec.get("internalTrafficPolicy") == get(old, "spec.internalTrafficPolicy") {
+                spec.remove("internalTrafficPolicy");
+            }
         }
         return;
     }
@@ -42,21 +45,6 @@ pub(super) fn prepare_update(new: &mut Value, old: &Value) {
             if let Some(value) = get(old, "spec").and_then(|s| s.get(key)).filter(|_| empty) {
                 spec.insert(key.to_owned(), value.clone());
             }
-        }
-    }
-    let ports = spec.get_mut("ports").and_then(Value::as_array_mut);
-    for port in ports.into_iter().flatten().filter_map(Value::as_object_mut) {
-        if !matches!(now.as_str(), "NodePort" | "LoadBalancer") {
-            if matches!(then.as_str(), "NodePort" | "LoadBalancer") {
-                port.remove("nodePort");
-            }
-            continue;
-        }
-        let key = |p: &Value| (p.get("protocol").cloned(), p.get("port").cloned());
-        let before = list(old, "spec.ports").iter().find(|p| key(p) == (port.get("protocol").cloned(), port.get("port").cloned()));
-        let unset = port.get("nodePort").is_none_or(|n| n.is_null() || n == 0);
-        if let Some(number) = before.and_then(|p| p.get("nodePort")).filter(|_| unset) {
-            port.insert("nodePort".to_owned(), number.clone());
         }
     }
 }

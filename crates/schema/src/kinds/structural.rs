@@ -1,11 +1,13 @@
 //! Schemas of custom kinds are structural: every field has one type, written where the field is.
 
-use serde_json::Value;
+use std::collections::HashSet;
 
 use super::check::{At, Errors};
-use crate::custom::{self, Rules, is_pruned};
+use crate::custom::{self, Rules, is_pruned, pattern};
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
+/// What may be said of a field beside its type. The first goes with none of the others.
+const EXTENSIONS: [&str; 3] = ["x-kubernetes-int-or-string", "x-kubernetes-preserve-unknown-fields", "x-kubernetes-embedded-resource"];
 
 /// The rules for a version's schema.
 pub(super) fn rules(schema: &At<'_>, errors: &mut Errors) {
@@ -19,15 +21,33 @@ pub(super) fn rules(schema: &At<'_>, errors: &mut Errors) {
     if schema.get("nullable").flag() {
         schema.told_at(schema.path.child("nullable")).forbidden("nullable cannot be true at the root", errors);
     }
+    if schema.get("additionalProperties").is_set() {
+        schema.get("additionalProperties").forbidden("must not be used at the root", errors);
+    }
     level(schema, errors);
     own_fields(schema, errors);
     let before = errors.len();
     if schema.get("default").is_set() {
         schema.get("default").forbidden("must be undefined at the root", errors);
     }
+    names_alone(schema, errors);
     // A schema that is wrong says little about what is filled in.
     if before == found {
-        below(schema, true, false, errors);
+        for (name, property) in schema.get("properties").entries() {
+            defaults(&property, name == "metadata", errors);
+        }
+    }
+}
+
+/// The rule for the schema of a kind whose status is written on its own: the whole says nothing that the status alone could not be held to.
+pub(super) fn beside_status(schema: &At<'_>, errors: &mut Errors) {
+    const ACROSS: [&str; 9] =
+        ["additionalProperties", "allOf", "anyOf", "default", "enum", "maxProperties", "minProperties", "not", "oneOf"];
+    const ALLOWED: &str = "Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength MinLength Pattern MaxItems \
+                           MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example XPreserveUnknownFields XValidations";
+    if ACROSS.iter().map(|key| schema.get(key)).any(|at| at.is_set() && !at.value.as_array().is_some_and(Vec::is_empty)) {
+        schema
+            .invalid(format!("only [{ALLOWED}] fields are allowed at the root of the schema if the status subresource is enabled"), errors);
     }
 }
 
@@ -36,7 +56,7 @@ fn defaults(schema: &At<'_>, in_metadata: bool, errors: &mut Errors) {
     let default = schema.get("default");
     if default.is_set() {
         if in_metadata {
-            default.forbidden("must not be set in embedded metadata", errors);
+            default.forbidden("must not be set in top-level metadata", errors);
         } else if !is_pruned(schema.value, default.value) {
             default.invalid("must not have unknown fields", errors);
         } else {
@@ -46,14 +66,7 @@ fn defaults(schema: &At<'_>, in_metadata: bool, errors: &mut Errors) {
             Rules::new(schema.value.clone()).check_value(&value, &default.path, errors);
         }
     }
-    below(schema, schema.get("x-kubernetes-embedded-resource").flag(), in_metadata, errors);
-}
-
-/// The defaults further down. `whole`: these are the fields of an object with metadata.
-fn below(schema: &At<'_>, whole: bool, in_metadata: bool, errors: &mut Errors) {
-    for (name, property) in schema.get("properties").entries() {
-        defaults(&property, in_metadata || (whole && name == "metadata"), errors);
-    }
+    schema.get("properties").entries().for_each(|(_, property)| defaults(&property, in_metadata, errors));
     for inner in ["additionalProperties", "items"].map(|key| schema.get(key)).into_iter().filter(|inner| inner.value.is_object()) {
         defaults(&inner, in_metadata, errors);
     }
@@ -62,11 +75,7 @@ fn below(schema: &At<'_>, whole: bool, in_metadata: bool, errors: &mut Errors) {
 /// The rules for a schema that a field, an item or a value of a map has.
 fn inner(schema: &At<'_>, of: &str, errors: &mut Errors) {
     let kind = schema.get("type");
-    let any = schema.get("x-kubernetes-int-or-string").flag();
-    if any && !kind.is_empty() {
-        kind.invalid("must be empty if x-kubernetes-int-or-string is true", errors);
-    }
-    if kind.is_empty() && !any && !schema.get("x-kubernetes-preserve-unknown-fields").flag() {
+    if kind.is_empty() && !EXTENSIONS.iter().any(|key| schema.get(key).flag()) {
         kind.required(&format!("must not be empty for specified {of}"), errors);
     }
     level(schema, errors);
@@ -89,30 +98,34 @@ fn embedded(schema: &At<'_>, errors: &mut Errors) {
         let words = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
         schema.get("properties").required(words, errors);
     }
+    if schema.get("additionalProperties").is_set() {
+        schema.get("additionalProperties").forbidden("must not be used if x-kubernetes-embedded-resource is set", errors);
+    }
     own_fields(schema, errors);
 }
 
-/// What every object has is known already: a schema may do no more than narrow what objects are called.
+/// What every object has is known already.
 fn own_fields(schema: &At<'_>, errors: &mut Errors) {
-    let properties = schema.get("properties");
-    for (name, property) in properties.entries() {
-        match name {
-            "kind" | "apiVersion" if property.get("type").text() != "string" => {
-                property.get("type").invalid_as(property.get("type").text(), "must be string", errors);
-            }
-            "metadata" => {
-                let known = |key: &str| matches!(key, "type" | "title" | "description" | "default" | "properties");
-                let named = property.get("properties").entries().all(|(name, _)| matches!(name, "name" | "generateName"));
-                if property.get("type").text() != "object" {
-                    property.get("type").invalid_as(property.get("type").text(), "must be object", errors);
-                }
-                if !named || property.map().is_some_and(|map| map.keys().any(|key| !known(key))) {
-                    let words = "must not specify anything other than name and generateName, but metadata is implicitly specified";
-                    property.forbidden(words, errors);
-                }
-            }
-            _ => {}
+    for (name, property) in schema.get("properties").entries() {
+        let wanted = match name {
+            "kind" | "apiVersion" => "string",
+            "metadata" => "object",
+            _ => continue,
+        };
+        let kind = property.get("type");
+        if kind.text() != wanted {
+            kind.invalid_as(kind.text(), format!("must be {wanted}"), errors);
         }
+    }
+}
+
+/// Of the whole's metadata a schema may do no more than narrow what objects are called.
+fn names_alone(schema: &At<'_>, errors: &mut Errors) {
+    let Some((_, metadata)) = schema.get("properties").entries().find(|(name, _)| *name == "metadata") else { return };
+    let known = |key: &String| matches!(key.as_str(), "type" | "title" | "description" | "default" | "properties");
+    let named = metadata.get("properties").entries().all(|(name, _)| matches!(name, "name" | "generateName"));
+    if !named || metadata.map().is_some_and(|map| !map.keys().all(known)) {
+        metadata.forbidden("must not specify anything other than name and generateName, but metadata is implicitly specified", errors);
     }
 }
 
@@ -131,6 +144,11 @@ fn level(schema: &At<'_>, errors: &mut Errors) {
     if schema.get("x-kubernetes-preserve-unknown-fields").value == false {
         schema.get("x-kubernetes-preserve-unknown-fields").invalid("must be true or undefined", errors);
     }
+    let [either, others @ ..] = EXTENSIONS.map(|key| schema.get(key));
+    for other in others.iter().filter(|other| either.flag() && other.flag()) {
+        other.invalid("must be false if x-kubernetes-int-or-string is true", errors);
+    }
+    readable(&schema.get("pattern"), errors);
     lists_and_maps(schema, errors);
     let (properties, additional, items) = (schema.get("properties"), schema.get("additionalProperties"), schema.get("items"));
     if !properties.is_empty() && (additional.value == false || additional.value.is_object()) {
@@ -148,7 +166,13 @@ fn level(schema: &At<'_>, errors: &mut Errors) {
         items.required("must be specified", errors);
     }
     cel(&schema.get("x-kubernetes-validations"), errors);
-    combined(schema, schema.get("x-kubernetes-int-or-string").flag(), errors);
+    combined(schema, true, errors);
+}
+
+fn readable(pattern: &At<'_>, errors: &mut Errors) {
+    if let Some(wrong) = pattern.value.as_str().and_then(pattern::complaint) {
+        pattern.invalid(format!("must be a valid regular expression, but isn't: error parsing regexp: {wrong}"), errors);
+    }
 }
 
 /// Schemas that are combined to one say what values may be, and nothing of what fields there are.
@@ -167,7 +191,6 @@ fn combined(schema: &At<'_>, any_type: bool, errors: &mut Errors) {
 /// One of them. `typed`: it may name a type; `any_type`: those in it may.
 fn part(schema: &At<'_>, typed: bool, any_type: bool, errors: &mut Errors) {
     const UNDEFINED: &str = "must be undefined to be structural";
-    let is_true = |key: &str| schema.get(key).value == &Value::Bool(true);
     for key in ["title", "description"] {
         if !schema.get(key).is_empty() {
             schema.get(key).forbidden("must be empty to be structural", errors);
@@ -176,25 +199,27 @@ fn part(schema: &At<'_>, typed: bool, any_type: bool, errors: &mut Errors) {
     if !schema.get("type").is_empty() && !typed {
         schema.get("type").forbidden("must be empty to be structural", errors);
     }
-    for key in ["default", "additionalProperties"] {
-        if schema.get(key).is_set() {
-            schema.get(key).forbidden(UNDEFINED, errors);
-        }
+    let additional = schema.get("additionalProperties");
+    if additional.is_set() && additional.value != false {
+        additional.forbidden(UNDEFINED, errors);
     }
-    if is_true("nullable") {
-        schema.get("nullable").forbidden("must be false to be structural", errors);
-    }
-    for key in ["x-kubernetes-embedded-resource", "x-kubernetes-int-or-string"] {
-        if is_true(key) {
+    for key in EXTENSIONS.into_iter().chain(["nullable"]) {
+        if schema.get(key).flag() {
             schema.get(key).forbidden("must be false to be structural", errors);
         }
     }
-    for key in ["x-kubernetes-preserve-unknown-fields", "x-kubernetes-list-map-keys", "x-kubernetes-list-type", "x-kubernetes-map-type"] {
+    for key in ["default", "x-kubernetes-list-map-keys", "x-kubernetes-list-type", "x-kubernetes-map-type"] {
         if schema.get(key).is_set() {
             schema.get(key).forbidden(UNDEFINED, errors);
         }
     }
-    schema.get("properties").entries().for_each(|(_, property)| part(&property, false, false, errors));
+    readable(&schema.get("pattern"), errors);
+    for (name, property) in schema.get("properties").entries() {
+        part(&property, false, false, errors);
+        if name == "metadata" {
+            property.forbidden("must not be specified in a nested context", errors);
+        }
+    }
     if schema.get("items").is_set() {
         part(&schema.get("items"), false, false, errors);
     }
@@ -239,26 +264,17 @@ fn lists_and_maps(schema: &At<'_>, errors: &mut Errors) {
         return;
     }
     if list.text() != "map" {
-        let told = list.told_at(list.path.clone());
-        if list.is_empty() {
-            told.required("must be map if x-kubernetes-list-map-keys is non-empty", errors);
-        } else {
-            told.invalid("must be map if x-kubernetes-list-map-keys is non-empty", errors);
-        }
-    }
-    let known = schema.at("items.properties");
-    let mut seen: Vec<&str> = Vec::new();
-    for key in keys.items() {
-        if known.value.get(key.text()).is_none() {
-            key.invalid("must be an existing property of the items", errors);
-        }
-        key.unique(&mut seen, errors);
+        const MAP: &str = "must be map if x-kubernetes-list-map-keys is non-empty";
+        if list.is_empty() { list.required(MAP, errors) } else { list.invalid(MAP, errors) }
     }
 }
 
 /// What items must be that are told apart: by their value as a whole, or by fields that each of them has.
 fn items_of_lists(schema: &At<'_>, errors: &mut Errors) {
     let (list, items) = (schema.get("x-kubernetes-list-type").text(), schema.get("items"));
+    if list == "map" && !items.is_set() {
+        items.required("must have a schema if x-kubernetes-list-type is map", errors);
+    }
     if !matches!(list, "set" | "map") || !items.is_set() {
         return;
     }
@@ -279,11 +295,18 @@ fn items_of_lists(schema: &At<'_>, errors: &mut Errors) {
         return;
     }
     if kind.text() != "object" {
-        kind.invalid_as(kind.text(), "must be object if parent array's x-kubernetes-list-type is map", errors);
+        return kind.invalid_as(kind.text(), "must be object if parent array's x-kubernetes-list-type is map", errors);
     }
-    for key in schema.get("x-kubernetes-list-map-keys").items().map(|key| key.text()) {
+    let (keys, mut seen) = (schema.get("x-kubernetes-list-map-keys"), HashSet::new());
+    for key in keys.items().map(|key| key.text()) {
+        if !seen.insert(key) {
+            keys.invalid("must not contain duplicate entries", errors);
+        }
         let place = items.get("properties");
-        let Some(value) = place.value.get(key) else { continue };
+        let Some(value) = place.value.get(key) else {
+            keys.invalid("entries must all be names of item properties", errors);
+            continue;
+        };
         let property = At { value, path: place.path.key(key) };
         if matches!(property.get("type").text(), "array" | "object") {
             property.get("type").invalid("must be a scalar type if parent array's x-kubernetes-list-type is map", errors);

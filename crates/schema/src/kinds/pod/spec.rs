@@ -213,9 +213,10 @@ fn dns(spec: &At<'_>, errors: &mut Errors) {
     }
 }
 
-const UNDERSCORED: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9_]([-_a-z0-9]*[a-z0-9_])?(\\.[a-z0-9_]([-_a-z0-9]*[a-z0-9_])?)*')";
+const UNDERSCORED: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*')";
 
-/// The rule of search paths: a subdomain that may have underscores.
+/// The rule of search paths: a subdomain whose labels may have underscores where dashes may be, and one before them.
 fn underscored(name: &str) -> Vec<String> {
-    if names::dns1123_subdomain(&name.replace('_', "a")).is_empty() { Vec::new() } else { vec![UNDERSCORED.to_owned()] }
+    let labels: Vec<_> = name.split('.').map(|label| label.strip_prefix('_').unwrap_or(label).replace('_', "-")).collect();
+    if names::dns1123_subdomain(&labels.join(".")).is_empty() { Vec::new() } else { vec![UNDERSCORED.to_owned()] }
 }

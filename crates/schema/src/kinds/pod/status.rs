@@ -1,5 +1,7 @@
 //! What is told of a pod.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 use tricorn_meta::names;
 
@@ -34,19 +36,32 @@ pub(in crate::kinds) fn status(new: &At<'_>, old: &At<'_>, errors: &mut Errors) 
     }
     transitions(&now.get("ephemeralContainerStatuses"), &then.get("ephemeralContainerStatuses"), |_, _| false, errors);
     claims(&now.get("resourceClaimStatuses"), &new.at("spec.resourceClaims"), errors);
+    extended_claim(&now.get("extendedResourceClaimStatus"), &new.get("spec"), errors);
     addresses(&now, errors);
     for status in ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"].iter().flat_map(|list| now.get(list).items())
     {
-        container(&status, errors);
+        user(&status.at("user.linux"), errors);
+    }
+    ["containerStatuses", "initContainerStatuses"]
+        .iter()
+        .flat_map(|list| now.get(list).items())
+        .for_each(|status| devices(&status, errors));
+    for devices in now.get("ephemeralContainerStatuses").items().map(|status| status.get("allocatedResourcesStatus")) {
+        if !devices.is_empty() {
+            devices.forbidden("must not be specified in container status", errors);
+        }
     }
 }
 
-/// Whom a container runs as, and how its devices are.
-fn container(status: &At<'_>, errors: &mut Errors) {
-    let user = status.at("user.linux");
+/// Whom a container runs as.
+fn user(user: &At<'_>, errors: &mut Errors) {
     for id in [user.get("uid"), user.get("gid")].into_iter().chain(user.get("supplementalGroups").items()) {
         id.within(0, i32::MAX.into(), errors);
     }
+}
+
+/// How a container's devices are.
+fn devices(status: &At<'_>, errors: &mut Errors) {
     for allocated in status.get("allocatedResourcesStatus").items() {
         let mut seen = Vec::new();
         for resource in allocated.get("resources").items() {
@@ -111,8 +126,42 @@ fn claims(statuses: &At<'_>, claims: &At<'_>, errors: &mut Errors) {
             name.invalid("must match the name of an entry in `spec.resourceClaims`", errors);
         }
         name.unique(&mut seen, errors);
-        status.get("resourceClaimName").maybe_named(names::dns1123_subdomain, errors);
+        let claim = status.get("resourceClaimName");
+        if claim.is_set() {
+            claim.told_at(name.path).named(names::dns1123_subdomain, errors);
+        }
     }
+}
+
+/// The claim that was made of what containers request as extended resources, and which of its requests is whose.
+fn extended_claim(status: &At<'_>, spec: &At<'_>, errors: &mut Errors) {
+    if !status.is_set() {
+        return;
+    }
+    let (mappings, mut seen) = (status.get("requestMappings"), HashSet::new());
+    if mappings.is_empty() {
+        mappings.required("at least one request mapping is required", errors);
+    }
+    for mapping in mappings.items() {
+        let (name, resource) = (mapping.get("containerName"), mapping.get("resourceName"));
+        let mut containers = ["initContainers", "containers"].into_iter().flat_map(|list| spec.get(list).items());
+        match containers.find(|container| container.get("name").text() == name.text()) {
+            None => {
+                name.invalid_as(name.text(), "must match the name of an entry in spec.initContainers.name or spec.containers.name", errors)
+            }
+            Some(container) if !container.at("resources.requests").get(resource.text()).is_set() => {
+                let words = "must match the extended resource name of an entry in spec.initContainers.resources.requests or spec.containers.resources.requests";
+                resource.invalid_as(resource.text(), words, errors);
+            }
+            Some(_) => {}
+        }
+        mapping.get("requestName").told_at(status.path.child("requestName")).named(names::dns1123_label, errors);
+        if !seen.insert((name.text(), resource.text())) {
+            name.duplicate(errors);
+            resource.duplicate(errors);
+        }
+    }
+    status.get("resourceClaimName").need_named(names::dns1123_subdomain, errors);
 }
 
 fn addresses(status: &At<'_>, errors: &mut Errors) {

@@ -27,6 +27,9 @@ fn definitions() {
         scale(json!({"specReplicasPath": ".spec.a", "statusReplicasPath": ".status.a", "labelSelectorPath": ""})),
         schema(json!({"type": "object", "properties": {"a": {"x-kubernetes-int-or-string": true}, "b": {"type": "array", "items": {"type": "string"}}}})),
         schema(json!({"x-kubernetes-preserve-unknown-fields": true})),
+        schema(json!({"type": "string", "x-kubernetes-int-or-string": true})),
+        schema(json!({"type": "object", "x-kubernetes-embedded-resource": true, "properties": {
+            "metadata": {"type": "object", "properties": {"labels": {"type": "object", "default": {}}}}}})),
         schema(json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true})),
         schema(json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "object", "x-kubernetes-map-type": "atomic"}})),
         schema(json!({"type": "object", "additionalProperties": {"type": "string"}})),
@@ -76,6 +79,7 @@ fn definitions() {
             "spec.additionalPrinterColumns[0].JSONPath: Invalid value: \"$.spec.a\": must be a simple json path starting with .",
         ),
         (schema(json!({})), &format!("{SPEC}.type: Required value: must not be empty for specified object fields")),
+        (schema(json!({"type": "string", "pattern": "("})), &format!("{SPEC}.pattern: Invalid value: \"(\": must be a valid regular expression")),
         (schema(json!({"type": "array"})), &format!("{SPEC}.items: Required value: must be specified")),
         (schema(json!({"type": "thing"})), &format!("{SPEC}.type: Unsupported value: \"thing\": supported values: \"array\", \"boolean\"")),
         (schema(json!({"type": "object", "$ref": "#/x"})), &format!("{SPEC}.$ref: Forbidden: $ref is not supported")),

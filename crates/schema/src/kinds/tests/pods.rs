@@ -193,6 +193,7 @@ fn the_spec() {
     pods().refuses(&[
         (spec(json!({"dnsPolicy": "None"})), "spec.dnsConfig: Required value: must provide `dnsConfig` when `dnsPolicy` is None"),
         (spec(json!({"dnsConfig": {"nameservers": ["1.1.1.1", "1.1.1.2", "1.1.1.3", "1.1.1.4"]}})), "spec.dnsConfig.nameservers: Invalid value: [\"1.1.1.1\",\"1.1.1.2\",\"1.1.1.3\",\"1.1.1.4\"]: must not have more than 3 nameservers"),
+        (spec(json!({"dnsConfig": {"searches": ["_a.b_"]}})), "spec.dnsConfig.searches[0]: Invalid value: \"_a.b_\": a lowercase RFC 1123 subdomain"),
         (spec(json!({"dnsConfig": {"searches": ["a b"]}})), "spec.dnsConfig.searches[0]: Invalid value: \"a b\": a lowercase RFC 1123 subdomain"),
         (spec(json!({"dnsConfig": {"options": [{"value": "x"}]}})), "spec.dnsConfig.options[0]: Required value: must not be empty"),
         (spec(json!({"hostAliases": [{"ip": "x"}]})), "spec.hostAliases[0].ip: Invalid value: \"x\": must be a valid IP address"),
@@ -530,8 +531,9 @@ fn status() {
             (
                 json!({}),
                 told(json!({"resourceClaimStatuses": [{"name": "z", "resourceClaimName": "A"}]})),
-                "status.resourceClaimStatuses[0].resourceClaimName: Invalid value: \"A\"",
+                "status.resourceClaimStatuses[0].name: Invalid value: \"A\"",
             ),
+            (json!({}), told(json!({"extendedResourceClaimStatus": {"resourceClaimName": "a"}})), "status.extendedResourceClaimStatus.requestMappings: Required value"),
             (json!({}), told(json!({"resourceClaimStatuses": [{"name": "z"}]})), "status.resourceClaimStatuses[0].name: Invalid value: \"z\": must match the name of an entry"),
         ],
     );

@@ -10,14 +10,29 @@ mod volumes;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use tricorn_meta::json::list;
 use tricorn_meta::{FieldPath, names};
 
 use super::check::{At, same};
+use super::metadata::is_unqualified;
 use super::pod::old_profiles;
 use super::service::headless;
 
 /// What has been said so far.
 type Said = Vec<String>;
+
+/// What to say of an object of a custom kind, which may have finalizers that a built-in one may not: each is spoken of when it is added.
+pub fn custom_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
+    let had = list(old.unwrap_or(&Value::Null), "metadata.finalizers");
+    let added = list(new, "metadata.finalizers").iter().filter(|name| !had.contains(name)).filter_map(Value::as_str);
+    let say = |name: &str| {
+        let path = if name.contains('.') { " including a path (/)" } else { "" };
+        format!(
+            "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name{path} to avoid accidental conflicts with other finalizer writers"
+        )
+    };
+    added.filter(|name| is_unqualified(name)).map(say).collect()
+}
 
 /// What to say of a new object (`old` is `None`), or of one that was changed through itself. Objects have been defaulted and prepared.
 pub fn warnings(group: &str, kind: &str, new: &Value, old: Option<&Value>) -> Vec<String> {
