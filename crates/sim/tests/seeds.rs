@@ -72,7 +72,9 @@ fn planted_bugs_are_caught() {
     for mutation in MUTATIONS {
         let name = format!("{mutation:?}");
         let (began, mut tried, mut caught) = (Instant::now(), 0, None);
-        job(Some(&name))
+        // Among all kinds of trouble a disk fails too seldom at the right moment: not once in a thousand seeds, with some builds.
+        let faults = (name == "WriteAfterFailure").then(|| "SyncError".to_owned());
+        Job { faults, ..job(Some(&name)) }
             .play(1..=MOST, |played| {
                 tried += 1;
                 if let Some(by) = played.broken() {

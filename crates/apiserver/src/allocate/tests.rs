@@ -142,7 +142,7 @@ async fn a_retry_meets_its_own_allocations() {
         (|_| json!([{"port": 80, "protocol": "TCP", "nodePort": 30010}]), &["30010"]),
         (|attempt| json!([{"port": 80, "protocol": "TCP", "nodePort": if attempt == 0 { 30020 } else { 30021 }}]), &["30021"]),
         // A port of nobody's choice is what the first attempt found, or chose.
-        (|attempt| json!([{"port": 90, "protocol": "TCP", "nodePort": if attempt == 0 { 30030 } else { 0 }}]), &["30030"]),
+        (|attempt| json!([{"name": "new", "port": 90, "protocol": "TCP", "nodePort": if attempt == 0 { 30030 } else { 0 }}]), &["30030"]),
         (|attempt| if attempt == 0 { json!([{"port": 80, "protocol": "TCP", "nodePort": 30040}]) } else { json!(null) }, &["30001"]),
     ];
     for (ports_of, expected) in cases {
