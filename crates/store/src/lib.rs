@@ -16,6 +16,7 @@ mod engine;
 mod error;
 mod events;
 mod export;
+mod failure;
 mod force;
 mod foreign;
 mod gathering;

@@ -4,6 +4,7 @@
 
 use crate::counters::Counters;
 use crate::engine::Engine;
+use crate::failure::Failure;
 use crate::host;
 use crate::mutation::{Mutation, active};
 use crate::types::{EntryOf, LogId, Members, Types, VoteOf, decode_entry, entry_to_wire, from_wire, to_wire, vote_from_wire, vote_to_wire};
@@ -108,12 +109,12 @@ fn decode<M: Message + Default>(row: Option<Bytes>, what: &str) -> io::Result<Op
 
 impl Log {
     /// Reads the log back and starts its writer, which ends when the last clone is gone at the latest.
-    pub async fn open(engine: Arc<dyn Engine>, counters: Arc<Counters>) -> io::Result<(Self, Worker)> {
+    pub async fn open(engine: Arc<dyn Engine>, counters: Arc<Counters>, failure: Failure) -> io::Result<(Self, Worker)> {
         let read = engine.clone();
         let inner = host::blocking(move || load(read.as_ref())).await.map_err(io::Error::other)??;
         let inner = Arc::new(Mutex::new(inner));
         let (jobs, queue) = mpsc::channel(QUEUE);
-        let writer = Writer { engine: engine.clone(), inner: inner.clone(), counters, failed: None };
+        let writer = Writer { engine: engine.clone(), inner: inner.clone(), counters, failed: None, failure };
         let worker = Worker::start("raft-log", queue, |queue| writer.run(queue))?;
         Ok((Self { inner, engine, jobs, commits: Arc::default() }, worker))
     }
@@ -290,6 +291,8 @@ struct Writer {
     counters: Arc<Counters>,
     /// Why nothing is written any more.
     failed: Option<io::Error>,
+    /// Is told of that. Nobody waits for some writes, and Raft would learn of their failure only with the next entry, which may never come.
+    failure: Failure,
 }
 
 impl Writer {
@@ -318,7 +321,7 @@ impl Writer {
         }
         let result = self.try_write(batch);
         if let Err(error) = &result {
-            tracing::error!(%error, "the log could not be written, and is not written any more");
+            self.failure.note(&format_args!("write the log: {error}"));
             self.failed = Some(again(error));
         }
         result

@@ -81,8 +81,8 @@ impl Store {
         let applied = *node.state.applied.borrow();
         let leadership = node.leadership.borrow().clone();
         let mut errors = Vec::new();
-        if let Err(error) = &metrics.running_state {
-            errors.push(format!("etcdserver: raft: {error}"));
+        if let Some(reason) = node.failure.reason() {
+            errors.push(format!("etcdserver: {reason}"));
         }
         if leadership.leader.is_none() {
             errors.push(Error::NoLeader.to_string());

@@ -2,6 +2,7 @@
 
 use crate::counters::{Counters, add};
 use crate::error::{Error, Result};
+use crate::failure::Failure;
 use crate::leadership::Leadership;
 use crate::link::{Lane, Links};
 use crate::log::Log;
@@ -48,8 +49,7 @@ pub(crate) struct Node {
     pub links: Arc<Links>,
     pub counters: Arc<Counters>,
     pub leadership: watch::Sender<Leadership>,
-    /// Why this member can do no more, once it cannot.
-    pub failed: watch::Sender<Option<String>>,
+    pub failure: Failure,
     /// When the leader was last heard.
     pub heard: watch::Sender<Instant>,
     pub permits: Arc<Semaphore>,
@@ -196,20 +196,10 @@ impl Node {
         Error::Stopped
     }
 
-    /// Notes, once, that this member can do no more, because its disk failed.
+    /// Notes that this member can do no more, unless it has been asked to end.
     pub fn fail(&self, reason: &impl std::fmt::Display) {
-        if self.stop.is_cancelled() {
-            return;
-        }
-        let first = self.failed.send_if_modified(|failed| {
-            let first = failed.is_none();
-            if first {
-                *failed = Some(reason.to_string());
-            }
-            first
-        });
-        if first {
-            tracing::error!(%reason, "this member takes part no more");
+        if !self.stop.is_cancelled() {
+            self.failure.note(reason);
         }
     }
 

@@ -109,7 +109,9 @@ impl Node {
                 Attempt::Again => self.await_leader(&mut leadership, deadline).await?,
             }
         };
-        self.await_applied(index, deadline).await
+        self.await_applied(index, deadline).await?;
+        // Health is asked with such a read, and who is about to end is not well.
+        if self.failure.reason().is_some() { Err(Error::Stopped) } else { Ok(()) }
     }
 
     /// The index up to which a reader must have applied, from the next round of this member, which must lead.

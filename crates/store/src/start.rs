@@ -5,6 +5,7 @@ use crate::corruption::Moment;
 use crate::counters::Counters;
 use crate::engine::{Disk, Purpose, RocksDisk};
 use crate::error::{Error, Result};
+use crate::failure::Failure;
 use crate::grpc::{self, GrpcTransport};
 use crate::handler::Handler;
 use crate::identity::{FORMAT, Identity};
@@ -262,7 +263,8 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     }
     // Not sooner: others who start at the same time would wait for answers here.
     let listeners = listen(std::mem::replace(&mut config.peer_listen, PeerListen::Nowhere)).await?;
-    let (log, log_worker) = Log::open(log, counters.clone()).await.map_err(unusable)?;
+    let failure = Failure::default();
+    let (log, log_worker) = Log::open(log, counters.clone(), failure.clone()).await.map_err(unusable)?;
     let pristine = log.is_pristine();
     let networks = Networks { links: links.clone(), counters: counters.clone() };
     let mut workers = vec![log_worker];
@@ -305,7 +307,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         links,
         counters,
         leadership: watch::Sender::new(Leadership::default()),
-        failed: watch::Sender::new(None),
+        failure,
         heard: watch::Sender::new(tokio::time::Instant::now()),
         max_proposals: config.timing.max_proposals,
         permits: Arc::new(Semaphore::new(config.timing.max_proposals)),

@@ -102,12 +102,7 @@ impl Store {
     /// Returns, with the reason, once this member can do no more: its disk could not be written, and what is on it is known only to who
     /// reads it anew. It answers nothing but errors then, and should be ended and started again.
     pub async fn failure(&self) -> String {
-        let mut failed = self.inner.node.failed.subscribe();
-        match failed.wait_for(Option::is_some).await.map(|reason| reason.clone()) {
-            Ok(Some(reason)) => reason,
-            // The sender lives as long as this handle.
-            Ok(None) | Err(_) => std::future::pending().await,
-        }
+        self.node().failure.noted().await
     }
 
     /// What other members may ask of this one, for transports of the caller's.

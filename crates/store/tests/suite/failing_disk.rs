@@ -1,7 +1,7 @@
 //! Disks that are full or broken: their member says so and serves nothing more, and nothing that was acknowledged is lost.
 
 use crate::group::disk::Trouble;
-use crate::group::{Group, calm, put, until, value, within};
+use crate::group::{Group, calm, get, put, until, value, within};
 use std::io;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,5 +35,20 @@ async fn a_leader_whose_disk_fails_says_so_and_comes_back_to_everything() {
             assert_eq!(value(group.store(leader), &format!("k{n}")).await.expect("what was acknowledged"), "v", "k{n}");
         }
     }
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_nobody_waits_for_does_not_fail_in_silence() {
+    let mut group = Group::of_three(false, calm()).await;
+    let leader = group.leader().await;
+    let store = group.store(leader);
+    group.seats[leader].hands.log.set(Some(Trouble::FailsUnsynced));
+    // What is committed is noted a little later, and no entry follows. An earlier note may fail first, and the put with it.
+    let _either = within(store.put(put("k", "v"), None)).await;
+    let said = within(store.failure()).await;
+    assert!(said.starts_with("write the log: "), "{said}");
+    assert!(within(store.range(get("k"))).await.is_err());
+    group.kill(leader);
     group.shutdown().await;
 }

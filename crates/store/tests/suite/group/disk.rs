@@ -13,6 +13,8 @@ pub enum Trouble {
     Stuck,
     /// They fail, and nothing is written.
     Fails(io::ErrorKind),
+    /// Those without a sync find no room. Of the log's these are the ones that nobody waits for.
+    FailsUnsynced,
 }
 
 /// A hand on all writes of one kind.
@@ -29,11 +31,12 @@ impl Hand {
     }
 
     /// Lets a write pass, or not.
-    fn pass(&self) -> io::Result<()> {
+    fn pass(&self, sync: bool) -> io::Result<()> {
         let mut trouble = self.trouble.lock();
         self.changed.wait_while(&mut trouble, |trouble| *trouble == Some(Trouble::Stuck));
         match *trouble {
             Some(Trouble::Fails(kind)) => Err(kind.into()),
+            Some(Trouble::FailsUnsynced) if !sync => Err(io::ErrorKind::StorageFull.into()),
             _ => Ok(()),
         }
     }
@@ -106,7 +109,7 @@ impl Engine for HeldEngine {
     }
 
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
-        self.hand.pass()?;
+        self.hand.pass(sync)?;
         self.engine.write(changes, sync)
     }
 
