@@ -18,8 +18,6 @@ use crate::shared::{Shared, answer};
 
 /// Bytes of a snapshot that go into one message, as with etcd: many clients take no more than 4 MiB, and one value may be as large.
 const CHUNK: usize = 32 << 10;
-/// Bytes of a snapshot's last message. Clients tell it by its length, too: a database is made of whole pages.
-const CHECKSUM: usize = 32;
 
 #[tonic::async_trait]
 impl Maintenance for Shared {
@@ -144,17 +142,25 @@ struct Outgoing {
 }
 
 impl Outgoing {
-    async fn next(mut self) -> Result<Option<(SnapshotResponse, Self)>, Status> {
+    /// Whether anything is still to be sent.
+    async fn has_more(&mut self) -> Result<bool, Status> {
         while self.rest.is_empty() {
             match self.stream.chunks.recv().await {
                 Some(Ok(pages)) => self.rest = pages,
                 Some(Err(error)) => return Err(Status::internal(format!("etcdserver: snapshot: {error}"))),
-                None => return Ok(None),
+                None => return Ok(false),
             }
+        }
+        Ok(true)
+    }
+
+    async fn next(mut self) -> Result<Option<(SnapshotResponse, Self)>, Status> {
+        if !self.has_more().await? {
+            return Ok(None);
         }
         let blob = self.rest.split_to(CHUNK.min(self.rest.len()));
         // How much follows is not known: the state is streamed, not first written to a file.
-        let remaining_bytes = u64::from(blob.len() != CHECKSUM);
+        let remaining_bytes = u64::from(self.has_more().await?);
         Ok(Some((SnapshotResponse { header: self.header, remaining_bytes, blob, version: STORAGE_VERSION.to_owned() }, self)))
     }
 }
