@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tricorn_sim::runner::{Job, Played};
-use tricorn_store::MUTATIONS;
+use tricorn_store::{MUTATIONS, Mutation};
 
 /// Seeds that a planted bug is given to be found by.
 const MOST: u64 = 1000;
@@ -67,14 +67,20 @@ fn seeds_hold() {
     assert!(count > 20, "only {count} seeds in that time");
 }
 
+/// The kinds of trouble that a planted bug needs, where among all kinds they come at the right moment only once in hundreds of seeds.
+fn faults_for(mutation: Mutation) -> Option<&'static str> {
+    match mutation {
+        Mutation::WriteAfterFailure => Some("SyncError"),
+        _ => None,
+    }
+}
+
 #[test]
 fn planted_bugs_are_caught() {
     for mutation in MUTATIONS {
         let name = format!("{mutation:?}");
         let (began, mut tried, mut caught) = (Instant::now(), 0, None);
-        // Among all kinds of trouble a disk fails too seldom at the right moment: not once in a thousand seeds, with some builds.
-        let faults = (name == "WriteAfterFailure").then(|| "SyncError".to_owned());
-        Job { faults, ..job(Some(&name)) }
+        Job { faults: faults_for(mutation).map(ToOwned::to_owned), ..job(Some(&name)) }
             .play(1..=MOST, |played| {
                 tried += 1;
                 if let Some(by) = played.broken() {
