@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use tricorn_meta::Status;
 
-use crate::{Objects, Plugin, Request};
+use crate::{Objects, Operation, Plugin, Request};
 
 const GROUP: &str = "scheduling.k8s.io";
 const RESOURCE: &str = "priorityclasses";
@@ -29,7 +29,7 @@ impl Plugin for Priority {
     }
 
     fn validates(&self, request: &Request<'_>) -> bool {
-        request.writes(GROUP, RESOURCE)
+        request.is(GROUP, RESOURCE, "")
     }
 
     async fn mutate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
@@ -52,6 +52,9 @@ impl Plugin for Priority {
     }
 
     async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+        if request.operation == Operation::Delete && SYSTEM.iter().any(|(name, _)| *name == request.name) {
+            return Err(request.forbidden("this is a system priority class and cannot be deleted"));
+        }
         let new = request.new_object();
         if new.get("globalDefault").and_then(Value::as_bool) != Some(true) {
             return Ok(());

@@ -1,8 +1,9 @@
 //! RuntimeClass: a pod that names a runtime class carries its overhead and runs where the runtime is.
 
 use async_trait::async_trait;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tricorn_meta::Status;
+use tricorn_meta::json::{int, list, set, text};
 
 use crate::{Objects, Plugin, Request};
 
@@ -41,13 +42,8 @@ impl Plugin for RuntimeClass {
         set_overhead(request, &class)?;
         let Some(scheduling) = class.get("scheduling").filter(|s| !s.is_null()) else { return Ok(()) };
         merge_selector(request, scheduling)?;
-        let tolerations = scheduling.get("tolerations").and_then(Value::as_array);
-        let Some(spec) = request.object.as_mut().and_then(|pod| tricorn_meta::json::ensure_object(pod, "spec")) else { return Ok(()) };
-        for toleration in tolerations.into_iter().flatten() {
-            let own = spec.entry("tolerations").or_insert_with(|| json!([]));
-            if let Some(own) = own.as_array_mut().filter(|own| !own.contains(toleration)) {
-                own.push(toleration.clone());
-            }
+        if let Some(pod) = request.object.as_mut() {
+            merge_tolerations(pod, list(scheduling, "tolerations"));
         }
         Ok(())
     }
@@ -75,9 +71,32 @@ fn set_overhead(request: &mut Request<'_>, class: &Value) -> Result<(), Status> 
         return Err(request.forbidden("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead"));
     }
     if let Some(pod) = request.object.as_mut() {
-        tricorn_meta::json::set(pod, "spec.overhead", fixed.clone());
+        set(pod, "spec.overhead", fixed.clone());
     }
     Ok(())
+}
+
+/// Adds the tolerations of a class. Those of the pod that one of them makes needless go, and the other way round.
+fn merge_tolerations(pod: &mut Value, added: &[Value]) {
+    let mut all = list(pod, "spec.tolerations").to_vec();
+    for one in added {
+        if !all.iter().any(|other| covers(other, one)) {
+            all.retain(|other| !covers(one, other));
+            all.push(one.clone());
+        }
+    }
+    if !all.is_empty() {
+        set(pod, "spec.tolerations", all);
+    }
+}
+
+/// Whether one toleration lets a pod stay wherever another does, and as long.
+fn covers(wide: &Value, narrow: &Value) -> bool {
+    let is_any = |toleration| text(toleration, "operator") == "Exists";
+    let is_open_or_same = |field| text(wide, field).is_empty() || text(wide, field) == text(narrow, field);
+    let seconds = |toleration| int(toleration, "tolerationSeconds").unwrap_or(i64::MAX);
+    let of_value = is_any(wide) || ["key", "operator", "value"].iter().all(|field| text(wide, field) == text(narrow, field));
+    of_value && is_open_or_same("key") && is_open_or_same("effect") && seconds(wide) >= seconds(narrow)
 }
 
 fn merge_selector(request: &mut Request<'_>, scheduling: &Value) -> Result<(), Status> {
@@ -87,9 +106,8 @@ fn merge_selector(request: &mut Request<'_>, scheduling: &Value) -> Result<(), S
     if let Some((key, value)) = conflict {
         let own = own.and_then(|o| o.get(key)).and_then(Value::as_str).unwrap_or_default();
         let wanted = value.as_str().unwrap_or_default();
-        return Err(request.forbidden(format!(
-            "pod rejected: conflict: runtimeClass.scheduling.nodeSelector[{key}] = {wanted}; pod.spec.nodeSelector[{key}] = {own}"
-        )));
+        return Err(request
+            .forbidden(format!("conflict: runtimeClass.scheduling.nodeSelector[{key}] = {wanted}; pod.spec.nodeSelector[{key}] = {own}")));
     }
     if let Some(own) = request.object.as_mut().and_then(|pod| tricorn_meta::json::ensure_object(pod, "spec.nodeSelector")) {
         own.extend(selector.iter().map(|(key, value)| (key.clone(), value.clone())));
