@@ -215,7 +215,7 @@ impl Server {
     /// Writes a new object down, with what depends on it, if all that it was made of is still so.
     async fn store_new(&self, write: Write<'_>, request: &Request<'_>) -> Result<Arc<Object>, Status> {
         let Target { endpoint, namespace, name, .. } = write.target;
-        let beside = || async move { self.hold_definition(endpoint, self.charge(request).await?).await };
+        let beside = || async move { self.hold_definition(write.target, self.charge(request).await?).await };
         self.registry.create_beside(&endpoint.stored, namespace, name, request.new_object(), write.options(), beside).await
     }
 
@@ -268,7 +268,7 @@ impl Server {
         let objects = self.admission_objects();
         self.admission.mutate(&mut request, &objects).await?;
         let mut value = request.object.take().unwrap_or_default();
-        endpoint.settle_admitted(&mut value);
+        endpoint.settle_admitted(&mut value, None, target.subresource);
         single_owners(context, &mut value, AFTER_ADMISSION);
         self.check_rules(context, target, None, &value)?;
         self.allocate(write, None, &mut value, held).await?;
@@ -276,7 +276,7 @@ impl Server {
         let mut errors = endpoint.validate_create(&value);
         errors.extend(self.out_of_place(target, None, &value).await?);
         if !errors.is_empty() {
-            return Err(Status::invalid(&endpoint.group, &endpoint.kind, target.name, errors));
+            return Err(Status::invalid(endpoint.stored_group(), &endpoint.kind, target.name, errors));
         }
         endpoint.warn(context, target.subresource, &value, None);
         request.object = Some(value);
@@ -350,6 +350,7 @@ impl Server {
         let objects = self.admission_objects();
         self.admission.mutate(&mut request, &objects).await?;
         let mut new = request.object.take().unwrap_or_default();
+        endpoint.settle_admitted(&mut new, Some(old.value()), target.subresource);
         single_owners(context, &mut new, AFTER_ADMISSION);
         self.check_rules(context, target, Some(old.value()), &new)?;
         self.allocate(write, Some(old.value()), &mut new, &mut attempt.held).await?;
@@ -357,7 +358,7 @@ impl Server {
         let mut errors = endpoint.validate_update(&new, old.value(), target.subresource);
         errors.extend(self.out_of_place(target, Some(old.value()), &new).await?);
         if !errors.is_empty() {
-            return Err(Status::invalid(&endpoint.group, &endpoint.kind, target.name, errors));
+            return Err(Status::invalid(endpoint.stored_group(), &endpoint.kind, target.name, errors));
         }
         endpoint.warn(context, target.subresource, &new, Some(old.value()));
         request.object = Some(new);
@@ -439,7 +440,7 @@ fn check_identity(write: Write<'_>, old: &Object, new: &Value) -> Result<(), Sta
     if is_of_another {
         // Controllers patch with the uid of the object that they know, and take this for its end.
         let error = FieldError::invalid(&FieldPath::new("metadata.uid"), uid, "field is immutable");
-        return Err(Status::invalid(&endpoint.group, &endpoint.kind, name, vec![error]));
+        return Err(Status::invalid(endpoint.stored_group(), &endpoint.kind, name, vec![error]));
     }
     Ok(())
 }

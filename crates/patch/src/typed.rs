@@ -1,7 +1,9 @@
 //! A schema node seen as structured merge sees it: what is a leaf, what is merged key by key, how list elements are named.
 
+use std::sync::LazyLock;
+
 use serde_json::{Map, Value};
-use tricorn_schema::{Kind, ListType, MapType, Node};
+use tricorn_schema::{Kind, ListType, MapType, Node, Written};
 
 use crate::fields::{FieldSet, field, index_of_keys, value};
 
@@ -100,9 +102,17 @@ pub(crate) fn element_step(keys: &[String], of: Type<'_>, element: &Value) -> Re
     Ok(index_of_keys(&mut found))
 }
 
+/// What a key is that is not given. One that is always written is zero then, and it is for the rules of the kind to say that it is required.
 fn key_default<'a>(of: Type<'a>, key: &str) -> Option<&'a Value> {
+    static NO_TEXT: Value = Value::String(String::new());
+    static NO_NUMBER: LazyLock<Value> = LazyLock::new(|| 0.into());
     let Type::Known(node) = of else { return None };
-    node.field(key)?.default_value()
+    let field = node.field(key)?;
+    field.default_value().or_else(|| match (field.written(), field.kind()) {
+        (Written::Always, Kind::String) => Some(&NO_TEXT),
+        (Written::Always, Kind::Integer) => Some(&NO_NUMBER),
+        _ => None,
+    })
 }
 
 /// The steps to all elements of a set or keyed list. Errors name the element.

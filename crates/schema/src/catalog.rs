@@ -227,6 +227,8 @@ pub fn definitions() -> &'static Definitions {
         }
         // It is what it is to its writer, and nobody else's in part.
         definitions.set_merging("io.k8s.apimachinery.pkg.runtime.RawExtension", ".", &["map=atomic"]);
+        // Charts leave the names of pull secrets empty, and these are keys.
+        definitions.set_merging("io.k8s.api.core.v1.LocalObjectReference", "name", &["default="]);
         for (type_name, when, fields) in facts(FIELDS) {
             let written = match when {
                 "always" => Written::Always,

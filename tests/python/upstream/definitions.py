@@ -38,6 +38,9 @@ def schemas():
     wholes = [{"not": {}}, {"maxProperties": 9}, {"required": ["a"]}, {"additionalProperties": TEXT, "properties": {}}, {"enum": [{}]}]
     for whole, parts in itertools.product(wholes, [{}, {"status": {}}]):
         yield f"whole {json.dumps([whole, parts])}", ("POST", f"{DEFINITIONS}?dryRun=All", plain("Try", {"a": TEXT}, whole, subresources=parts))
+    later = plain("Try", {"a": TEXT}, {"maxProperties": 9})
+    later["spec"]["versions"] += [later["spec"]["versions"][0] | {"name": "v2", "storage": False, "subresources": {"status": {}}}]
+    yield "a later version has a status", ("POST", f"{DEFINITIONS}?dryRun=All", later)
     for name, field in itertools.product(["name", "generateName", "namespace"], [TEXT, TEXT | {"default": "a"}]):
         narrowed = plain("Try", {"metadata": {"type": "object", "properties": {name: field}}})
         yield f"metadata {name} {json.dumps(field)}", ("POST", f"{DEFINITIONS}?dryRun=All", narrowed)

@@ -123,6 +123,41 @@ def change(path, live, way, value):
     return ask
 
 
+def strategy(path, root, kind, new, has_status):
+    """What differs from kind to kind, and is no field: whether an update creates, what a selector may name, who owns what is applied."""
+    def asked(*request):
+        return lambda server: server.ask(*request)
+
+    one, whole = f"{path}/{new['metadata']['name']}", new | {"apiVersion": root.split("/", 2)[2], "kind": kind}
+    yield "put anew", asked("PUT", one + DRY, whole)
+    yield "applied anew", asked("PATCH", f"{one}{DRY}&fieldManager=one", whole, "application/apply-patch+yaml")
+    if has_status:
+        yield "status put anew", asked("PUT", f"{one}/status{DRY}", whole)
+    for field in SELECTED:
+        yield f"selected by {field}", lambda server, field=field: {"code": server.send("GET", f"{path}?fieldSelector={field}=x")[0].status, "body": {}}
+
+
+SELECTED = """metadata.namespace metadata.uid name type reason spec.type spec.clusterIP spec.nodeName spec.host spec.driver spec.pool.name spec.signerName
+    spec.unschedulable spec.hostNetwork spec.restartPolicy spec.schedulerName spec.serviceAccountName status.phase status.podIP status.podIPs
+    status.nominatedNodeName status.replicas status.successful""".split()
+
+
+def ending(one, old):
+    """Whether an update must name a version, and what a deletion answers with."""
+    def asked(*request):
+        def ask(server):
+            answer = server.ask(*request)
+            if answer["code"] < 400 and answer["body"]["kind"] != "Status":
+                answer["body"] = {key: value for key, value in answer["body"]["metadata"].items() if key.startswith(("deletion", "finalizers"))}
+            return answer
+
+        return ask
+
+    yield "put back", asked("PUT", one + DRY, old)
+    for query in ["", "&propagationPolicy=Foreground", "&propagationPolicy=Orphan&gracePeriodSeconds=5"]:
+        yield f"deleted {query}", asked("DELETE", one + DRY + query)
+
+
 def of_kind(servers, root, resource, has_status, sample):
     """The questions about one kind."""
     upstream = servers[-1]
@@ -130,11 +165,15 @@ def of_kind(servers, root, resource, has_status, sample):
     path = f"{root}/namespaces/{NAMESPACE}/{resource['name']}" if resource["namespaced"] else f"{root}/{resource['name']}"
     text = json.dumps({"metadata": {"name": "sample-$I"}} | sample).replace("$NAMESPACE", NAMESPACE).replace('"2026-', '"2020-')
     old, new = (json.loads(text.replace("$I", number)) for number in "12")
+    # Or a controller would give them these.
+    if resource["kind"] == "ServiceCIDR":
+        old["metadata"]["finalizers"] = ["networking.k8s.io/service-cidr-finalizer"]
     if resource["kind"] == "Node":
-        # Or a controller would give it one.
         old["spec"]["podCIDR"] = "10.42.9.0/24"
     one = f"{path}/{old['metadata']['name']}"
     live = {server: json.loads(server.send("POST", path, old)[1]) for server in servers}
+    yield from strategy(path, root, resource["kind"], new, has_status)
+    yield from ending(one, old)
     for way in schemas.places(schemas.root()):
         part, values = way[0][0], way[-1][1]
         for value in values:

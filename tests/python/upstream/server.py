@@ -19,7 +19,7 @@ MADE_UP = [
     (re.compile(r"10\.43\.\d+\.\d+"), "CLUSTER-IP"),
     (re.compile(r"(?<=kube-api-access-)\w{5}|(?<=generated-)\w{5}"), "RANDOM"),
     (re.compile(r'(?<=odePort":)3\d{4}|(?<=value: )3\d{4}|(?<=\d:)3\d{4}(?=/)'), "30000"),
-    (re.compile(r'(?<=resourceVersion":")\d+|(?<=resourceVersion: ["\'])\d+|(?<="continue":")[^"]+'), "SOME"),
+    (re.compile(r'(?<=resourceVersion":")\d+|(?<=resourceVersion: ["\'])\d+|(?<="continue":")[^"]+|(?<=, current: )\d+'), "SOME"),
     (re.compile(r'(?<=")(\d+m)?\d+s(?="[,\]])'), "SECONDS"),
 ]
 

@@ -119,6 +119,8 @@ def applying():
     yield apply("one", {"image": "i", "args": ["1"], "ports": [{"containerPort": 1}]}, nodeSelector={"a": "b"})
     for container in [{"image": "j"}, {"image": "j", "args": []}, {"image": 1}, {"no": 1}, {"ports": [{}]}, {"env": [{"name": "a"}] * 2}, {"args": None}]:
         yield apply("two&dryRun=All", container)
+    for spec in [{"imagePullSecrets": [{}]}, {"imagePullSecrets": [{"name": ""}]}, {"initContainers": [{"image": "i"}]}]:
+        yield apply("two&dryRun=All", {}, **spec)
     yield apply("", {})
     yield apply("two", {"image": "i", "ports": [{"containerPort": 1, "protocol": "UDP"}]}, securityContext={})
     yield apply("two&force=true", {"image": "j", "resources": {"limits": {"cpu": 1}}}, nodeSelector={"c": "d"})

@@ -66,16 +66,9 @@ fn ports_of(service: &mut Value) -> impl Iterator<Item = &mut Value> {
     service.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten()
 }
 
-/// Keeps what was allocated before where the client left it out.
+/// Keeps the ports that were allocated before where the client left them out. The address has been kept by the rules of the kind.
 pub(super) fn carry_over(old: Option<&Value>, new: &mut Value) {
     let Some(old) = old else { return };
-    if !needs_address(new)
-        && let Some(spec) = new["spec"].as_object_mut()
-    {
-        for field in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
-            spec.shift_remove(field);
-        }
-    }
     if (needs_ports(old) || is_balanced(old)) && !needs_ports(new) && !is_balanced(new) {
         for port in ports_of(new) {
             if let Some(port) = port.as_object_mut() {
@@ -84,13 +77,6 @@ pub(super) fn carry_over(old: Option<&Value>, new: &mut Value) {
         }
     }
     drop_outlived(old, new);
-    if needs_address(new) && new["spec"]["clusterIP"].as_str().unwrap_or_default().is_empty() && needs_address(old) {
-        for field in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
-            if let Some(value) = old["spec"].get(field) {
-                new["spec"][field] = value.clone();
-            }
-        }
-    }
     if needs_ports(new) && needs_ports(old) {
         let (before, taken) = (list(old, "spec.ports"), used_ports(new));
         for port in ports_of(new).filter(|port| port["nodePort"].as_i64().unwrap_or(0) == 0) {
@@ -123,6 +109,7 @@ fn drop_outlived(old: &Value, new: &mut Value) {
     let ended = |needed: fn(&Value) -> bool| needed(old) && !needed(new);
     let (external, balanced) = (ended(is_external), ended(is_balanced));
     for (field, ended) in [
+        ("internalTrafficPolicy", ended(needs_address)),
         ("externalTrafficPolicy", external),
         ("allocateLoadBalancerNodePorts", balanced),
         ("loadBalancerClass", balanced),
@@ -163,11 +150,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_update_keeps_address_and_ports_that_it_leaves_out() {
-        let old = json!({"spec": {"type": "NodePort", "clusterIP": "10.43.1.1", "clusterIPs": ["10.43.1.1"], "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30001}]}});
+    fn an_update_keeps_the_ports_that_it_leaves_out() {
+        let old = json!({"spec": {"type": "NodePort", "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30001}]}});
         let mut new = json!({"spec": {"type": "NodePort", "ports": [{"port": 81}, {"name": "b", "port": 80}]}});
         carry_over(Some(&old), &mut new);
-        assert_eq!(new["spec"]["clusterIP"], "10.43.1.1");
         assert_eq!(new["spec"]["ports"], json!([{"port": 81, "nodePort": 30001}, {"name": "b", "port": 80}]));
         let ports = json!([{"port": 80}, {"name": "b", "port": 81, "nodePort": 30001}]);
         let mut new = json!({"spec": {"type": "NodePort", "ports": ports}});

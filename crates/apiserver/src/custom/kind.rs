@@ -4,8 +4,9 @@ use super::columns;
 use crate::endpoint::{Endpoint, ScalePaths, preference};
 use crate::stamp;
 use serde_json::{Map, Value, json};
+use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
-use tricorn_meta::{FieldError, GroupVersionKind, Timestamp};
+use tricorn_meta::{FieldError, GroupVersionKind, Timestamp, gvk};
 use tricorn_registry::Object;
 use tricorn_schema::custom::{self, Rules};
 use tricorn_schema::{Definitions, Node, Resource, Subresource, kinds, openapi, prune};
@@ -25,6 +26,8 @@ static METADATA_TYPES: LazyLock<Map<String, Value>> = LazyLock::new(|| {
 pub(super) fn said_of_metadata(field: &str) -> &'static str {
     METADATA_TYPES.get(OBJECT_META).and_then(|definition| definition["properties"][field]["description"].as_str()).unwrap_or_default()
 }
+
+type Defaults = HashMap<String, Arc<Rules>>;
 
 /// One version of one custom kind.
 pub(crate) struct CustomKind {
@@ -47,9 +50,9 @@ pub(crate) struct CustomKind {
     kind: String,
     namespaced: bool,
     /// The schema as the definition has it.
-    rules: Rules,
-    /// Whether the schema has defaults at all.
-    pub has_defaults: bool,
+    rules: Arc<Rules>,
+    /// The schemas that have defaults, of all versions, by `apiVersion`.
+    defaults: Arc<Defaults>,
     /// The whole type, for OpenAPI.
     pub definition: Value,
 }
@@ -67,14 +70,14 @@ impl CustomKind {
     }
 
     /// Makes of an object, which may have been stored for another version or under an older schema, one that could be written now. `is_own`: it was stored
-    /// for this version.
+    /// for this version. Its defaults are those of the version that it was stored for, whichever is read.
     pub(crate) fn renew(&self, value: &mut Value, is_own: bool) {
         let is_held = is_own && stamp::text(value, "resourceVersion").parse::<i64>().is_ok_and(|revision| revision > self.since);
+        if let Some(rules) = self.lacking(value) {
+            custom::default(rules.schema(), value);
+        }
         if self.forgets && !is_held {
             prune(self.node(), value);
-        }
-        if self.lacks_defaults(value) {
-            self.default(value);
         }
     }
 
@@ -100,9 +103,15 @@ impl CustomKind {
         custom::default(self.rules.schema(), value);
     }
 
-    /// Whether an object lacks what the schema has defaults for by now.
-    pub(crate) fn lacks_defaults(&self, value: &Value) -> bool {
-        self.has_defaults && !custom::is_defaulted(self.rules.schema(), value)
+    /// Whether a stored object lacks what the schema of its version has defaults for by now.
+    pub(crate) fn lacks_defaults(&self, object: &Object) -> bool {
+        // Most have none, and are served without being read.
+        self.defaults.contains_key(object.api_version()) && self.lacking(object.value()).is_some()
+    }
+
+    /// The schema of an object's version, if that has a default which the object lacks.
+    fn lacking(&self, value: &Value) -> Option<&Rules> {
+        self.defaults.get(stamp::api_version(value)).map(Arc::as_ref).filter(|rules| !custom::is_defaulted(rules.schema(), value))
     }
 
     /// What is wrong with an object that was `old` before, if it was anything.
@@ -154,19 +163,23 @@ fn names(crd: &Value) -> &Value {
 /// The versions of a definition that are wanted. All of its versions are known to each.
 fn versions(crd: &Value, is_wanted: fn(&Value) -> bool) -> Vec<Arc<Endpoint>> {
     let all = crd["spec"]["versions"].as_array().into_iter().flatten();
-    let parts: Vec<(&Value, Resource, Value)> = all
+    let parts: Vec<(&Value, Resource, Value, Arc<Rules>)> = all
         .filter_map(|version| {
             let resource = resource(crd, version)?;
             let definition = definition(version, &resource);
-            Some((version, resource, definition))
+            Some((version, resource, definition, Arc::new(Rules::new(version["schema"]["openAPIV3Schema"].clone()))))
         })
         .collect();
     let mut types = METADATA_TYPES.clone();
-    types.extend(parts.iter().map(|(_, resource, definition)| (resource.definition.clone(), custom::closed(definition.clone()))));
+    types.extend(parts.iter().map(|(_, resource, definition, _)| (resource.definition.clone(), custom::closed(definition.clone()))));
     let types = Arc::new(Definitions::from_openapi(&json!({"definitions": types})));
+    let defaulting = parts.iter().filter(|(.., rules)| custom::has_defaults(rules.schema()));
+    let defaults: Arc<Defaults> = Arc::new(
+        defaulting.map(|(_, resource, _, rules)| (gvk::join_api_version(&resource.group, &resource.version), rules.clone())).collect(),
+    );
     let wanted = parts.into_iter().filter(|(version, ..)| is_wanted(version));
-    let endpoint = |(version, resource, definition): (&Value, Resource, Value)| {
-        let kind = custom_kind(crd, version, &resource, definition, types.clone());
+    let endpoint = |(version, resource, definition, rules): (&Value, Resource, Value, Arc<Rules>)| {
+        let kind = custom_kind(crd, version, &resource, definition, rules, (types.clone(), defaults.clone()));
         Arc::new(Endpoint::custom(resource, Arc::new(kind)))
     };
     wanted.map(endpoint).collect()
@@ -239,8 +252,15 @@ fn deprecation(spec: &Value, version: &Value) -> Option<String> {
     Some(format!("{group}/{old} {kind} is deprecated{}", instead.unwrap_or_default()))
 }
 
-fn custom_kind(crd: &Value, version: &Value, resource: &Resource, definition: Value, definitions: Arc<Definitions>) -> CustomKind {
-    let (spec, schema) = (&crd["spec"], version["schema"]["openAPIV3Schema"].clone());
+fn custom_kind(
+    crd: &Value,
+    version: &Value,
+    resource: &Resource,
+    definition: Value,
+    rules: Arc<Rules>,
+    (definitions, defaults): (Arc<Definitions>, Arc<Defaults>),
+) -> CustomKind {
+    let spec = &crd["spec"];
     // These are called JSONPaths too, but upstream only cuts them at their dots.
     let path = |text: &str| text.strip_prefix('.').unwrap_or(text).split('.').map(str::to_owned).collect::<Vec<_>>();
     let scale = version["subresources"].get("scale").map(|scale| ScalePaths {
@@ -263,8 +283,8 @@ fn custom_kind(crd: &Value, version: &Value, resource: &Resource, definition: Va
         group: resource.group.clone(),
         kind: resource.kind.clone(),
         namespaced: resource.namespaced,
-        has_defaults: custom::has_defaults(&schema),
-        rules: Rules::new(schema),
+        rules,
+        defaults,
         definition,
     }
 }
@@ -386,6 +406,15 @@ mod tests {
         assert_eq!(endpoint.shown(&old), whole);
         // To write down what was shown is no change of what is wanted.
         let mut new = whole.clone();
+        endpoint.prepare_for_update(&mut new, &endpoint.as_read(&old), "");
+        assert_eq!(new["metadata"]["generation"], 1);
+    }
+
+    #[test]
+    fn to_be_stored_in_another_version_is_no_change_of_what_is_wanted() {
+        let endpoint = of_spec(&json!({"type": "object"}));
+        let (mut old, mut new) = (crown(&json!({})), crown(&json!({})));
+        old["apiVersion"] = json!("sea.example/v1alpha1");
         endpoint.prepare_for_update(&mut new, &endpoint.as_read(&old), "");
         assert_eq!(new["metadata"]["generation"], 1);
     }

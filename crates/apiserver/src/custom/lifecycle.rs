@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tricorn_meta::{Reason, Status, StatusDetails, UserInfo};
+use tricorn_meta::{Status, UserInfo};
 use tricorn_registry::{Beside, Object, Predicate, Step, StoredResource, Version, Watch, WriteOptions};
 use tricorn_schema::kinds::is_guarded;
 
@@ -104,7 +104,11 @@ async fn look_after(server: &Server, judged: &[Judged<'_>], leads: bool) -> bool
 
 /// Writes down what has become of the names and how far the definition is, once.
 async fn establish(server: &Server, crd: &Arc<Object>, judged: &Judgement) -> Result<(), Status> {
-    let next = &established(crd.value(), judged);
+    rewrite(server, crd, &established(crd.value(), judged)).await
+}
+
+/// Stores `next` in the place of a definition, if that is still the newest.
+async fn rewrite(server: &Server, crd: &Arc<Object>, next: &Value) -> Result<(), Status> {
     // Most wake-ups change nothing: that is seen without the store.
     if next == crd.value() {
         return Ok(());
@@ -122,14 +126,6 @@ async fn establish(server: &Server, crd: &Arc<Object>, judged: &Judgement) -> Re
 
 fn established(crd: &Value, judged: &Judgement) -> Value {
     let mut next = crd.clone();
-    let stored = crd["spec"]["versions"].as_array().into_iter().flatten().find(|version| version["storage"] == true);
-    let mut versions = next["status"]["storedVersions"].as_array().cloned().unwrap_or_default();
-    if let Some(stored) = stored.map(|version| &version["name"])
-        && !versions.contains(stored)
-    {
-        versions.push(stored.clone());
-    }
-    next["status"]["storedVersions"] = versions.into();
     next["status"]["acceptedNames"] = judged.accepted.clone();
     match &judged.conflict {
         None => condition(&mut next, "NamesAccepted", true, "NoConflicts", "no conflicts found"),
@@ -181,12 +177,13 @@ fn condition(crd: &mut Value, kind: &str, is_so: bool, reason: &str, message: &s
 
 /// Tells those who look at a definition that is being deleted why it is still there.
 pub(crate) fn begin_to_end(crd: &mut Value) {
-    condition(crd, TERMINATING, true, "InstanceDeletionInProgress", "CustomResource deletion is in progress");
+    let why = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
+    condition(crd, TERMINATING, true, "InstanceDeletionPending", why);
 }
 
 impl Server {
     /// Has a new object of a custom kind written only while its definition is to stay: it would outlive it.
-    pub(crate) async fn hold_definition(&self, endpoint: &Endpoint, mut beside: Beside) -> Result<Beside, Status> {
+    pub(crate) async fn hold_definition(&self, Target { endpoint, name, .. }: Target<'_>, mut beside: Beside) -> Result<Beside, Status> {
         if endpoint.is_builtin() {
             return Ok(beside);
         }
@@ -194,8 +191,7 @@ impl Server {
         let crd = self.registry.get(&definitions, "", &definition, Version::Any).await?;
         if stamp::is_terminating(crd.value()) {
             let why = "create not allowed while custom resource definition is terminating";
-            let details = StatusDetails { group: endpoint.group.clone(), kind: endpoint.plural.clone(), ..StatusDetails::default() };
-            return Err(Status::custom(405, Reason::MethodNotAllowed, why, Some(details)));
+            return Err(Status::forbidden(&endpoint.group, &endpoint.plural, name, why));
         }
         beside.unchanged(&definitions, "", &definition, crd.revision());
         Ok(beside)
@@ -214,6 +210,9 @@ async fn clean_up(server: &Server, crd: &Arc<Object>) -> Result<bool, Status> {
         let left = server.all(&endpoint.stored, Version::Latest).await?.len();
         if left > 0 {
             tracing::debug!(definition = crd.name(), left, "objects are still there");
+            let mut waiting = crd.value().clone();
+            condition(&mut waiting, TERMINATING, true, "InstanceDeletionInProgress", "CustomResource deletion is in progress");
+            rewrite(server, crd, &waiting).await?;
             return Ok(false);
         }
     }

@@ -10,7 +10,7 @@ use tricorn_registry::Object;
 
 impl Endpoint {
     /// The group of the stored form: Events are stored as the core group's, whatever group they came through.
-    pub(super) fn stored_group(&self) -> &str {
+    pub(crate) fn stored_group(&self) -> &str {
         if self.group == "events.k8s.io" { "" } else { &self.group }
     }
 
@@ -20,19 +20,15 @@ impl Endpoint {
 
     /// Whether a stored object is in this version already, and says what it would say if it were written now, so that its bytes can be served as they are.
     pub(crate) fn serves_as_stored(&self, object: &Object) -> bool {
-        let is_current = |kind: &CustomKind| !(kind.has_unknown(object) || kind.has_defaults && kind.lacks_defaults(object.value()));
+        let is_current = |kind: &CustomKind| !(kind.has_unknown(object) || kind.lacks_defaults(object));
         self.is_version(object.api_version()) && self.custom_kind().is_none_or(is_current)
     }
 
     /// A stored object in this version.
     pub(crate) fn shown(&self, value: &Value) -> Value {
-        let mut value = value.clone();
-        let is_own = self.is_version(stamp::api_version(&value));
-        if !is_own {
+        let mut value = self.as_read(value).into_owned();
+        if !self.is_version(stamp::api_version(&value)) {
             crate::convert::convert(&mut value, &self.group, &self.version);
-        }
-        if let Source::Custom(kind) = &self.source {
-            kind.renew(&mut value, is_own);
         }
         value
     }

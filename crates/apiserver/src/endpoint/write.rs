@@ -53,10 +53,15 @@ impl Endpoint {
             }
     }
 
-    /// Works out again what depends on what admission may have filled into a new object: limits of a namespace decide about a pod's class.
-    pub(crate) fn settle_admitted(&self, value: &mut Value) {
-        if self.is_builtin() && self.group.is_empty() && self.plural == "pods" {
-            value["status"]["qosClass"] = tricorn_schema::kinds::qos_class(value).into();
+    /// Works out again what depends on what admission may have filled into a pod: limits of a namespace decide about the class of a new one, and what an
+    /// update left out and was put back is no change.
+    pub(crate) fn settle_admitted(&self, value: &mut Value, old: Option<&Value>, subresource: &str) {
+        if !(self.is_builtin() && self.group.is_empty() && self.plural == "pods" && subresource.is_empty()) {
+            return;
+        }
+        match old {
+            None => value["status"]["qosClass"] = tricorn_schema::kinds::qos_class(value).into(),
+            Some(old) => tricorn_schema::kinds::count_generation("", &self.kind, value, old, true),
         }
     }
 
@@ -96,6 +101,7 @@ impl Endpoint {
         };
         if subresource == "status" {
             let mut result = old.clone();
+            take(&mut result, new, "apiVersion");
             take(&mut result, new, "status");
             if let Some(managed) = new["metadata"].get("managedFields") {
                 result["metadata"]["managedFields"] = managed.clone();
@@ -106,9 +112,13 @@ impl Endpoint {
         if self.has_status() {
             take(new, old, "status");
         }
-        // A status of its own is the old one by now.
+        // A status of its own is the old one by now. Who only has an object stored in another version asks for nothing new.
         let lacks = |one: &Value, other: &Value| {
-            other.as_object().into_iter().flatten().any(|(name, value)| name != "metadata" && one.get(name) != Some(value))
+            other
+                .as_object()
+                .into_iter()
+                .flatten()
+                .any(|(name, value)| !matches!(name.as_str(), "metadata" | "apiVersion") && one.get(name) != Some(value))
         };
         if lacks(new, old) || lacks(old, new) {
             let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
@@ -156,8 +166,8 @@ impl Endpoint {
     /// Whether an update of what is not there creates it.
     pub(crate) fn allows_create_on_update(&self) -> bool {
         matches!(
-            (self.group.as_str(), self.plural.as_str()),
-            ("", "limitranges" | "events" | "endpoints" | "serviceaccounts" | "services")
+            (self.stored_group(), self.plural.as_str()),
+            ("", "limitranges" | "events" | "endpoints" | "services")
                 | ("coordination.k8s.io", "leases")
                 | ("rbac.authorization.k8s.io", _)
                 | ("node.k8s.io", "runtimeclasses")

@@ -5,7 +5,10 @@ use crate::server::Server;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tricorn_authz::{Attributes, Decision};
+use tricorn_meta::json::get;
 use tricorn_meta::{FieldError, FieldPath, Status, UserInfo};
+
+const AMBIGUOUS: &str = "may not specified at the same time as requirements";
 
 fn text<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or_default()
@@ -15,52 +18,59 @@ fn words(value: &Value) -> Vec<String> {
     value.as_array().into_iter().flatten().filter_map(|word| word.as_str().map(str::to_owned)).collect()
 }
 
-/// SubjectAccessReview: about anybody.
-pub(super) fn subject(server: &Server, spec: &Value) -> Result<Value, Status> {
+/// Refuses a review of this kind, sent to this namespace, that does not ask one thing about somebody.
+pub(super) fn check(kind: &str, namespace: &str, spec: &Value) -> Result<(), Status> {
+    let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let is_local = kind == "LocalSubjectAccessReview";
+    let is_about_nobody = !kind.starts_with("Self") && text(spec, "user").is_empty() && words(&spec["groups"]).is_empty();
+    let is_ambiguous =
+        |selector: &str| !text(&resource[selector], "rawSelector").is_empty() && resource[selector]["requirements"].get(0).is_some();
+    let rules = [
+        (resource.is_object() && path.is_object(), "nonResourceAttributes", "cannot be specified in combination with resourceAttributes"),
+        (
+            !resource.is_object() && !path.is_object() && kind != "SelfSubjectRulesReview",
+            "resourceAttributes",
+            "exactly one of nonResourceAttributes or resourceAttributes must be specified",
+        ),
+        (is_about_nobody, "user", "at least one of user or group must be specified"),
+        (is_ambiguous("fieldSelector"), "resourceAttributes.fieldSelector.rawSelector", AMBIGUOUS),
+        (is_ambiguous("labelSelector"), "resourceAttributes.labelSelector.rawSelector", AMBIGUOUS),
+        (
+            is_local && resource.is_object() && text(resource, "namespace") != namespace,
+            "resourceAttributes.namespace",
+            "must match metadata.namespace",
+        ),
+        (is_local && path.is_object(), "nonResourceAttributes", "disallowed on this kind of request"),
+    ];
+    let broken = |(_, field, why): (bool, &str, &str)| {
+        let absent = if field == "resourceAttributes" { Value::Null } else { json!("") };
+        FieldError::invalid(&FieldPath::new(format!("spec.{field}").as_str()), get(spec, field).cloned().unwrap_or(absent), why)
+    };
+    let errors: Vec<FieldError> = rules.into_iter().filter(|(is_broken, ..)| *is_broken).map(broken).collect();
+    if errors.is_empty() { Ok(()) } else { Err(Status::invalid("authorization.k8s.io", kind, "", errors)) }
+}
+
+/// SubjectAccessReview, and the local one: about anybody.
+pub(super) fn subject(server: &Server, spec: &Value) -> Value {
     let extra: BTreeMap<String, Vec<String>> =
         spec["extra"].as_object().into_iter().flatten().map(|(key, values)| (key.to_lowercase(), words(values))).collect();
     let user = UserInfo { name: text(spec, "user").to_owned(), uid: text(spec, "uid").to_owned(), groups: words(&spec["groups"]), extra };
-    if user.name.is_empty() && user.groups.is_empty() {
-        let error = FieldError::invalid(&FieldPath::new("spec.user"), "", "at least one of user or group must be specified");
-        return Err(Status::invalid("authorization.k8s.io", "SubjectAccessReview", "", vec![error]));
-    }
     decide(server, &user, spec)
 }
 
-/// LocalSubjectAccessReview: about anybody, in one namespace.
-pub(super) fn local(server: &Server, context: &Context, spec: &Value) -> Result<Value, Status> {
-    if text(&spec["resourceAttributes"], "namespace") != context.info.namespace {
-        let error = FieldError::invalid(
-            &FieldPath::new("spec.resourceAttributes.namespace"),
-            text(&spec["resourceAttributes"], "namespace"),
-            "must match metadata.namespace",
-        );
-        return Err(Status::invalid("authorization.k8s.io", "LocalSubjectAccessReview", "", vec![error]));
-    }
-    subject(server, spec)
-}
-
-/// SelfSubjectAccessReview: about the asker.
-pub(super) fn own(server: &Server, context: &Context, spec: &Value) -> Result<Value, Status> {
-    decide(server, &context.user, spec)
-}
-
-fn decide(server: &Server, user: &UserInfo, spec: &Value) -> Result<Value, Status> {
+/// Whether a user may do what a review asks about.
+pub(super) fn decide(server: &Server, user: &UserInfo, spec: &Value) -> Value {
     let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
-    let attributes = match (resource.is_object(), path.is_object()) {
-        (true, false) => Attributes {
+    let attributes = if resource.is_object() {
+        Attributes {
             namespace: text(resource, "namespace"),
             api_version: text(resource, "version"),
             subresource: text(resource, "subresource"),
             name: text(resource, "name"),
             ..Attributes::resource(user, text(resource, "verb"), text(resource, "group"), text(resource, "resource"))
-        },
-        (false, true) => Attributes::path(user, text(path, "verb"), text(path, "path")),
-        _ => {
-            let path = FieldPath::new("spec.resourceAttributes");
-            let error = FieldError::invalid(&path, "", "exactly one of nonResourceAttributes or resourceAttributes must be specified");
-            return Err(Status::invalid("authorization.k8s.io", "SubjectAccessReview", "", vec![error]));
         }
+    } else {
+        Attributes::path(user, text(path, "verb"), text(path, "path"))
     };
     let decision = server.authorizer.read().authorize(&attributes);
     let mut status = json!({"allowed": decision.allowed()});
@@ -70,7 +80,7 @@ fn decide(server: &Server, user: &UserInfo, spec: &Value) -> Result<Value, Statu
     if !decision.reason().is_empty() {
         status["reason"] = json!(decision.reason());
     }
-    Ok(status)
+    status
 }
 
 /// SelfSubjectRulesReview: all that the asker may do in a namespace.

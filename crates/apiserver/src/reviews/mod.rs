@@ -9,9 +9,9 @@ use crate::context::Context;
 use crate::endpoint::Endpoint;
 use crate::respond;
 use crate::server::Server;
+use crate::stamp;
 use axum::body::Body;
 use http::{Request, StatusCode};
-use serde_json::Value;
 use tricorn_meta::Status;
 
 /// Whether a resource is such a question.
@@ -32,17 +32,21 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
     }
     let bytes = body::read(request).await?;
     let mut review = body::posted(&context.headers, &bytes, (&info.group, &info.version, &endpoint.kind))?;
+    if info.group == "authorization.k8s.io" {
+        access::check(&endpoint.kind, &info.namespace, &review["spec"])?;
+    }
     let status = match info.resource.as_str() {
-        "subjectaccessreviews" => access::subject(server, &review["spec"])?,
-        "localsubjectaccessreviews" => access::local(server, context, &review["spec"])?,
-        "selfsubjectaccessreviews" => access::own(server, context, &review["spec"])?,
+        "subjectaccessreviews" | "localsubjectaccessreviews" => access::subject(server, &review["spec"]),
+        "selfsubjectaccessreviews" => access::decide(server, &context.user, &review["spec"]),
         "selfsubjectrulesreviews" => access::rules(server, context, &review["spec"])?,
         "tokenreviews" => identity::token(server, &review["spec"]).await?,
         _ => identity::own(context),
     };
     review["status"] = status;
-    if let Some(object) = review.as_object_mut() {
-        object.entry("metadata").or_insert_with(|| Value::Object(serde_json::Map::new()));
+    review["kind"] = endpoint.kind.as_str().into();
+    review["apiVersion"] = endpoint.api_version().into();
+    if let Some(metadata) = stamp::metadata(&mut review).filter(|_| endpoint.namespaced) {
+        metadata.insert("namespace".to_owned(), info.namespace.as_str().into());
     }
     respond::value(context, StatusCode::CREATED, &review)
 }

@@ -77,15 +77,14 @@ pub(crate) async fn bind(server: &Server, context: &Context, request: Request<Bo
     binding::serve(server, context, &pods, &body::read(request).await?).await
 }
 
-/// What an update through a subresource other than `status` may change: everything else is as it was. `None`: the kind's own rules say.
+/// What an update through a subresource of a pod's spec may change: everything else is as it was. `None`: the kind's own rules say.
 pub(crate) fn confined(subresource: &str, new: &Value, old: &Value) -> Option<Value> {
-    if matches!(subresource, "" | "status") {
+    if !matches!(subresource, "ephemeralcontainers" | "resize") {
         // Nearly all updates: they are not to pay for a copy.
         return None;
     }
     let mut result = old.clone();
     match subresource {
-        "finalize" => result["spec"]["finalizers"] = new["spec"].get("finalizers").cloned().unwrap_or_else(|| json!([])),
         "ephemeralcontainers" => {
             result["spec"]["ephemeralContainers"] = new["spec"].get("ephemeralContainers").cloned().unwrap_or_else(|| json!([]))
         }

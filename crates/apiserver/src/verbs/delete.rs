@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tricorn_admission::Operation;
-use tricorn_meta::{Status, StatusDetails};
+use tricorn_meta::json::list;
+use tricorn_meta::{Status, StatusDetails, Timestamp};
 use tricorn_registry::{Object, Step};
 
 const ORPHAN: &str = "orphan";
@@ -101,8 +102,12 @@ async fn let_go(server: &Server, context: &Context, target: Target<'_>, told: Ar
 
 fn check_preconditions(target: Target<'_>, old: &Object, parameters: &DeleteParameters) -> Result<(), Status> {
     let endpoint = target.endpoint;
-    // Upstream names the kind here, where other conflicts name the resource.
     let refuse = |what: &str, wanted: &str, there: &str, why: &str| {
+        if is_namespace(endpoint) || is_definition(endpoint) {
+            let text = format!("Precondition failed: {what} in precondition: {wanted}, {what} in object meta: {there}");
+            return Err(Status::conflict(&endpoint.group, &endpoint.plural, target.name, text));
+        }
+        // Upstream names the kind here, where other conflicts name the resource.
         let text = format!(
             "the {what} in the precondition ({wanted}) does not match the {what} in record ({there}). The object might have been {why}"
         );
@@ -118,19 +123,24 @@ fn check_preconditions(target: Target<'_>, old: &Object, parameters: &DeletePara
 
 /// What a deletion does to the object as it is.
 fn plan(endpoint: &Endpoint, old: &Value, parameters: &DeleteParameters) -> Step {
-    let Some(grace) = grace_seconds(endpoint, old, parameters) else { return Step::Keep };
     let terminating = stamp::is_terminating(old);
     let before = stamp::finalizers(old);
-    let mut finalizers = finalizers(&before, propagation(endpoint, &before, parameters));
-    // Before a definition goes what it defines.
-    let ends_kind = is_definition(endpoint) && !terminating;
-    if ends_kind && !before.iter().any(|name| name == CLEANUP) {
-        finalizers.push(CLEANUP.to_owned());
+    let finalizers = finalizers(&before, propagation(endpoint, &before, parameters));
+    let has_contents = is_namespace(endpoint) && !list(old, "spec.finalizers").is_empty();
+    match terminating {
+        true if has_contents => return Step::Keep,
+        false if has_contents => return Step::Put(emptying(old, finalizers)),
+        false if is_definition(endpoint) => {
+            let cleanup = (!before.iter().any(|name| name == CLEANUP)).then(|| CLEANUP.to_owned());
+            let mut new = emptying(old, before.into_iter().chain(cleanup).collect());
+            begin_to_end(&mut new);
+            return Step::Put(new);
+        }
+        _ => {}
     }
-    let held =
-        !finalizers.is_empty() || (is_namespace(endpoint) && old["spec"]["finalizers"].as_array().is_some_and(|list| !list.is_empty()));
+    let Some(grace) = grace_seconds(endpoint, old, parameters) else { return Step::Keep };
     // Who watches a pod is told first that it goes, and since when, however little time it has.
-    if grace == 0 && !held && (terminating || !is_pod(endpoint)) {
+    if grace == 0 && finalizers.is_empty() && (terminating || !is_pod(endpoint)) {
         return Step::Delete;
     }
     let shorter = old["metadata"]["deletionGracePeriodSeconds"].as_i64().is_none_or(|left| grace < left);
@@ -141,12 +151,6 @@ fn plan(endpoint: &Endpoint, old: &Value, parameters: &DeleteParameters) -> Step
     stamp::set_finalizers(&mut new, finalizers);
     if !terminating || shorter {
         mark(&mut new, old, grace);
-        if is_namespace(endpoint) {
-            new["status"]["phase"] = json!("Terminating");
-        }
-        if ends_kind {
-            begin_to_end(&mut new);
-        }
         if !terminating {
             stamp::bump_generation(&mut new);
         }
@@ -154,8 +158,28 @@ fn plan(endpoint: &Endpoint, old: &Value, parameters: &DeleteParameters) -> Step
     Step::Put(new)
 }
 
+/// A namespace or a definition whose objects are to go before it does. That takes the time it takes: there is no grace period.
+fn emptying(old: &Value, finalizers: Vec<String>) -> Value {
+    let mut new = old.clone();
+    stamp::set_finalizers(&mut new, finalizers);
+    begin(&mut new, stamp::now());
+    new
+}
+
+/// Writes that an object is being deleted, and when it is to be gone.
+fn begin(new: &mut Value, until: Timestamp) {
+    new["metadata"]["deletionTimestamp"] = until.rfc3339().into();
+    if new["kind"] == "Namespace" && new["apiVersion"] == "v1" {
+        new["status"]["phase"] = json!("Terminating");
+    }
+}
+
 /// What is to become of dependents: what the client says, else what the object's finalizers say, else what the kind does.
 fn propagation(endpoint: &Endpoint, finalizers: &[String], parameters: &DeleteParameters) -> Option<Propagation> {
+    // The garbage collector does not look at events, and would never let one go.
+    if endpoint.stored_group().is_empty() && endpoint.plural == "events" {
+        return None;
+    }
     let decided = finalizers.iter().any(|name| name == ORPHAN || name == FOREGROUND);
     parameters.propagation.or_else(|| (!decided && orphans_by_default(endpoint)).then_some(Propagation::Orphan))
 }
@@ -187,16 +211,14 @@ fn is_definition(endpoint: &Endpoint) -> bool {
     endpoint.group == "apiextensions.k8s.io" && endpoint.plural == "customresourcedefinitions"
 }
 
-/// Writes when the object is to be gone.
+/// Gives the object its grace period.
 fn mark(new: &mut Value, old: &Value, grace: i64) {
     // A shortened grace period counts from when the deletion began.
-    let began = old["metadata"]["deletionTimestamp"].as_str().and_then(tricorn_meta::Timestamp::parse);
+    let began = old["metadata"]["deletionTimestamp"].as_str().and_then(Timestamp::parse);
     let left = old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
     let start = began.map_or(stamp::now(), |at| at.plus_seconds(-left));
-    if let Some(metadata) = stamp::metadata(new) {
-        metadata.insert("deletionTimestamp".to_owned(), start.plus_seconds(grace).rfc3339().into());
-        metadata.insert("deletionGracePeriodSeconds".to_owned(), grace.into());
-    }
+    begin(new, start.plus_seconds(grace));
+    new["metadata"]["deletionGracePeriodSeconds"] = grace.into();
 }
 
 /// How long the object may stay. Only pods have time to say goodbye, and only those that run. `None`: as long as it has been given before; who has begun
@@ -249,6 +271,16 @@ mod tests {
             let (code, answer) = world.delete(&format!("{all}/{name}?{options}")).await;
             assert_eq!((code, answer["kind"].as_str().unwrap_or_default()), expected, "{name}: {answer}");
         }
+        world.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_event_does_not_wait_for_the_garbage_collector() {
+        let world = World::start().await;
+        let all = "/api/v1/namespaces/default/events";
+        world.create(all, &json!({"metadata": {"name": "a"}, "involvedObject": {"namespace": "default"}})).await;
+        assert_eq!(world.delete(&format!("{all}/a?propagationPolicy=Foreground")).await.0, 200);
+        assert_eq!(world.get(&format!("{all}/a"), "").await.0, 404);
         world.stop().await;
     }
 

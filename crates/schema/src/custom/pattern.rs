@@ -2,19 +2,27 @@
 //! language; this is where they part. Go takes a brace that begins no count, and a bracket or a dash that can be nothing else, for themselves,
 //! knows no operations on classes, means ASCII by `\d`, `\s`, `\w` and `\b`, and has `\Q…\E` and octal numbers.
 
-use regex::Regex;
+use regex::{Regex, RegexBuilder};
+
+/// Bytes of the machine for one pattern. A count repeats its class, and all of Unicode's letters 256 times, as in patterns for tags, take more
+/// than the crate allows by itself.
+const MACHINE_BYTES: usize = 32 << 20;
 
 /// The pattern, ready to be matched. None when it is wrong, or too large.
 pub(super) fn compile(pattern: &str) -> Option<Regex> {
-    Regex::new(&translated(pattern)).ok()
+    RegexBuilder::new(&translated(pattern)).size_limit(MACHINE_BYTES).build().ok()
 }
 
 /// What is wrong with a pattern, if anything is.
 pub(crate) fn complaint(pattern: &str) -> Option<String> {
-    Some(match regex_syntax::parse(&translated(pattern)).err()? {
-        regex_syntax::Error::Parse(error) => error.kind().to_string(),
-        regex_syntax::Error::Translate(error) => error.kind().to_string(),
-        other => other.to_string(),
+    if compile(pattern).is_some() {
+        return None;
+    }
+    Some(match regex_syntax::parse(&translated(pattern)) {
+        Ok(_) => "expression too large".to_owned(),
+        Err(regex_syntax::Error::Parse(error)) => error.kind().to_string(),
+        Err(regex_syntax::Error::Translate(error)) => error.kind().to_string(),
+        Err(other) => other.to_string(),
     })
 }
 
@@ -171,12 +179,18 @@ mod tests {
             (r"^\101\0$", "A\0", "101"),
             (r"a\b", "aé", "ab"),
             (r"a\B", "ab", "aé"),
+            (r"^[\p{L}\p{Z}\p{N}_.:/=+\-@]{1,256}$", "é 1", "!"),
             (r"(?i)\A(?P<x>a)\z", "A", "ab"),
         ] {
             assert_eq!(complaint(pattern), None, "{pattern}");
             let regex = compile(pattern).unwrap();
             assert!(regex.is_match(good) && !regex.is_match(bad), "{pattern} as {regex}");
         }
+    }
+
+    #[test]
+    fn what_is_too_large_to_be_enforced_is_refused() {
+        assert_eq!(complaint(r"\pL{1000}\pL{1000}").as_deref(), Some("expression too large"));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Definitions of custom kinds.
 
 use serde_json::Value;
+use tricorn_meta::json::{list, set};
 use tricorn_meta::{FieldError, names};
 
 use super::check::{At, Errors};
@@ -87,7 +88,8 @@ fn versions(spec: &At<'_>, errors: &mut Errors) {
             schema.required("", errors);
         } else if let Some(validation) = shared("schema", "validation") {
             structural::rules(&validation.get("openAPIV3Schema"), errors);
-            if version.at("subresources.status").is_set() {
+            let has_status = |version: &At<'_>| version.at("subresources.status").is_set();
+            if has_status(&version) || (agreed.contains(&"schema") && versions.items().any(|other| has_status(&other))) {
                 structural::beside_status(&validation.get("openAPIV3Schema"), errors);
             }
         }
@@ -125,12 +127,12 @@ fn warning(version: &At<'_>, errors: &mut Errors) {
     }
 }
 
-/// The version that a new definition stores in is the first that has been stored in.
+/// The version that a definition stores in is among those that have been stored in, before the first object is.
 pub(super) fn prepare(definition: &mut Value) {
-    let mut versions = At::root(definition).at("spec.versions").items();
-    let stored = versions.find(|version| version.get("storage").flag()).map(|version| version.get("name").value.clone());
-    drop(versions);
-    tricorn_meta::json::set(definition, "status.storedVersions", Vec::from_iter(stored));
+    let mut stored = list(definition, "status.storedVersions").to_vec();
+    let now = list(definition, "spec.versions").iter().find(|version| version["storage"] == true).map(|version| &version["name"]);
+    stored.extend(now.filter(|name| !stored.contains(name)).cloned());
+    set(definition, "status.storedVersions", stored);
 }
 
 fn subresources(at: &At<'_>, errors: &mut Errors) {

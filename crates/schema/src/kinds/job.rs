@@ -38,16 +38,25 @@ pub(super) fn prepare(job: &mut Value) {
     }
 }
 
-/// The rules for a new Job, beyond those that it keeps.
+/// The rules for a Job that are about its name, and that the template of a CronJob is not held to.
 pub(super) fn create(at: &At<'_>, errors: &mut Errors) {
+    generated(at, errors);
+    last_pod(at, errors);
+}
+
+/// Unless the writer chooses the selector, the pods have the labels that name their Job.
+fn generated(at: &At<'_>, errors: &mut Errors) {
     let (spec, name) = (at.get("spec"), at.at("metadata.name"));
     let selector = spec.get("selector");
     if !spec.get("manualSelector").flag() && selector.is_set() && !at.at("metadata.uid").is_empty() {
         let own = own_labels(at.at("metadata.uid").text(), name.text());
         let labels = spec.at("template.metadata.labels");
         for (key, expected) in own {
-            if labels.value.get(key).is_some_and(|given| given != expected) {
-                errors.push(FieldError::invalid(&labels.path.key(key), labels.value.clone(), format!("must be '{expected}'")));
+            let (path, words) = (labels.path.key(key), format!("must be '{expected}'"));
+            match labels.value.get(key) {
+                Some(given) if given != expected => errors.push(FieldError::invalid(&path, labels.value.clone(), words)),
+                None if !expected.is_empty() => errors.push(FieldError::required(&path, words)),
+                _ => {}
             }
         }
         let expected: Map<String, Value> = own.into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect();
@@ -56,7 +65,6 @@ pub(super) fn create(at: &At<'_>, errors: &mut Errors) {
             selector.invalid("`selector` not auto-generated", errors);
         }
     }
-    last_pod(at, errors);
 }
 
 /// The pods of an indexed Job have their index behind its name, and are called so on the network.
@@ -332,7 +340,7 @@ pub(super) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
             completions.invalid("can only be modified in tandem with spec.parallelism", errors);
         }
     }
-    last_pod(at, errors);
+    create(at, errors);
     // A Job that is suspended and has no pods may still be told where to run, and on how much.
     let (status, template, was) = (before.get("status"), spec.get("template"), then.get("template"));
     let stands_still = !status.get("startTime").is_set() || has(&status, "Suspended");

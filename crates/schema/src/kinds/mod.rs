@@ -45,7 +45,7 @@ pub use definition::is_guarded;
 pub use devices::{ADMIN_ACCESS, admin_access};
 pub use metadata::ANNOTATIONS_MAX;
 pub use pod::qos_class;
-pub use strategy::{date_status, has_generation, has_status, prepare_for_create, prepare_for_update};
+pub use strategy::{count_generation, date_status, has_generation, has_status, prepare_for_create, prepare_for_update};
 pub use warnings::{custom_warnings, early_warnings, warnings};
 
 /// What is wrong with a new object. It has been defaulted and prepared, and has its name and namespace. It is in the form in which it is stored;

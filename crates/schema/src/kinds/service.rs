@@ -33,9 +33,6 @@ pub(super) fn prepare_update(new: &mut Value, old: &Value) {
     if now == "ExternalName" {
         if then != "ExternalName" {
             ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"].iter().for_each(|k| drop(spec.remove(*k)));
-            if spec.get("internalTrafficPolicy") == get(old, "spec.internalTrafficPolicy") {
-                spec.remove("internalTrafficPolicy");
-            }
         }
         return;
     }

@@ -155,7 +155,7 @@ fn attachment(spec: &At<'_>, errors: &mut Errors) {
         (true, true) => source.forbidden("must specify exactly one of inlineVolumeSpec and persistentVolumeName", errors),
         (false, true) if name.is_empty() => name.required("must specify non empty persistentVolumeName", errors),
         (false, true) => name.named(names::dns1123_subdomain, errors),
-        (true, false) => {}
+        (true, false) => volume::persistent::inline(&inline, errors),
     }
     spec.get("nodeName").named(names::dns1123_subdomain, errors);
 }

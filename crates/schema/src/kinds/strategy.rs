@@ -94,8 +94,9 @@ pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value,
     let through_itself = subresource.is_none();
     match subresource {
         Some("status") => only_status(group, kind, new, old),
-        Some("scale") | Some("binding") | Some("ephemeralcontainers") | Some("resize") | None => keep_status(group, kind, new, old),
-        Some("finalize") => keep_status(group, kind, new, old),
+        Some("scale") | Some("binding") | Some("ephemeralcontainers") | Some("resize") | Some("finalize") | None => {
+            keep_status(group, kind, new, old)
+        }
         Some("approval") => only_conditions(new, old),
         Some(_) => {}
     }
@@ -110,11 +111,12 @@ pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value,
         ("", "Namespace", None) => keep(new, old, &["spec", "status"]),
         ("", "Pod", Some("status")) => pod::prepare_status(new, old),
         ("certificates.k8s.io", "CertificateSigningRequest", None) => keep(new, old, &["spec"]),
+        ("apiextensions.k8s.io", _, None) => definition::prepare(new),
         ("apiextensions.k8s.io", _, Some("status")) if list(new, "status.storedVersions").is_empty() => definition::prepare(new),
         _ => {}
     }
     system_metadata(new, old);
-    generation(group, kind, new, old, through_itself);
+    count_generation(group, kind, new, old, through_itself);
 }
 
 /// Writes down when what a status says came about, where its writer has not said so.
@@ -145,7 +147,8 @@ fn system_metadata(new: &mut Value, old: &Value) {
     }
 }
 
-fn generation(group: &str, kind: &str, new: &mut Value, old: &Value, through_itself: bool) {
+/// Gives a changed object the generation of `old`, or the next if it asks for something else. `through_itself`: not through a subresource.
+pub fn count_generation(group: &str, kind: &str, new: &mut Value, old: &Value, through_itself: bool) {
     if !has_generation(group, kind) {
         return;
     }

@@ -101,8 +101,8 @@ async fn nothing_new_comes_of_a_kind_that_ends() {
     let followed = Followed::start(true).await;
     followed.with_a_crown_that_is_held().await;
     let (code, refusal) = followed.world.post(CROWNS, &json!({"metadata": {"name": "c"}})).await;
-    let why = "create not allowed while custom resource definition is terminating";
-    assert_eq!((code, refusal["message"].as_str()), (405, Some(why)));
+    let why = "crowns.sea.example \"c\" is forbidden: create not allowed while custom resource definition is terminating";
+    assert_eq!((code, refusal["message"].as_str()), (403, Some(why)));
     let (_, definition) = followed.world.get(&format!("{DEFINITIONS}/crowns.sea.example"), "").await;
     assert_eq!((&definition["metadata"]["finalizers"], holds(&definition, TERMINATING)), (&json!([CLEANUP]), true));
     followed.let_go().await;

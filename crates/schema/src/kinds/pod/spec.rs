@@ -218,5 +218,7 @@ const UNDERSCORED: &str = "a lowercase RFC 1123 subdomain must consist of lower 
 /// The rule of search paths: a subdomain whose labels may have underscores where dashes may be, and one before them.
 fn underscored(name: &str) -> Vec<String> {
     let labels: Vec<_> = name.split('.').map(|label| label.strip_prefix('_').unwrap_or(label).replace('_', "-")).collect();
-    if names::dns1123_subdomain(&labels.join(".")).is_empty() { Vec::new() } else { vec![UNDERSCORED.to_owned()] }
+    let too_long = (name.len() > names::DNS_SUBDOMAIN_MAX).then(|| format!("must be no more than {} bytes", names::DNS_SUBDOMAIN_MAX));
+    let is_misspelt = labels.iter().any(|label| !names::dns1123_subdomain(label).is_empty());
+    too_long.into_iter().chain(is_misspelt.then(|| UNDERSCORED.to_owned())).collect()
 }

@@ -317,6 +317,15 @@ fn classes_and_drivers() {
         json!({"spec": {"source": {"persistentVolumeName": null}}}),
         "spec.source: Required value: must specify exactly one of inlineVolumeSpec and persistentVolumeName",
     )]);
+    let inline = |more: Value| {
+        let volume = laid(json!({"accessModes": ["ReadWriteOnce"], "csi": {"driver": "a", "volumeHandle": "b"}}), &more);
+        json!({"spec": {"source": {"persistentVolumeName": null, "inlineVolumeSpec": volume}}})
+    };
+    attachments.takes(&[inline(json!({}))]);
+    attachments.refuses(&[(
+        inline(json!({"capacity": {"storage": "1"}})),
+        "spec.source.inlineVolumeSpec.capacity: Forbidden: may not be specified",
+    )]);
     let failed = |error: Value| json!({"status": {"attachError": error}});
     attachments.changes(
         Some("status"),

@@ -129,9 +129,14 @@ pub(in crate::kinds) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors
         "resources" => bound && only_storage(&now.get(key), &then.get(key)),
         _ => false,
     };
+    // The empty name of a class says that there is to be none; without a name it is the default.
+    let differs = |key: &str| {
+        let (now, then) = (now.get(key).value, then.get(key).value);
+        if key.ends_with("ClassName") { now != then } else { !same(now, then) }
+    };
     let added = now.map().into_iter().flat_map(Map::keys).filter(|key| then.value.get(key.as_str()).is_none());
     let keys = then.map().into_iter().flat_map(Map::keys).chain(added);
-    let changed = keys.filter(|key| !free(key) && !same(now.get(key).value, then.get(key).value));
+    let changed = keys.filter(|key| !free(key) && differs(key));
     let changed: Vec<String> = changed.map(|key| changes(&now.get(key).path, then.get(key).value, now.get(key).value)).collect();
     if !changed.is_empty() {
         now.forbidden(&format!("{FIXED}\n{}", changed.join("\n")), errors);

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use tricorn_meta::json::{get, remove, set, text};
-use tricorn_meta::{Timestamp, names};
+use tricorn_meta::{FieldError, Timestamp, names};
 
 use super::{claim, disks, driver, filled, no_up, secret};
 use crate::kinds::check::{At, Errors, same};
@@ -53,14 +53,33 @@ fn sources<'a>(spec: &At<'a>) -> impl Iterator<Item = &'a String> + use<'a> {
 
 /// The rules for a volume.
 pub(in crate::kinds) fn rules(at: &At<'_>, errors: &mut Errors) {
+    capacity(&at.at("spec.capacity"), errors);
     spec(&at.get("spec"), at.at("metadata.name").text(), errors);
+}
+
+/// The rules for a volume that is no object: an attachment describes it, as a pod had it.
+pub(in crate::kinds) fn inline(at: &At<'_>, errors: &mut Errors) {
+    const HERE: &str = "in the context of inline volumes";
+    for key in ["claimRef", "capacity", "nodeAffinity", "storageClassName"] {
+        if !same(at.get(key).value, &Value::Null) {
+            at.get(key).forbidden(&format!("may not be specified {HERE}"), errors);
+        }
+    }
+    if !at.get("csi").is_set() {
+        at.get("csi").required(&format!("has to be specified {HERE}"), errors);
+    }
+    for (key, only) in [("persistentVolumeReclaimPolicy", "Retain"), ("volumeMode", "Filesystem")] {
+        if !at.get(key).is_empty() && at.get(key).text() != only {
+            at.get(key).forbidden(&format!("may only be {only} {HERE}"), errors);
+        }
+    }
+    spec(at, "", errors);
 }
 
 fn spec(spec: &At<'_>, name: &str, errors: &mut Errors) {
     let modes = spec.get("accessModes");
     modes.need(errors);
     claim::modes(&modes, errors);
-    capacity(&spec.get("capacity"), errors);
     spec.get("persistentVolumeReclaimPolicy").one_of(&["Delete", "Recycle", "Retain"], errors);
     let affinity = spec.get("nodeAffinity");
     if affinity.is_set() {
@@ -103,7 +122,7 @@ fn spec(spec: &At<'_>, name: &str, errors: &mut Errors) {
 fn capacity(at: &At<'_>, errors: &mut Errors) {
     at.need(errors);
     if at.value.get("storage").is_none() || at.len() > 1 {
-        at.unsupported(&["storage"], errors);
+        errors.push(FieldError::not_supported(&at.path, at.value.clone(), &["storage"]));
     }
     for (_, amount) in at.entries() {
         if let Some(quantity) = claim::sized(&amount, errors)

@@ -7,6 +7,8 @@ mod paths;
 mod pods;
 mod volumes;
 
+use std::collections::HashSet;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
@@ -23,15 +25,17 @@ type Said = Vec<String>;
 
 /// What to say of an object of a custom kind, which may have finalizers that a built-in one may not: each is spoken of when it is added.
 pub fn custom_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let had = list(old.unwrap_or(&Value::Null), "metadata.finalizers");
-    let added = list(new, "metadata.finalizers").iter().filter(|name| !had.contains(name)).filter_map(Value::as_str);
+    fn unqualified(object: &Value) -> impl Iterator<Item = &str> {
+        list(object, "metadata.finalizers").iter().filter_map(Value::as_str).filter(|name| is_unqualified(name))
+    }
+    let had: HashSet<&str> = old.into_iter().flat_map(unqualified).collect();
     let say = |name: &str| {
         let path = if name.contains('.') { " including a path (/)" } else { "" };
         format!(
             "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name{path} to avoid accidental conflicts with other finalizer writers"
         )
     };
-    added.filter(|name| is_unqualified(name)).map(say).collect()
+    unqualified(new).filter(|name| !had.contains(name)).map(say).collect()
 }
 
 /// What to say of a new object (`old` is `None`), or of one that was changed through itself. Objects have been defaulted and prepared.
