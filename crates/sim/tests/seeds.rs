@@ -70,6 +70,7 @@ fn seeds_hold() {
 /// The kinds of trouble that a planted bug needs, where among all kinds they come at the right moment only once in hundreds of seeds.
 fn faults_for(mutation: Mutation) -> Option<&'static str> {
     match mutation {
+        Mutation::LostTruncation => Some("Restart,Partition"),
         Mutation::WriteAfterFailure => Some("SyncError"),
         _ => None,
     }
