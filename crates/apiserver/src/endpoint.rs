@@ -121,15 +121,13 @@ impl Endpoint {
     pub(crate) fn custom_definition(&self) -> Option<(String, Value)> {
         match &self.source {
             Source::Builtin(_) => None,
-            Source::Custom(kind) => Some((self.resource.definition.clone(), kind.definition.clone())),
+            Source::Custom(kind) => Some((self.resource.definition.clone(), kind.definition())),
         }
     }
 
     /// Changes when the type of a custom kind does.
-    pub(crate) fn node_hash(&self) -> String {
-        self.custom_definition()
-            .map(|(name, definition)| crate::discovery::hash(format!("{name}{definition}").as_bytes()))
-            .unwrap_or_default()
+    pub(crate) fn node_hash(&self) -> &str {
+        self.custom_kind().map_or("", CustomKind::hash)
     }
 
     /// The objects as a meta.k8s.io/v1 Table, without the objects in its rows.

@@ -3,7 +3,7 @@
 use crate::Answer;
 use crate::context::Context;
 use crate::discovery::{hash, tagged};
-use crate::endpoint::Endpoints;
+use crate::endpoint::{Endpoint, Endpoints};
 use crate::media;
 use crate::respond::{self, Kept};
 use crate::server::Server;
@@ -13,6 +13,7 @@ use http::{Response, StatusCode};
 use serde_json::{Map, Value, json};
 use std::fmt::Write;
 use std::sync::{LazyLock, OnceLock};
+use tokio::sync::Semaphore;
 use tricorn_meta::Status;
 use tricorn_schema::{openapi, openapi_proto};
 
@@ -58,28 +59,44 @@ impl Whole {
 
 fn whole(endpoints: &Endpoints) -> Value {
     let mut definitions = DEFINITIONS.clone();
-    definitions.extend(custom_definitions(endpoints));
+    definitions.extend(endpoints.all().iter().filter_map(|endpoint| endpoint.custom_definition()));
     openapi::v2(&definitions, endpoints.resources())
 }
 
-pub(crate) fn v2(server: &Server, context: &Context) -> Answer {
+/// Whether a path is one of these documents'.
+pub(crate) fn is_document(path: &str) -> bool {
+    matches!(path.trim_end_matches('/'), "/openapi/v2" | "/openapi/v3") || path.starts_with("/openapi/v3/")
+}
+
+/// Answers on another thread. With hundreds of custom kinds a document takes seconds, and the threads that serve also keep Raft's time.
+pub(crate) async fn serve(server: &Server, context: &Context) -> Answer {
+    static WRITERS: Semaphore = Semaphore::const_new(2);
+    let turn = WRITERS.acquire().await.map_err(Status::internal)?;
+    let endpoints = server.endpoints.load_full();
+    let context = Context::new(context.user.clone(), context.info.clone(), context.query.clone(), context.headers.clone(), None);
+    let written = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        if context.info.path.starts_with("/openapi/v2") { v2(&endpoints, &context) } else { v3(&endpoints, &context) }
+    });
+    written.await.map_err(Status::internal)?
+}
+
+fn v2(endpoints: &Endpoints, context: &Context) -> Answer {
     let form = form(context.header(ACCEPT), PROTOBUF_V2)?;
-    let endpoints = server.endpoints.load();
-    let (text, tag) = endpoints.schema.text(&endpoints);
+    let (text, tag) = endpoints.schema.text(endpoints);
     tagged(context, tag, || {
-        let kept = if form == media::JSON { text } else { endpoints.schema.protobuf(&endpoints) };
+        let kept = if form == media::JSON { text } else { endpoints.schema.protobuf(endpoints) };
         Ok(kept.answer(context, StatusCode::OK, form))
     })
 }
 
-pub(crate) fn v3(server: &Server, context: &Context) -> Answer {
-    let endpoints = server.endpoints.load();
+fn v3(endpoints: &Endpoints, context: &Context) -> Answer {
     let path = context.info.path.trim_start_matches("/openapi/v3").trim_matches('/');
     if path.is_empty() {
         let mut paths = Map::new();
         for (group, versions) in endpoints.groups() {
             for version in versions {
-                let url = address(group, version, &document_hash(&endpoints, group, version));
+                let url = address(group, version, &document_hash(endpoints, group, version));
                 paths.insert(openapi::group_version_path(group, version), json!({"serverRelativeURL": url}));
             }
         }
@@ -96,7 +113,7 @@ pub(crate) fn v3(server: &Server, context: &Context) -> Answer {
         return Err(Status::path_not_found());
     }
     let form = form(context.header(ACCEPT), PROTOBUF_V3)?;
-    let (asked, current) = (context.query.get("hash"), document_hash(&endpoints, group, version));
+    let (asked, current) = (context.query.get("hash"), document_hash(endpoints, group, version));
     if asked.is_some_and(|asked| asked != current) {
         let moved = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(LOCATION, address(group, version, &current));
         return moved.header(VARY, "Accept").body(Body::empty()).map_err(Status::internal);
@@ -106,7 +123,7 @@ pub(crate) fn v3(server: &Server, context: &Context) -> Answer {
             openapi::v3(group, version, &DEFINITIONS, endpoints.resources())
         } else {
             let mut definitions = DEFINITIONS.clone();
-            definitions.extend(custom_definitions(&endpoints));
+            definitions.extend(of_version(endpoints, group, version).filter_map(Endpoint::custom_definition));
             openapi::v3(group, version, &definitions, endpoints.resources())
         };
         let body = if form == media::JSON { document.to_string().into_bytes() } else { openapi_proto::encode_v3(&document) };
@@ -136,15 +153,14 @@ fn address(group: &str, version: &str, hash: &str) -> String {
 /// Changes whenever the v3 document of this version of a group does.
 pub(crate) fn document_hash(endpoints: &Endpoints, group: &str, version: &str) -> String {
     let mut text = BUILT.clone();
-    for endpoint in endpoints.all().iter().filter(|one| one.group == group && one.version == version) {
+    for endpoint in of_version(endpoints, group, version) {
         let _ = write!(text, "{:?}{}", endpoint.resource, endpoint.node_hash());
     }
     hash(text.as_bytes())
 }
 
-/// The definitions of all custom kinds, by their names in OpenAPI.
-fn custom_definitions(endpoints: &Endpoints) -> Map<String, Value> {
-    endpoints.all().iter().filter_map(|endpoint| endpoint.custom_definition()).collect()
+fn of_version<'a>(endpoints: &'a Endpoints, group: &'a str, version: &'a str) -> impl Iterator<Item = &'a Endpoint> {
+    endpoints.all().iter().map(AsRef::as_ref).filter(move |one: &&Endpoint| one.group == group && one.version == version)
 }
 
 #[cfg(test)]

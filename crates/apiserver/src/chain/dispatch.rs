@@ -14,7 +14,8 @@ use tricorn_meta::Status;
 
 pub(crate) async fn dispatch(server: &Arc<Server>, context: &Context, request: Request<Body>) -> Answer {
     if !context.info.is_resource {
-        return path(server, context);
+        let is_schema = openapi::is_document(&context.info.path);
+        return if is_schema { Box::pin(openapi::serve(server, context)).await } else { path(server, context) };
     }
     let info = &context.info;
     let endpoint = server.endpoint(&info.group, &info.version, &info.resource).filter(|endpoint| is_route(endpoint, info));
@@ -70,14 +71,12 @@ fn path(server: &Server, context: &Context) -> Answer {
         _ if health::is_health_path(path) => health::serve(server, context),
         "/version" => respond::page(context, &version()),
         "/metrics" => Ok(respond::text(StatusCode::OK, server.metrics.text())),
-        "/openapi/v2" => openapi::v2(server, context),
         "/.well-known/openid-configuration" => {
             let keys = format!("https://{}:{}/openid/v1/jwks", server.config.advertise_address, server.config.advertise_port);
             respond::json_document(context, &server.config.service_account_verifier.discovery(&keys))
         }
         "/openid/v1/jwks" => respond::json_document(context, &server.config.service_account_verifier.key_set()),
         "" => respond::page(context, &discovery::root(server)),
-        _ if trimmed == "/openapi/v3" || path.starts_with("/openapi/v3/") => openapi::v3(server, context),
         "/api" | "/apis" => discovery::serve(server, context),
         _ if path.starts_with("/api/") || path.starts_with("/apis/") => match discovery::serve(server, context)? {
             found if found.status() != StatusCode::NOT_FOUND && !only_reads => Err(Status::method_not_allowed()),

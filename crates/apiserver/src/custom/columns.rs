@@ -1,7 +1,7 @@
 //! How custom objects are printed.
 
 use super::jsonpath::Path;
-use super::kind::said_of_metadata;
+use super::schemas::said_of_metadata;
 use serde_json::{Value, json};
 use tricorn_meta::{Timestamp, time};
 

@@ -1,41 +1,23 @@
 //! One version of one custom kind.
 
 use super::columns;
+use super::schemas::Schema;
 use crate::endpoint::{Endpoint, ScalePaths, preference};
 use crate::stamp;
-use serde_json::{Map, Value, json};
-use std::collections::HashMap;
-use std::sync::{Arc, LazyLock};
-use tricorn_meta::{FieldError, GroupVersionKind, Timestamp, gvk};
+use serde_json::Value;
+use std::sync::Arc;
+use tricorn_meta::{FieldError, GroupVersionKind, Timestamp};
 use tricorn_registry::Object;
-use tricorn_schema::custom::{self, Rules};
-use tricorn_schema::{Definitions, Node, Resource, Subresource, kinds, openapi, prune};
-
-const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
+use tricorn_schema::{Node, Resource, Subresource, custom, kinds, prune};
 
 /// What can be done with custom objects.
 pub(crate) const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 
-/// The types that metadata is made of; every custom kind refers to them.
-static METADATA_TYPES: LazyLock<Map<String, Value>> = LazyLock::new(|| {
-    let wanted = |name: &String| name.starts_with("io.k8s.apimachinery.pkg.apis.meta.v1.");
-    openapi::described_definitions().into_iter().filter(|(name, _)| wanted(name)).collect()
-});
-
-/// What is said of a field of metadata.
-pub(super) fn said_of_metadata(field: &str) -> &'static str {
-    METADATA_TYPES.get(OBJECT_META).and_then(|definition| definition["properties"][field]["description"].as_str()).unwrap_or_default()
-}
-
-type Defaults = HashMap<String, Arc<Rules>>;
-
 /// One version of one custom kind.
 pub(crate) struct CustomKind {
-    /// The types of all versions.
-    definitions: Arc<Definitions>,
-    name: String,
-    /// The type of the version in which objects are stored.
-    stored: String,
+    schema: Arc<Schema>,
+    /// Those of all versions, served or not.
+    schemas: Arc<[Arc<Schema>]>,
     /// Whether versions differ in what they know. Where a webhook converts, which nobody asks here, each keeps what the others have.
     forgets: bool,
     /// The revision of the definition: what was written later was held to it.
@@ -46,35 +28,29 @@ pub(crate) struct CustomKind {
     /// What clients are told who still use this version, where it is going away.
     pub deprecation: Option<String>,
     columns: Vec<columns::Column>,
-    group: String,
-    kind: String,
-    namespaced: bool,
-    /// The schema as the definition has it.
-    rules: Arc<Rules>,
-    /// The schemas that have defaults, of all versions, by `apiVersion`.
-    defaults: Arc<Defaults>,
-    /// The whole type, for OpenAPI.
-    pub definition: Value,
 }
 
 impl CustomKind {
     pub(crate) fn node(&self) -> Node<'_> {
-        self.type_of(&self.name)
+        self.schema.node()
     }
 
-    fn type_of(&self, name: &str) -> Node<'_> {
-        match self.definitions.node(name) {
-            Some(node) => node,
-            None => unreachable!("a custom kind is made with its definition"),
-        }
+    /// The whole type, for OpenAPI.
+    pub(crate) fn definition(&self) -> Value {
+        self.schema.definition()
+    }
+
+    /// Changes when the type does.
+    pub(crate) fn hash(&self) -> &str {
+        self.schema.hash()
     }
 
     /// Makes of an object, which may have been stored for another version or under an older schema, one that could be written now. `is_own`: it was stored
     /// for this version. Its defaults are those of the version that it was stored for, whichever is read.
     pub(crate) fn renew(&self, value: &mut Value, is_own: bool) {
         let is_held = is_own && stamp::text(value, "resourceVersion").parse::<i64>().is_ok_and(|revision| revision > self.since);
-        if let Some(rules) = self.lacking(value) {
-            custom::default(rules.schema(), value);
+        if let Some(schema) = self.defaults_of(stamp::api_version(value)) {
+            custom::default(schema, value);
         }
         if self.forgets && !is_held {
             prune(self.node(), value);
@@ -83,14 +59,14 @@ impl CustomKind {
 
     /// Leaves of an object what the version knows in which it is stored.
     pub(crate) fn prune_for_storage(&self, value: &mut Value) {
-        if self.forgets {
-            prune(self.type_of(&self.stored), value);
+        if let Some(stored) = self.schemas.iter().find(|schema| self.forgets && schema.version()["storage"] == true) {
+            prune(stored.node(), value);
         }
     }
 
     /// Whether a stored object of this version has anything that the schema does not know by now.
     pub(crate) fn has_unknown(&self, object: &Object) -> bool {
-        let schema = self.rules.schema();
+        let schema = self.schema.written();
         let keeps = schema.is_null() || schema["x-kubernetes-preserve-unknown-fields"] == true;
         let is_known = |(name, field): (&String, &Value)| {
             let own = matches!(name.as_str(), "apiVersion" | "kind" | "metadata");
@@ -100,27 +76,28 @@ impl CustomKind {
     }
 
     pub(crate) fn default(&self, value: &mut Value) {
-        custom::default(self.rules.schema(), value);
+        custom::default(self.schema.written(), value);
     }
 
     /// Whether a stored object lacks what the schema of its version has defaults for by now.
     pub(crate) fn lacks_defaults(&self, object: &Object) -> bool {
         // Most have none, and are served without being read.
-        self.defaults.contains_key(object.api_version()) && self.lacking(object.value()).is_some()
+        self.defaults_of(object.api_version()).is_some_and(|schema| !custom::is_defaulted(schema, object.value()))
     }
 
-    /// The schema of an object's version, if that has a default which the object lacks.
-    fn lacking(&self, value: &Value) -> Option<&Rules> {
-        self.defaults.get(stamp::api_version(value)).map(Arc::as_ref).filter(|rules| !custom::is_defaulted(rules.schema(), value))
+    /// The schema of a version, if it has defaults.
+    fn defaults_of(&self, api_version: &str) -> Option<&Value> {
+        self.schemas.iter().find(|schema| schema.is_of(api_version) && schema.has_defaults()).map(|schema| schema.written())
     }
 
     /// What is wrong with an object that was `old` before, if it was anything.
     pub(crate) fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+        let Resource { group, kind, namespaced, .. } = &self.schema.resource;
         let mut errors = match old {
-            None => kinds::validate_create(&self.group, &self.kind, self.namespaced, new),
-            Some(old) => kinds::validate_update(&self.group, &self.kind, new, old, None),
+            None => kinds::validate_create(group, kind, *namespaced, new),
+            Some(old) => kinds::validate_update(group, kind, new, old, None),
         };
-        self.rules.check_object(new, old, &mut errors);
+        self.schema.rules().check_object(new, old, &mut errors);
         // What a Scale is made of has to fit into one.
         for path in self.scale.iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas]) {
             let replicas = path.iter().fold(new, |at, field| &at[field]);
@@ -140,12 +117,12 @@ impl CustomKind {
 }
 
 /// The endpoints of a CustomResourceDefinition: one a served version.
-pub(crate) fn endpoints(crd: &Value) -> Vec<Arc<Endpoint>> {
+pub(crate) fn endpoints(crd: &Arc<Value>) -> Vec<Arc<Endpoint>> {
     versions(crd, |version| version["served"] == true)
 }
 
 /// The version that objects are stored in, whether it is served or not.
-pub(super) fn stored_endpoint(crd: &Value) -> Option<Arc<Endpoint>> {
+pub(super) fn stored_endpoint(crd: &Arc<Value>) -> Option<Arc<Endpoint>> {
     versions(crd, |version| version["storage"] == true).pop()
 }
 
@@ -161,28 +138,12 @@ fn names(crd: &Value) -> &Value {
 }
 
 /// The versions of a definition that are wanted. All of its versions are known to each.
-fn versions(crd: &Value, is_wanted: fn(&Value) -> bool) -> Vec<Arc<Endpoint>> {
-    let all = crd["spec"]["versions"].as_array().into_iter().flatten();
-    let parts: Vec<(&Value, Resource, Value, Arc<Rules>)> = all
-        .filter_map(|version| {
-            let resource = resource(crd, version)?;
-            let definition = definition(version, &resource);
-            Some((version, resource, definition, Arc::new(Rules::new(version["schema"]["openAPIV3Schema"].clone()))))
-        })
-        .collect();
-    let mut types = METADATA_TYPES.clone();
-    types.extend(parts.iter().map(|(_, resource, definition, _)| (resource.definition.clone(), custom::closed(definition.clone()))));
-    let types = Arc::new(Definitions::from_openapi(&json!({"definitions": types})));
-    let defaulting = parts.iter().filter(|(.., rules)| custom::has_defaults(rules.schema()));
-    let defaults: Arc<Defaults> = Arc::new(
-        defaulting.map(|(_, resource, _, rules)| (gvk::join_api_version(&resource.group, &resource.version), rules.clone())).collect(),
-    );
-    let wanted = parts.into_iter().filter(|(version, ..)| is_wanted(version));
-    let endpoint = |(version, resource, definition, rules): (&Value, Resource, Value, Arc<Rules>)| {
-        let kind = custom_kind(crd, version, &resource, definition, rules, (types.clone(), defaults.clone()));
-        Arc::new(Endpoint::custom(resource, Arc::new(kind)))
-    };
-    wanted.map(endpoint).collect()
+fn versions(crd: &Arc<Value>, is_wanted: fn(&Value) -> bool) -> Vec<Arc<Endpoint>> {
+    let all = crd["spec"]["versions"].as_array().into_iter().flatten().enumerate();
+    let schemas: Arc<[_]> =
+        all.filter_map(|(place, version)| Some(Arc::new(Schema::new(crd.clone(), place, resource(crd, version)?)))).collect();
+    let endpoint = |schema: &Arc<Schema>| Arc::new(Endpoint::custom(schema.resource.clone(), Arc::new(custom_kind(crd, schema, &schemas))));
+    schemas.iter().filter(|schema| is_wanted(schema.version())).map(endpoint).collect()
 }
 
 fn resource(crd: &Value, version: &Value) -> Option<Resource> {
@@ -214,16 +175,6 @@ fn type_name(group: &str, version: &str, kind: &str) -> String {
     format!("{}.{version}.{kind}", reversed.join("."))
 }
 
-/// The whole type of a version.
-fn definition(version: &Value, resource: &Resource) -> Value {
-    let schema = &version["schema"]["openAPIV3Schema"];
-    let mut definition =
-        if schema.is_object() { schema.clone() } else { json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}) };
-    custom::with_own_fields(&mut definition, &json!({"$ref": format!("#/definitions/{OBJECT_META}")}));
-    definition["x-kubernetes-group-version-kind"] = json!([{"group": resource.group, "version": resource.version, "kind": resource.kind}]);
-    definition
-}
-
 fn subresources(version: &Value, kind: GroupVersionKind) -> Vec<Subresource> {
     let verbs = || ["get", "patch", "update"].map(str::to_owned).to_vec();
     let mut all = Vec::new();
@@ -252,15 +203,8 @@ fn deprecation(spec: &Value, version: &Value) -> Option<String> {
     Some(format!("{group}/{old} {kind} is deprecated{}", instead.unwrap_or_default()))
 }
 
-fn custom_kind(
-    crd: &Value,
-    version: &Value,
-    resource: &Resource,
-    definition: Value,
-    rules: Arc<Rules>,
-    (definitions, defaults): (Arc<Definitions>, Arc<Defaults>),
-) -> CustomKind {
-    let spec = &crd["spec"];
+fn custom_kind(crd: &Value, schema: &Arc<Schema>, schemas: &Arc<[Arc<Schema>]>) -> CustomKind {
+    let (spec, version, resource) = (&crd["spec"], schema.version(), &schema.resource);
     // These are called JSONPaths too, but upstream only cuts them at their dots.
     let path = |text: &str| text.strip_prefix('.').unwrap_or(text).split('.').map(str::to_owned).collect::<Vec<_>>();
     let scale = version["subresources"].get("scale").map(|scale| ScalePaths {
@@ -270,9 +214,8 @@ fn custom_kind(
     });
     let selectable = version["selectableFields"].as_array().into_iter().flatten();
     CustomKind {
-        definitions,
-        name: resource.definition.clone(),
-        stored: type_name(&resource.group, &resource.storage_version, &resource.kind),
+        schema: schema.clone(),
+        schemas: schemas.clone(),
         forgets: spec["conversion"]["strategy"] != "Webhook",
         since: stamp::text(crd, "resourceVersion").parse().unwrap_or(0),
         list_kind: names(crd)["listKind"].as_str().map_or_else(|| format!("{}List", resource.kind), str::to_owned),
@@ -280,12 +223,6 @@ fn custom_kind(
         selectable: selectable.filter_map(|one| Some(one["jsonPath"].as_str()?.trim_start_matches('.').to_owned())).collect(),
         deprecation: deprecation(spec, version),
         columns: columns::read(&version["additionalPrinterColumns"]),
-        group: resource.group.clone(),
-        kind: resource.kind.clone(),
-        namespaced: resource.namespaced,
-        rules,
-        defaults,
-        definition,
     }
 }
 
@@ -293,6 +230,7 @@ fn custom_kind(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn a_custom_kind_is_printed_as_its_definition_says() {
@@ -311,7 +249,7 @@ mod tests {
             (json!([["Name", 0], ["Pearls", 0], ["Owner", 1]]), json!(["a", 3, "x"])),
             (json!([["Name", 0], ["Age", 0]]), json!(["a", null])),
         ];
-        for (endpoint, (columns, cells)) in endpoints(&crd).iter().zip(expected) {
+        for (endpoint, (columns, cells)) in endpoints(&Arc::new(crd)).iter().zip(expected) {
             let table = endpoint.table(&[&crown], Timestamp::from_seconds(0));
             let found: Vec<_> =
                 table["columnDefinitions"].as_array().unwrap().iter().map(|column| json!([column["name"], column["priority"]])).collect();
@@ -326,7 +264,7 @@ mod tests {
                 json!({"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas", "labelSelectorPath": selector});
             let version = json!({"name": "v1", "served": true, "storage": true, "subresources": {"scale": paths}});
             let crd = json!({"spec": {"group": "sea.example", "names": {"plural": "crowns", "kind": "Crown"}, "versions": [version]}});
-            endpoints(&crd)[0].scale_paths().unwrap()
+            endpoints(&Arc::new(crd))[0].scale_paths().unwrap()
         };
         assert_eq!((scale("").spec_replicas, scale("").selector), (vec!["spec".to_owned(), "replicas".to_owned()], None));
         assert_eq!(scale(".status.selector").selector, Some(vec!["status".to_owned(), "selector".to_owned()]));
@@ -338,7 +276,7 @@ mod tests {
             let mut version = json!({"name": "v1", "served": true, "storage": true});
             version.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             let crd = json!({"spec": {"group": "sea.example", "names": {"plural": plural, "kind": "Crown"}, "versions": [version]}});
-            let all = crate::endpoint::Endpoints::builtin().with_custom(endpoints(&crd));
+            let all = crate::endpoint::Endpoints::builtin().with_custom(endpoints(&Arc::new(crd)));
             crate::openapi::document_hash(&all, "sea.example", "v1")
         };
         let plain = hash("crowns", json!({}));
@@ -355,7 +293,7 @@ mod tests {
             let version = json!({"name": "v1", "served": true, "storage": true});
             json!({"spec": {"group": group, "scope": "Cluster", "names": names, "versions": [version]}})
         };
-        let custom: Vec<_> = ["sea.example", "air.example"].into_iter().flat_map(|group| endpoints(&crd(group))).collect();
+        let custom: Vec<_> = ["sea.example", "air.example"].into_iter().flat_map(|group| endpoints(&Arc::new(crd(group)))).collect();
         // What has no namespace cannot be selected by it.
         assert_eq!(["metadata.name", "metadata.namespace"].map(|field| custom[0].selects_by(field)), [true, false]);
         let all = crate::endpoint::Endpoints::builtin().with_custom(custom);
@@ -376,7 +314,7 @@ mod tests {
             version("v2", json!({"deprecated": true})),
             version("v1alpha1", json!({"deprecated": true, "deprecationWarning": "use pearls"})),
         ]}});
-        let said: Vec<_> = endpoints(&crd).iter().map(|endpoint| endpoint.deprecation().unwrap_or_default()).collect();
+        let said: Vec<_> = endpoints(&Arc::new(crd)).iter().map(|endpoint| endpoint.deprecation().unwrap_or_default()).collect();
         let expected =
             ["", "sea.example/v1beta1 Crown is deprecated; use sea.example/v1 Crown", "sea.example/v2 Crown is deprecated", "use pearls"];
         assert_eq!(said, expected);
@@ -388,7 +326,7 @@ mod tests {
         let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
         let names = json!({"plural": "crowns", "kind": "Crown"});
         let crd = json!({"spec": {"group": "sea.example", "scope": "Namespaced", "names": names, "versions": [version]}});
-        endpoints(&crd).remove(0)
+        endpoints(&Arc::new(crd)).remove(0)
     }
 
     fn crown(spec: &Value) -> Value {
@@ -442,7 +380,7 @@ mod tests {
                 "group": "sea.example", "scope": "Namespaced", "names": {"plural": "crowns", "kind": "Crown"},
                 "conversion": {"strategy": strategy}, "versions": [version("v1", "old"), version("v2", "new")],
             }});
-            let newer = endpoints(&crd).remove(1);
+            let newer = endpoints(&Arc::new(crd)).remove(1);
             assert_eq!(newer.shown(&crown(&stored))["spec"], shown, "{strategy}");
             let mut written = crown(&sent);
             newer.prune_for_storage(&mut written);

@@ -11,6 +11,7 @@ use crate::stamp;
 use crate::verbs::delete_object;
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -49,9 +50,10 @@ async fn follow<L>(server: &Server, leadership: &mut watch::Receiver<L>, leads: 
     let stored = definitions();
     let (mut all, _, mut changes) = server.registry.watch_list(&stored, None, Version::Any, Predicate::all()).await?;
     let cache = server.registry.cache(&stored);
+    let mut served = Served::new();
     loop {
         let judged = judge(&all);
-        publish(server, &judged);
+        served = publish(server, &judged, served);
         loop {
             let leading = leads(&leadership.borrow_and_update());
             let done = look_after(server, &judged, leading).await;
@@ -74,12 +76,23 @@ async fn next_change(changes: &mut Watch) -> Result<(), Status> {
     Ok(())
 }
 
+/// The endpoints of definitions, by name and revision.
+type Served = HashMap<(String, i64), Vec<Arc<Endpoint>>>;
+
 /// Serves what the definitions define, as soon as nobody else can have their names. One that is on its way out is served until its objects are gone.
-fn publish(server: &Server, judged: &[Judged<'_>]) {
+/// Those that have not changed keep the endpoints that they had `before`, with all that has been made of their schemas.
+fn publish(server: &Server, judged: &[Judged<'_>], mut before: Served) -> Served {
     let good = judged.iter().filter(|(crd, judgement)| judgement.conflict.is_none() || holds(crd.value(), ESTABLISHED));
-    let custom = good.flat_map(|(crd, _)| endpoints(crd.value())).collect();
+    let (mut served, mut custom) = (Served::new(), Vec::new());
+    for (crd, _) in good {
+        let key = (crd.name().to_owned(), crd.revision());
+        let own = before.remove(&key).unwrap_or_else(|| endpoints(&crd.shared()));
+        custom.extend(own.iter().cloned());
+        served.insert(key, own);
+    }
     let next = server.endpoints.load().with_custom(custom);
     server.endpoints.store(Arc::new(next));
+    served
 }
 
 /// Establishes what is new, then cleans up behind what is to go; neither waits for another definition's trouble. Says whether nothing is left to do.
@@ -107,16 +120,20 @@ async fn establish(server: &Server, crd: &Arc<Object>, judged: &Judgement) -> Re
     rewrite(server, crd, &established(crd.value(), judged)).await
 }
 
-/// Stores `next` in the place of a definition, if that is still the newest.
+/// Gives a definition the status that `next` has, if it is still the newest.
 async fn rewrite(server: &Server, crd: &Arc<Object>, next: &Value) -> Result<(), Status> {
     // Most wake-ups change nothing: that is seen without the store.
-    if next == crd.value() {
+    if next["status"] == crd.value()["status"] {
         return Ok(());
     }
     // What has changed meanwhile is judged anew when that is heard of.
     let change = |current: Arc<Object>| async move {
-        let is_judged = current.revision() == crd.revision();
-        Ok(if is_judged { Step::Put(next.clone()) } else { Step::Keep })
+        if current.revision() != crd.revision() {
+            return Ok(Step::Keep);
+        }
+        let mut whole = current.value().clone();
+        whole["status"] = next["status"].clone();
+        Ok(Step::Put(whole))
     };
     match server.registry.update(&definitions(), "", crd.name(), WriteOptions::default(), change).await {
         Err(refusal) if !refusal.is_not_found() => Err(refusal),
@@ -124,8 +141,13 @@ async fn rewrite(server: &Server, crd: &Arc<Object>, next: &Value) -> Result<(),
     }
 }
 
+/// A definition without anything but its status. The rest is large, and all are looked at whenever one changes.
+fn status_only(crd: &Value) -> Value {
+    json!({"status": crd["status"]})
+}
+
 fn established(crd: &Value, judged: &Judgement) -> Value {
-    let mut next = crd.clone();
+    let mut next = status_only(crd);
     next["status"]["acceptedNames"] = judged.accepted.clone();
     match &judged.conflict {
         None => condition(&mut next, "NamesAccepted", true, "NoConflicts", "no conflicts found"),
@@ -205,12 +227,12 @@ async fn clean_up(server: &Server, crd: &Arc<Object>) -> Result<bool, Status> {
     }
     // Built-in objects may lie where those of a definition of the same name would.
     let is_builtin = |endpoint: &Endpoint| server.any_version(&endpoint.group, &endpoint.plural).is_some_and(|served| served.is_builtin());
-    if let Some(endpoint) = stored_endpoint(crd.value()).filter(|endpoint| !is_builtin(endpoint)) {
+    if let Some(endpoint) = stored_endpoint(&crd.shared()).filter(|endpoint| !is_builtin(endpoint)) {
         delete_objects(server, &endpoint).await?;
         let left = server.all(&endpoint.stored, Version::Latest).await?.len();
         if left > 0 {
             tracing::debug!(definition = crd.name(), left, "objects are still there");
-            let mut waiting = crd.value().clone();
+            let mut waiting = status_only(crd.value());
             condition(&mut waiting, TERMINATING, true, "InstanceDeletionInProgress", "CustomResource deletion is in progress");
             rewrite(server, crd, &waiting).await?;
             return Ok(false);

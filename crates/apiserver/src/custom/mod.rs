@@ -5,6 +5,7 @@ mod jsonpath;
 mod kind;
 mod lifecycle;
 mod names;
+mod schemas;
 
 pub(crate) use kind::{CustomKind, VERBS};
 pub(crate) use lifecycle::{CLEANUP, begin_to_end, run};

@@ -34,7 +34,9 @@ impl Endpoints {
         let mut all: Vec<_> = self.in_order.iter().filter(|one| one.is_builtin()).cloned().collect();
         // Discovery has their groups by name, behind the built-in ones.
         custom.sort_by(|a, b| a.group.cmp(&b.group));
-        all.extend(custom.into_iter().filter(|one| !all_has(&self.in_order, one)));
+        // A built-in resource keeps its path.
+        custom.retain(|one| !all.iter().any(|builtin| builtin.group == one.group && builtin.plural == one.plural));
+        all.extend(custom);
         Self::of(all)
     }
 
@@ -90,11 +92,6 @@ pub(crate) fn preference(version: &str) -> (u8, Reverse<u64>, Reverse<u64>, &str
         _ => return other,
     };
     minor.map_or(other, |minor| (stage, Reverse(major), Reverse(minor), ""))
-}
-
-/// Whether a built-in resource has this path already.
-fn all_has(endpoints: &[Arc<Endpoint>], one: &Endpoint) -> bool {
-    endpoints.iter().any(|other| other.is_builtin() && other.group == one.group && other.plural == one.plural)
 }
 
 #[cfg(test)]

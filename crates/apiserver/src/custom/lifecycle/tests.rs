@@ -121,6 +121,21 @@ async fn the_schema_of_everything_has_what_was_defined_since_somebody_read_it() 
     followed.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kind_is_not_made_anew_when_another_is_defined() {
+    let followed = Followed::start(true).await;
+    let crowns = || followed.world.server.endpoints.load().get("sea.example", "v1", "crowns").unwrap();
+    let mut seen = Vec::new();
+    for (plural, kind) in [("crowns", "Crown"), ("tridents", "Trident"), ("shells", "Shell")] {
+        followed.world.create(DEFINITIONS, &definition(plural, kind)).await;
+        followed.established(&format!("{plural}.sea.example")).await;
+        seen.push(crowns());
+    }
+    // The first may be of before it was established.
+    assert!(Arc::ptr_eq(&seen[1], &seen[2]));
+    followed.stop().await;
+}
+
 /// What a definition says of itself.
 fn said(crd: &Value) -> String {
     let text = |condition: &Value, field: &str| condition[field].as_str().unwrap().to_owned();
@@ -162,6 +177,7 @@ fn who_uses_a_group_of_kubernetes_says_with_whose_leave() {
 fn a_cleanup_finds_objects_of_a_version_that_is_not_served() {
     let mut crd = definition("crowns", "Crown");
     crd["spec"]["versions"][0]["served"] = json!(false);
+    let crd = Arc::new(crd);
     assert!(endpoints(&crd).is_empty());
     assert_eq!(&*stored_endpoint(&crd).unwrap().stored.prefix, "/registry/sea.example/crowns/");
 }

@@ -1,0 +1,91 @@
+//! The schemas of all versions of a definition. Some operators bring hundreds of kinds, most of which never have an object: nothing is made of a
+//! schema until somebody needs it.
+
+use serde_json::{Map, Value, json};
+use std::sync::{Arc, LazyLock, OnceLock};
+use tricorn_meta::gvk;
+use tricorn_schema::custom::{self, Rules};
+use tricorn_schema::{Definitions, Node, Resource, openapi};
+
+const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
+
+/// The types that metadata is made of; every custom kind refers to them.
+static METADATA_TYPES: LazyLock<Map<String, Value>> = LazyLock::new(|| {
+    let wanted = |name: &String| name.starts_with("io.k8s.apimachinery.pkg.apis.meta.v1.");
+    openapi::described_definitions().into_iter().filter(|(name, _)| wanted(name)).collect()
+});
+
+/// What is said of a field of metadata.
+pub(super) fn said_of_metadata(field: &str) -> &'static str {
+    METADATA_TYPES.get(OBJECT_META).and_then(|definition| definition["properties"][field]["description"].as_str()).unwrap_or_default()
+}
+
+/// The schema of one version.
+pub(super) struct Schema {
+    /// The definition, which the cache holds as well, and the place of this version in it.
+    crd: Arc<Value>,
+    place: usize,
+    pub resource: Resource,
+    has_defaults: OnceLock<bool>,
+    types: OnceLock<Definitions>,
+    rules: OnceLock<Rules>,
+    hash: OnceLock<String>,
+}
+
+impl Schema {
+    pub fn new(crd: Arc<Value>, place: usize, resource: Resource) -> Self {
+        Self { crd, place, resource, has_defaults: OnceLock::new(), types: OnceLock::new(), rules: OnceLock::new(), hash: OnceLock::new() }
+    }
+
+    /// All that the definition says of this version.
+    pub fn version(&self) -> &Value {
+        &self.crd["spec"]["versions"][self.place]
+    }
+
+    /// The schema as the definition has it.
+    pub fn written(&self) -> &Value {
+        &self.version()["schema"]["openAPIV3Schema"]
+    }
+
+    /// Whether objects with this `apiVersion` are of this version.
+    pub fn is_of(&self, api_version: &str) -> bool {
+        gvk::split_api_version(api_version).1 == self.resource.version
+    }
+
+    pub fn has_defaults(&self) -> bool {
+        *self.has_defaults.get_or_init(|| custom::has_defaults(self.written()))
+    }
+
+    pub fn rules(&self) -> &Rules {
+        self.rules.get_or_init(|| Rules::new(self.written().clone()))
+    }
+
+    /// The type of objects, for pruning and merging.
+    pub fn node(&self) -> Node<'_> {
+        let name = &self.resource.definition;
+        let types = self.types.get_or_init(|| {
+            let mut types = METADATA_TYPES.clone();
+            types.insert(name.clone(), custom::closed(self.definition()));
+            Definitions::from_openapi(&json!({"definitions": types}))
+        });
+        match types.node(name) {
+            Some(node) => node,
+            None => unreachable!("the types are made with this one"),
+        }
+    }
+
+    /// The whole type, as OpenAPI has it.
+    pub fn definition(&self) -> Value {
+        let (schema, Resource { group, version, kind, .. }) = (self.written(), &self.resource);
+        let mut definition =
+            if schema.is_object() { schema.clone() } else { json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}) };
+        custom::with_own_fields(&mut definition, &json!({"$ref": format!("#/definitions/{OBJECT_META}")}));
+        definition["x-kubernetes-group-version-kind"] = json!([{"group": group, "version": version, "kind": kind}]);
+        definition
+    }
+
+    /// Changes when the type does.
+    pub fn hash(&self) -> &str {
+        self.hash.get_or_init(|| crate::discovery::hash(self.definition().to_string().as_bytes()))
+    }
+}
