@@ -7,6 +7,9 @@ use std::sync::Arc;
 use tricorn_meta::UserInfo;
 use tricorn_registry::WriteOptions;
 
+/// No answer has more warnings than this.
+const MAX_WARNINGS: usize = 32;
+
 /// What a handler knows of the request beside its body.
 pub(crate) struct Context {
     pub user: Arc<UserInfo>,
@@ -40,7 +43,7 @@ impl Context {
     /// A text for a `Warning` header of the answer; the same text is sent once.
     pub(crate) fn warn(&self, text: impl Into<String>) {
         let (text, mut warnings) = (text.into(), self.warnings.lock());
-        if !warnings.contains(&text) {
+        if warnings.len() < MAX_WARNINGS && !warnings.contains(&text) {
             warnings.push(text);
         }
     }

@@ -20,6 +20,7 @@ mod discovery;
 mod encoded;
 mod endpoint;
 mod health;
+mod heavy;
 mod info;
 mod limits;
 mod local;

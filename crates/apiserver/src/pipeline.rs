@@ -8,6 +8,7 @@ pub(crate) use reading::{cannot_be_handled, complain, prune, read, strictly, unk
 use crate::allocate::Held;
 use crate::context::Context;
 use crate::endpoint::Endpoint;
+use crate::heavy;
 use crate::options::WriteParameters;
 use crate::server::Server;
 use crate::stamp;
@@ -21,6 +22,8 @@ use tricorn_registry::{Object, Step, WriteOptions};
 
 /// A generated name that is taken is replaced this often.
 const NAME_ATTEMPTS: usize = 8;
+/// A client is told of this many errors at most: a body may have a hundred thousand.
+const MAX_ERRORS: usize = 1000;
 
 /// What is written where.
 #[derive(Clone, Copy)]
@@ -276,7 +279,7 @@ impl Server {
         let mut errors = endpoint.validate_create(&value);
         errors.extend(self.out_of_place(target, None, &value).await?);
         if !errors.is_empty() {
-            return Err(Status::invalid(endpoint.stored_group(), &endpoint.kind, target.name, errors));
+            return Err(invalid(target, errors));
         }
         endpoint.warn(context, target.subresource, &value, None);
         request.object = Some(value);
@@ -308,13 +311,17 @@ impl Server {
         let target = write.target;
         // Attempts come one after the other; the lock only carries what is held from one to the next.
         let attempt = &Mutex::new(Attempt::default());
-        let change = |old: Arc<Object>| async move {
-            let mut attempt = attempt.lock().await;
-            attempt.last = None;
-            match make(&old)? {
-                Some(new) => self.finish_update(write, &old, new, &mut attempt).await,
-                None => Ok(Step::Keep),
-            }
+        let change = |old: Arc<Object>| {
+            let bytes = old.body().len();
+            let changing = Box::pin(async move {
+                let mut attempt = attempt.lock().await;
+                attempt.last = None;
+                match make(&old)? {
+                    Some(new) => self.finish_update(write, &old, new, &mut attempt).await,
+                    None => Ok(Step::Keep),
+                }
+            });
+            heavy::on(bytes, changing)
         };
         let updated = self.registry.update(&target.endpoint.stored, target.namespace, target.name, write.options(), change).await;
         let mut attempt = attempt.lock().await;
@@ -358,7 +365,7 @@ impl Server {
         let mut errors = endpoint.validate_update(&new, old.value(), target.subresource);
         errors.extend(self.out_of_place(target, Some(old.value()), &new).await?);
         if !errors.is_empty() {
-            return Err(Status::invalid(endpoint.stored_group(), &endpoint.kind, target.name, errors));
+            return Err(invalid(target, errors));
         }
         endpoint.warn(context, target.subresource, &new, Some(old.value()));
         request.object = Some(new);
@@ -402,6 +409,12 @@ struct Attempt {
     held: Held,
     /// The object as the change made it, if it goes with that.
     last: Option<Value>,
+}
+
+/// The refusal of an object with these errors.
+fn invalid(target: Target<'_>, mut errors: Vec<FieldError>) -> Status {
+    errors.truncate(MAX_ERRORS);
+    Status::invalid(target.endpoint.stored_group(), &target.endpoint.kind, target.name, errors)
 }
 
 fn forget_owners(value: &mut Value) {

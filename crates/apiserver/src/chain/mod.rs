@@ -36,7 +36,6 @@ pub(crate) enum Caller {
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 /// A warning is cut to this many bytes, and an answer carries at most that many.
 const MAX_WARNING_BYTES: usize = 512;
-const MAX_WARNINGS: usize = 32;
 /// Requests below this path are answered by the routes that the server was given.
 pub(crate) const OWN_ROUTES: &str = "/tricorn/";
 
@@ -121,7 +120,7 @@ async fn guarded(server: Arc<Server>, request: Request<Body>, caller: Caller, in
             respond::refusal(Some(&context), &refusal)
         }
     };
-    for text in context.take_warnings().into_iter().take(MAX_WARNINGS) {
+    for text in context.take_warnings() {
         if let Some(value) = warning(&text) {
             response.headers_mut().append(WARNING, value);
         }

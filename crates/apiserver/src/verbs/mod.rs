@@ -17,10 +17,12 @@ use crate::body;
 use crate::components;
 use crate::context::Context;
 use crate::endpoint::Endpoint;
+use crate::heavy;
 use crate::respond;
 use crate::server::Server;
 use crate::subresources;
 use axum::body::Body;
+use futures::future::BoxFuture;
 use http::Request;
 use std::sync::Arc;
 use tricorn_meta::{Status, field, names};
@@ -54,11 +56,17 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
         "list" => list::serve(server, context, endpoint).await,
         "watch" => watch::serve(server, context, endpoint).await,
         // Boxed, or every read would carry the room that they need.
-        "create" => Box::pin(create::serve(server, context, endpoint, &body::read(request).await?)).await,
-        "update" => Box::pin(update::serve(server, context, endpoint, &body::read(request).await?)).await,
-        "patch" => Box::pin(patch::serve(server, context, endpoint, &body::read(request).await?)).await,
-        "delete" => Box::pin(delete::serve(server, context, endpoint, &body::read(request).await?)).await,
-        "deletecollection" => Box::pin(delete_collection::serve(server, context, endpoint, &body::read(request).await?)).await,
-        other => Err(Status::method_not_supported(&endpoint.group, &endpoint.plural, other)),
+        _ => {
+            let bytes = body::read(request).await?;
+            let writing: BoxFuture<'_, Answer> = match verb {
+                "create" => Box::pin(create::serve(server, context, endpoint, &bytes)),
+                "update" => Box::pin(update::serve(server, context, endpoint, &bytes)),
+                "patch" => Box::pin(patch::serve(server, context, endpoint, &bytes)),
+                "delete" => Box::pin(delete::serve(server, context, endpoint, &bytes)),
+                "deletecollection" => Box::pin(delete_collection::serve(server, context, endpoint, &bytes)),
+                other => return Err(Status::method_not_supported(&endpoint.group, &endpoint.plural, other)),
+            };
+            heavy::on(bytes.len(), writing).await
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Lists that are sets or maps: what an item is known by.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 use tricorn_meta::{FieldError, FieldPath};
@@ -31,8 +31,9 @@ pub(super) fn single(schema: &Value, items: &[Value], old: Option<&Value>, path:
     }
 }
 
-/// What an item was before: the one with its keys, in a list that is a map.
-pub(super) fn counterpart<'a>(schema: &Value, item: &Value, old: Option<&'a Value>) -> Option<&'a Value> {
-    let wanted = identity(schema, item)?;
-    old?.as_array()?.iter().find(|other| identity(schema, other).as_ref() == Some(&wanted))
+/// Finds what an item was before: the first with its keys, in a list that is a map.
+pub(super) fn counterparts<'a>(schema: &'a Value, old: Option<&'a Value>) -> impl Fn(&Value) -> Option<&'a Value> {
+    let before = old.and_then(Value::as_array).into_iter().flatten().rev();
+    let known: HashMap<Value, &Value> = before.filter_map(|item| Some((identity(schema, item)?, item))).collect();
+    move |item| if known.is_empty() { None } else { known.get(&identity(schema, item)?).copied() }
 }

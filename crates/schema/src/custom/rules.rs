@@ -19,6 +19,7 @@ fn patterns(schema: &Value, found: &mut HashMap<String, Regex>) {
     match schema {
         Value::Object(fields) => {
             if let Some(pattern) = fields.get("pattern").and_then(Value::as_str)
+                && !found.contains_key(pattern)
                 && let Some(regex) = pattern::compile(pattern)
             {
                 found.insert(pattern.to_owned(), regex);
@@ -108,8 +109,9 @@ impl Rules {
                 }
             }
             Value::Array(items) => {
+                let counterpart = lists::counterparts(schema, old);
                 for (index, item) in items.iter().enumerate() {
-                    self.check(&schema["items"], item, lists::counterpart(schema, item, old), &path.index(index), errors);
+                    self.check(&schema["items"], item, counterpart(item), &path.index(index), errors);
                 }
                 lists::single(schema, items, old, path, errors);
                 least(

@@ -1,5 +1,7 @@
 //! Containers: names, images, ports, and what distinguishes the three sorts of them.
 
+use std::collections::HashSet;
+
 use tricorn_meta::{FieldError, names};
 
 use super::spec::Around;
@@ -8,7 +10,7 @@ use crate::kinds::check::{At, Errors};
 
 /// The ports taken on the host by the containers seen so far.
 #[derive(Default)]
-pub(super) struct Ports(Vec<String>);
+pub(super) struct Ports(HashSet<String>);
 
 impl Ports {
     /// Takes the ports of one container.
@@ -20,7 +22,7 @@ impl Ports {
             if self.0.contains(&key) {
                 errors.push(FieldError::duplicate(&host.path, key));
             } else {
-                self.0.push(key);
+                self.0.insert(key);
             }
         }
     }

@@ -1,5 +1,7 @@
 //! Where volumes are mounted in a container, and block devices.
 
+use std::collections::HashSet;
+
 use super::spec::Around;
 use crate::kinds::check::{At, Errors};
 use crate::kinds::volume::{descending_path, no_backsteps};
@@ -8,22 +10,22 @@ use crate::kinds::volume::{descending_path, no_backsteps};
 pub(super) fn mounts(container: &At<'_>, around: &Around<'_>, errors: &mut Errors) {
     let (list, devices) = (container.get("volumeMounts"), container.get("volumeDevices"));
     let privileged = container.at("securityContext.privileged").flag();
-    let mut seen: Vec<&str> = Vec::new();
+    let (device_names, device_paths) = (texts(&devices, "name"), texts(&devices, "devicePath"));
+    let mut seen = HashSet::new();
     for mount in list.items() {
         let (name, path) = (mount.get("name"), mount.get("mountPath"));
         name.need(errors);
-        if volume_of(around, name.text()).is_none() {
+        if !around.volumes.contains_key(name.text()) {
             name.not_found(errors);
         }
         path.need(errors);
-        if seen.contains(&path.text()) {
+        if !seen.insert(path.text()) {
             path.invalid("must be unique", errors);
         }
-        seen.push(path.text());
-        if devices.items().any(|d| d.get("name").text() == name.text()) {
+        if device_names.contains(name.text()) {
             name.invalid("must not already exist in volumeDevices", errors);
         }
-        if devices.items().any(|d| d.get("devicePath").text() == path.text()) {
+        if device_paths.contains(path.text()) {
             path.invalid("must not already exist as a path in volumeDevices", errors);
         }
         parts(&list, &mount, errors);
@@ -65,14 +67,15 @@ fn propagation(list: &At<'_>, mount: &At<'_>, privileged: bool, errors: &mut Err
 /// The rules for `volumeDevices`: they come from claims alone.
 pub(super) fn devices(container: &At<'_>, around: &Around<'_>, errors: &mut Errors) {
     let (list, mounts) = (container.get("volumeDevices"), container.get("volumeMounts"));
-    let (mut names, mut paths): (Vec<&str>, Vec<&str>) = (Vec::new(), Vec::new());
+    let (mount_names, mount_paths) = (texts(&mounts, "name"), texts(&mounts, "mountPath"));
+    let (mut names, mut paths) = (HashSet::new(), HashSet::new());
     for device in list.items() {
         let (name, path) = (device.get("name"), device.get("devicePath"));
         name.need(errors);
         if names.contains(&name.text()) {
             name.invalid("must be unique", errors);
         }
-        match volume_of(around, name.text()) {
+        match around.volumes.get(name.text()) {
             Some(volume) if !volume.get("persistentVolumeClaim").is_set() && !volume.get("ephemeral").is_set() => {
                 name.invalid("can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode", errors);
             }
@@ -86,22 +89,23 @@ pub(super) fn devices(container: &At<'_>, around: &Around<'_>, errors: &mut Erro
         if !no_backsteps(path.text()) {
             path.invalid("can not contain backsteps ('..')", errors);
         } else {
-            paths.push(path.text());
+            paths.insert(path.text());
         }
-        if mounts.items().any(|m| m.get("name").text() == name.text()) {
+        if mount_names.contains(name.text()) {
             name.invalid("must not already exist in volumeMounts", errors);
         }
-        if mounts.items().any(|m| m.get("mountPath").text() == path.text()) {
+        if mount_paths.contains(path.text()) {
             path.invalid("must not already exist as a path in volumeMounts", errors);
         }
         if !name.is_empty() {
-            names.push(name.text());
+            names.insert(name.text());
         }
     }
 }
 
-fn volume_of<'a, 'b>(around: &'b Around<'a>, name: &str) -> Option<&'b At<'a>> {
-    around.volumes.iter().find(|v| v.get("name").text() == name)
+/// What the items of a list have in a field.
+fn texts<'a>(list: &At<'a>, field: &str) -> HashSet<&'a str> {
+    list.items().map(|item| item.get(field).text()).collect()
 }
 
 /// Mounts of containers for debugging: parts of volumes would be left behind when the container ends.

@@ -1,5 +1,7 @@
 //! Where a pod may run: tolerations, affinity, spreading, gates.
 
+use std::collections::HashSet;
+
 use tricorn_meta::{FieldError, FieldPath, names};
 
 use crate::kinds::check::{At, Errors};
@@ -60,15 +62,11 @@ pub(super) fn only_added(now: &At<'_>, then: &At<'_>, errors: &mut Errors) {
     if now.value == then.value {
         return;
     }
-    let bare = |at: &At<'_>| {
-        let mut value = at.value.clone();
-        if let Some(map) = value.as_object_mut() {
-            map.remove("tolerationSeconds");
-        }
-        value
-    };
-    let kept = then.items().all(|old| now.items().any(|new| bare(&new) == bare(&old)));
-    if !kept {
+    fn bare<'a>(toleration: At<'a>) -> [&'a str; 4] {
+        ["key", "operator", "value", "effect"].map(|field| toleration.get(field).text())
+    }
+    let kept: HashSet<_> = now.items().map(bare).collect();
+    if !then.items().all(|old| kept.contains(&bare(old))) {
         return now.forbidden("existing toleration can not be modified except its tolerationSeconds", errors);
     }
     tolerations(now, errors);

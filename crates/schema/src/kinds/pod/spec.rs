@@ -1,5 +1,7 @@
 //! The pod spec as a whole.
 
+use std::collections::HashMap;
+
 use tricorn_meta::names;
 
 use super::container::{self, Ports};
@@ -10,7 +12,7 @@ use crate::kinds::{metadata, volume};
 
 /// What the rules of a container have to know of the pod that it is in.
 pub(super) struct Around<'a> {
-    pub volumes: Vec<At<'a>>,
+    pub volumes: HashMap<&'a str, At<'a>>,
     pub claims: Vec<&'a str>,
     pub grace_seconds: Option<i64>,
     pub restart: &'a str,

@@ -1,5 +1,7 @@
 //! What of a pod may change, and how.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 use tricorn_meta::json::text;
 
@@ -72,8 +74,9 @@ fn deadline(spec: &At<'_>, before: &At<'_>, errors: &mut Errors) -> bool {
 }
 
 fn gates(now: &At<'_>, then: &At<'_>, errors: &mut Errors) {
+    let known: HashSet<&str> = then.items().map(|g| g.get("name").text()).collect();
     for name in now.items().map(|g| g.get("name")) {
-        if !then.items().any(|g| g.get("name").text() == name.text()) {
+        if !known.contains(name.text()) {
             name.forbidden(&format!("only deletion is allowed, but found new scheduling gate '{}'", name.text()), errors);
         }
     }

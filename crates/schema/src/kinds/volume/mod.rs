@@ -5,28 +5,31 @@ mod disks;
 pub(super) mod files;
 pub(super) mod persistent;
 
+use std::collections::{HashMap, HashSet};
+
 use serde_json::Value;
 use tricorn_meta::{FieldError, names};
 
 use super::check::{At, Errors};
 
-/// The rules for a pod's volumes; gives those that are right. `pod` is the name of the Pod, `None` in a template.
-pub(super) fn volumes<'a>(list: &At<'a>, pod: Option<&str>, errors: &mut Errors) -> Vec<At<'a>> {
-    let pod_name = pod.filter(|name| !name.is_empty());
-    let mut good: Vec<At<'a>> = Vec::new();
+/// The rules for a pod's volumes; gives those that are right, by name. `pod` is the name of the Pod, `None` in a template.
+pub(super) fn volumes<'a>(list: &At<'a>, pod: Option<&str>, errors: &mut Errors) -> HashMap<&'a str, At<'a>> {
+    let ephemeral = list.items().filter(|volume| volume.get("ephemeral").is_set());
+    let made = |volume: At<'_>| Some(format!("{}-{}", pod.filter(|name| !name.is_empty())?, volume.get("name").text()));
+    let made: HashSet<String> = ephemeral.filter_map(made).collect();
+    let mut good = HashMap::new();
     for volume in list.items() {
         let (name, found) = (volume.get("name"), errors.len());
         source(&volume, pod, errors);
         name.need_named(names::dns1123_label, errors);
-        if good.iter().any(|v| v.get("name").text() == name.text()) {
+        if good.contains_key(name.text()) {
             name.duplicate(errors);
         }
         if errors.len() == found {
-            good.push(volume.clone());
+            good.insert(name.text(), volume.clone());
         }
         let claim = volume.at("persistentVolumeClaim.claimName");
-        let made = |v: &At<'_>, pod: &str| v.get("ephemeral").is_set() && claim.text() == format!("{pod}-{}", v.get("name").text());
-        if pod_name.is_some_and(|pod| list.items().any(|v| made(&v, pod))) {
+        if made.contains(claim.text()) {
             claim.invalid("must not reference a PVC that gets created for an ephemeral volume", errors);
         }
     }

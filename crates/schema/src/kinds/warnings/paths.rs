@@ -3,6 +3,9 @@
 use super::Said;
 use crate::kinds::check::At;
 
+/// So many paths of a volume are held against each other: it is only advice, and takes the square of their number.
+const COMPARED: usize = 128;
+
 /// Says which files of the volumes overlap.
 pub(super) fn overlapping(volumes: &At<'_>, said: &mut Said) {
     for volume in volumes.items() {
@@ -30,7 +33,7 @@ fn files<'a>(source: &At<'a>) -> Vec<&'a str> {
 /// Sources that share one directory: each is held against itself, and against those before it.
 fn projected(name: &str, projected: &At<'_>, said: &mut Said) {
     let mut all: Vec<&str> = Vec::new();
-    for source in projected.get("sources").items() {
+    for source in projected.get("sources").items().take(COMPARED) {
         if source.map().is_none_or(|map| map.values().all(serde_json::Value::is_null)) {
             said.push(format!("volume {name:?} (Projected) has no sources provided"));
             continue;
@@ -70,7 +73,7 @@ fn projected(name: &str, projected: &At<'_>, said: &mut Said) {
 /// Says which paths are the same as, above or below one before them.
 fn collisions(paths: &[&str], title: &str, said: &mut Said) {
     let mut seen: Vec<&str> = Vec::new();
-    for path in paths.iter().map(|path| path.trim_end_matches('/')) {
+    for path in paths.iter().take(COMPARED).map(|path| path.trim_end_matches('/')) {
         let below = |a: &str, b: &str| a.strip_prefix(b).is_some_and(|rest| rest.starts_with('/'));
         let hit = seen
             .iter()

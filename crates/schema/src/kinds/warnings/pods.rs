@@ -1,6 +1,6 @@
 //! Pods and templates of pods.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 use tricorn_meta::{FieldPath, Quantity, names};
@@ -173,12 +173,11 @@ fn containers<'a>(spec: &At<'a>) -> impl Iterator<Item = At<'a>> + use<'a> {
 
 /// Says which items repeat a field of an earlier one.
 fn twice(list: &At<'_>, key: &str, said: &mut Said) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for at in list.items().map(|item| item.get(key)) {
-        if seen.contains(&at.text()) {
+        if !seen.insert(at.text()) {
             tell(&at.path, &format!("duplicate {key} {:?}", at.text()), said);
         }
-        seen.push(at.text());
     }
 }
 
@@ -186,11 +185,10 @@ fn amounts_and_variables(container: &At<'_>, said: &mut Said) {
     for resource in ["memory", "ephemeral-storage"] {
         ["limits", "requests"].iter().for_each(|list| fraction(&container.get("resources").get(list), resource, said));
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for variable in container.get("env").items() {
         let (name, value) = (variable.get("name").text(), variable.get("value").text());
-        if !seen.contains(&name) {
-            seen.push(name);
+        if seen.insert(name) {
             continue;
         }
         // To add to the earlier value is fine: X=$(X):more.
