@@ -34,7 +34,7 @@ pub(crate) enum Caller {
 }
 
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
-/// A warning is cut to this many bytes, and an answer carries at most that many.
+/// A warning is cut to this many bytes.
 const MAX_WARNING_BYTES: usize = 512;
 /// Requests below this path are answered by the routes that the server was given.
 pub(crate) const OWN_ROUTES: &str = "/tricorn/";
