@@ -218,8 +218,8 @@ pub struct Start<'a> {
 }
 
 impl Start<'_> {
-    /// Image, volumes, environment, container, start. Answers with the container's id.
-    pub async fn run(&self) -> Result<String, StartFailure> {
+    /// Image, volumes, environment: what may take long, and may be given up at any point.
+    pub async fn prepare(&self) -> Result<cri::CreateContainerRequest, StartFailure> {
         let context = self.context;
         let Some(sandbox) = self.observed.sandbox() else { return Err(failure("RunContainerError", "the pod has no sandbox")) };
         let image = self.image().await?;
@@ -230,12 +230,17 @@ impl Start<'_> {
             self.warning("Failed", format!("Error: {message}"));
             failure("CreateContainerConfigError", message)
         })?;
-        let request = cri::CreateContainerRequest {
+        Ok(cri::CreateContainerRequest {
             pod_sandbox_id: sandbox.id.clone(),
             config: Some(config),
             sandbox_config: Some(container::sandbox_config(&context.config, self.pod, sandbox.attempt)),
-        };
-        let name = &self.member.container.name;
+        })
+    }
+
+    /// Creates the container and starts it; answers with its id. To be awaited to its end: the runtime goes on with a call that was given
+    /// up, and what it makes then appears after the pod was looked at.
+    pub async fn launch(&self, request: cri::CreateContainerRequest) -> Result<String, StartFailure> {
+        let (context, name) = (self.context, &self.member.container.name);
         let created = context.cri.create_container(name, request).await.map_err(|error| {
             self.warning("Failed", format!("Error: {error}"));
             failure("CreateContainerError", error)

@@ -78,9 +78,9 @@ impl Instance {
         matches!(self.state, State::Running { .. })
     }
 
-    /// Whether it may still have processes.
+    /// Whether it may still have processes. One that was never started has none, and stopping it changes nothing: it can only be removed.
     pub fn alive(&self) -> bool {
-        matches!(self.state, State::Running { .. } | State::Created | State::Unknown)
+        matches!(self.state, State::Running { .. } | State::Unknown)
     }
 
     /// Its exit code, once it has one.

@@ -425,6 +425,24 @@ mod tests {
         Observed { sandboxes: vec![sandbox(1), sandbox(0)], containers: ended.iter().map(left).collect() }
     }
 
+    fn actions(pod: &Pod, observed: &Observed) -> Vec<String> {
+        let (members, memory) = (spec::members(pod), Memory::default());
+        let made = plan(Input { pod, members: &members, observed, memory: &memory, now: Timestamp::UNIX_EPOCH });
+        made.actions.iter().map(ToString::to_string).collect()
+    }
+
+    /// The runtime answers "stopped" for such a container and leaves it as it is, so a plan that waits for its end waits for ever.
+    #[test]
+    fn a_container_that_was_never_started_does_not_keep_a_pod_from_ending() {
+        let pod = json!({"metadata": {"deletionTimestamp": "1970-01-01T00:00:00Z"}, "spec": {"containers": [{"name": "one"}]}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let mut observed = after_a_restart(&[("one", 0)]);
+        observed.containers[0].state = State::Created;
+        assert_eq!(actions(&pod, &observed), ["stop sandbox"]);
+        observed.sandboxes[0].ready = false;
+        assert_eq!(actions(&pod, &observed), ["finish and delete"]);
+    }
+
     /// The API server refuses it as well: "may not be transitioned to non-terminated state".
     #[test]
     fn what_has_ended_for_good_does_not_run_again_in_a_new_sandbox() {
@@ -450,12 +468,9 @@ mod tests {
             }}))
             .unwrap();
             let observed = after_a_restart(&[("one", code), ("lasting", 255), ("debug", 255)]);
-            let (members, memory) = (spec::members(&pod), Memory::default());
-            let made = plan(Input { pod: &pod, members: &members, observed: &observed, memory: &memory, now: Timestamp::UNIX_EPOCH });
-            let actions: Vec<String> = made.actions.iter().map(ToString::to_string).collect();
             let first = again.then_some("start one (1)");
             let expected: Vec<&str> = first.into_iter().chain(["start lasting (1)", "start new (0)"]).collect();
-            assert_eq!(actions, expected, "{policy} {container} {code}");
+            assert_eq!(actions(&pod, &observed), expected, "{policy} {container} {code}");
         }
     }
 }

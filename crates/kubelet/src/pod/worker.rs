@@ -471,12 +471,12 @@ impl Worker {
         let deleted = pods.wait_for(|pod| pod.metadata.deletion_timestamp.is_some());
         let start = exec::Start { context: &self.context, pod, member, attempt, observed: &self.observed };
         // A pod that is deleted meanwhile does not wait for a pull.
-        let result = tokio::select! {
-            result = Box::pin(start.run()) => result,
+        let prepared = tokio::select! {
+            prepared = Box::pin(start.prepare()) => prepared,
             _ = deleted => return,
             () = self.forgotten.cancelled() => return,
         };
-        match result {
+        match async { start.launch(prepared?).await }.await {
             Ok(id) => {
                 self.memory.failures.remove(name);
                 self.memory.pulls.remove(name);
