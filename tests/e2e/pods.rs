@@ -3,8 +3,11 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use serde_json::Value;
-use tricorn_e2e::{Lab, Ran, run, until};
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::{Event, Pod};
+use kube::api::{Api, WatchEvent, WatchParams};
+use serde_json::{Value, json};
+use tricorn_e2e::{Lab, Ran, run, until, within};
 use tricorn_pki::files::{kept_key, read_identity, write_public};
 use tricorn_pki::{Authority, Profile, certificate_info};
 
@@ -35,11 +38,13 @@ async fn a_worker_runs_whatever_a_pod_asks_for() {
     crashes(&lab).await;
     probes(&lab).await;
     endings(&lab, &host).await;
+    hurried(&lab).await;
     excuses(&lab).await;
     jobs(&lab).await;
     owners(&lab).await;
     accounts(&lab).await;
     nodes(&lab).await;
+    alone(&lab, &host).await;
     certificates(&lab).await;
     drop(watch);
     lab.down().await;
@@ -141,6 +146,33 @@ async fn endings(lab: &Lab, host: &Path) {
     assert!(container(&pod, "side")["state"]["terminated"].is_object(), "{pod}");
 }
 
+/// Pods that are deleted just as their containers are made still go.
+async fn hurried(lab: &Lab) {
+    let client = lab.client().await;
+    let (pods, events) = (Api::<Pod>::default_namespaced(client.clone()), Api::<Event>::default_namespaced(client));
+    let container = |name| json!({"name": name, "image": "tricorn.local/busybox:1", "command": ["true"]});
+    for round in 0..12 {
+        let name = format!("hurried-{round}");
+        // This one is recorded right before the runtime is asked for the container.
+        let pulled = WatchParams::default().fields(&format!("involvedObject.name={name},reason=Pulled"));
+        let mut pulled = events.watch(&pulled, "0").await.unwrap().boxed();
+        let pod =
+            json!({"metadata": {"name": name, "labels": {"app": "hurried"}}, "spec": {"containers": [container("a"), container("b")]}});
+        pods.create(&Default::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+        while !matches!(within("a container is made", SOON, pulled.next()).await.unwrap().unwrap(), WatchEvent::Added(_)) {}
+        pods.delete(&name, &Default::default()).await.unwrap();
+    }
+    until_none(lab, "pods -l app=hurried").await;
+}
+
+async fn until_none(lab: &Lab, what: &str) {
+    until(&format!("there are no more {what}"), SOON, async || {
+        let left = lab.kubectl(&format!("get {what} -o name")).await.ok();
+        if left.is_empty() { Ok(()) } else { Err(left) }
+    })
+    .await;
+}
+
 /// Pods that cannot start say why.
 async fn excuses(lab: &Lab) {
     let reason = |pod: &Value| container(pod, "c")["state"]["waiting"]["reason"].as_str().unwrap_or_default().to_owned();
@@ -164,11 +196,7 @@ async fn jobs(lab: &Lab) {
     let conditions = job["status"]["conditions"].as_array().unwrap();
     assert!(conditions.iter().any(|c| c["type"] == "Failed" && c["reason"] == "BackoffLimitExceeded"), "{job}");
     lab.kubectl("delete job works fails").await.ok();
-    until("the jobs' pods are collected", SOON, async || {
-        let left = lab.kubectl("get pods -l batch.kubernetes.io/job-name -o name").await.ok();
-        if left.is_empty() { Ok(()) } else { Err(left) }
-    })
-    .await;
+    until_none(lab, "pods -l batch.kubernetes.io/job-name").await;
 }
 
 /// Deleting what owns, in every way, and a namespace with all in it.
@@ -251,6 +279,24 @@ async fn nodes(lab: &Lab) {
     as_node("label node w1 node-restriction.kubernetes.io/x=y").await.fails(1, &["Forbidden"]);
     as_node("create configmap x").await.fails(1, &["forbidden"]);
     as_node("delete node w1").await.fails(1, &["Forbidden"]);
+}
+
+/// A container that ends while there is no server is started again, and the API hears of it later.
+async fn alone(lab: &Lab, host: &Path) {
+    ready(lab, "lasting").await;
+    let lives = async |wanted: usize| {
+        until(&format!("life {wanted} of the container"), SOON, async || {
+            let lives = std::fs::read_to_string(host.join("lives")).unwrap_or_default();
+            if lives.lines().count() == wanted { Ok(()) } else { Err(lives) }
+        })
+        .await
+    };
+    lives(1).await;
+    tricorn_testbed::stop(lab.file(), "s1", SOON).await.unwrap();
+    std::fs::write(host.join("end"), "").unwrap();
+    lives(2).await;
+    tricorn_testbed::start(lab.file(), "s1").await.unwrap();
+    until_object(lab, "pod lasting", |pod| container(pod, "c")["restartCount"] == 1).await;
 }
 
 /// A worker whose certificates run out has new ones, without a join token, and its pods do not notice.

@@ -353,18 +353,17 @@ impl Start<'_> {
     }
 
     async fn sources(&self) -> Result<Sources, String> {
-        let namespace = spec::namespace(self.pod);
         let (config_maps, secrets) = env::references(&self.member.container);
         let mut sources = Sources::default();
         let text = |data: std::collections::BTreeMap<String, Vec<u8>>| {
             data.into_iter().map(|(key, bytes)| (key, String::from_utf8_lossy(&bytes).into_owned())).collect()
         };
         for name in config_maps {
-            let found = self.context.objects.config_map(namespace, &name).await?;
+            let found = self.context.objects.config_map(self.pod, &name).await?;
             sources.config_maps.insert(name, found.and_then(|found| found.data));
         }
         for name in secrets {
-            let found = self.context.objects.secret(namespace, &name).await?;
+            let found = self.context.objects.secret(self.pod, &name).await?;
             sources.secrets.insert(name, found.map(volumes::payload::secret_data).map(text));
         }
         Ok(sources)

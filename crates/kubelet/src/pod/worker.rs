@@ -247,11 +247,10 @@ impl Worker {
         }
         self.sync_probes(pod, &members);
         self.tell(pod, &plan);
-        if !self.memory.forgotten {
-            self.report(pod, &members, &plan).await?;
-        }
+        let reported = if self.memory.forgotten { Ok(()) } else { self.report(pod, &members, &plan).await };
         let mut changed = false;
-        for action in &plan.actions {
+        // Containers are looked after while no server answers. Only the pod's end waits: with it goes what there is to tell.
+        for action in plan.actions.iter().filter(|action| reported.is_ok() || !matches!(action, Action::Finish { .. })) {
             tracing::debug!(pod = spec::display(pod), %action, "act");
             match self.act(pod, &members, action).await? {
                 Next::Done => return Ok(Next::Done),
@@ -262,6 +261,7 @@ impl Worker {
         if changed {
             return Ok(Next::Again);
         }
+        reported?;
         self.refresh(pod, &plan).await;
         Ok(Next::Wait(self.next_look(&plan)))
     }

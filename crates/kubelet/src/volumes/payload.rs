@@ -12,13 +12,13 @@ use crate::pod::{resources, spec};
 
 const DEFAULT_MODE: i32 = 0o644;
 
-/// Where objects come from: the API, with a short memory.
+/// Where objects come from: the API, with a memory.
 #[async_trait::async_trait]
 pub trait Objects: Send + Sync {
-    /// A ConfigMap; none when it does not exist.
-    async fn config_map(&self, namespace: &str, name: &str) -> Result<Option<ConfigMap>, String>;
-    /// A Secret; none when it does not exist.
-    async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, String>;
+    /// A ConfigMap of the pod's namespace; none when it does not exist.
+    async fn config_map(&self, pod: &Pod, name: &str) -> Result<Option<ConfigMap>, String>;
+    /// A Secret of the pod's namespace; none when it does not exist.
+    async fn secret(&self, pod: &Pod, name: &str) -> Result<Option<Secret>, String>;
     /// A token of the pod's service account, fresh enough to be used.
     async fn token(&self, pod: &Pod, audience: Option<&str>, seconds: i64) -> Result<String, String>;
 }
@@ -78,8 +78,7 @@ impl Maker<'_> {
         mode: i32,
         out: &mut Files,
     ) -> Result<(), String> {
-        let namespace = spec::namespace(self.pod);
-        let data = match self.objects.config_map(namespace, name).await? {
+        let data = match self.objects.config_map(self.pod, name).await? {
             Some(found) => config_map_data(found),
             None if optional == Some(true) => Data::new(),
             None => return Err(format!("configmap \"{name}\" not found")),
@@ -95,8 +94,7 @@ impl Maker<'_> {
         mode: i32,
         out: &mut Files,
     ) -> Result<(), String> {
-        let namespace = spec::namespace(self.pod);
-        let data = match self.objects.secret(namespace, name).await? {
+        let data = match self.objects.secret(self.pod, name).await? {
             Some(found) => secret_data(found),
             None if optional == Some(true) => Data::new(),
             None => return Err(format!("secret \"{name}\" not found")),
