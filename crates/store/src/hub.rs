@@ -5,15 +5,15 @@
 
 use crate::counters::{Counters, add};
 use crate::events::Events;
+use crate::interests::{Group, Interests};
 use crate::mutation::{Mutation, active};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::Notify;
 use tricorn_mvcc::Span;
-use tricorn_proto::mvccpb::Event;
 
 /// Revisions a watcher may be behind before it is sent to read history.
 const QUEUE: usize = 512;
@@ -141,9 +141,7 @@ struct Inner {
     revision: i64,
     next_id: u64,
     closed: bool,
-    exact: HashMap<Bytes, Vec<Arc<Feed>>>,
-    /// Watchers of the same range share one look at each event.
-    ranges: BTreeMap<(Bytes, Bytes), Vec<Arc<Feed>>>,
+    feeds: Interests<Arc<Feed>>,
     /// Watchers of a time to come that want to hear of progress: there is none before they begin.
     early: Vec<Arc<Feed>>,
 }
@@ -205,30 +203,14 @@ impl Hub {
             audience: AtomicUsize::new(1),
             wake: Notify::new(),
         });
-        let group = if feed.range_end.is_empty() {
-            inner.exact.entry(feed.key.clone()).or_default()
-        } else {
-            inner.ranges.entry((feed.key.clone(), feed.range_end.clone())).or_default()
-        };
-        group.push(feed.clone());
+        inner.feeds.add(feed.key.clone(), feed.range_end.clone(), feed.id, feed.clone());
         feed
     }
 
     pub fn remove(&self, feed: &Feed) {
         let mut inner = self.inner.lock();
         inner.early.retain(|early| early.id != feed.id);
-        if feed.range_end.is_empty() {
-            let empty = inner.exact.get_mut(&feed.key).is_some_and(|group| leave(group, feed.id));
-            if empty {
-                inner.exact.remove(&feed.key);
-            }
-        } else {
-            let name = (feed.key.clone(), feed.range_end.clone());
-            let empty = inner.ranges.get_mut(&name).is_some_and(|group| leave(group, feed.id));
-            if empty {
-                inner.ranges.remove(&name);
-            }
-        }
+        inner.feeds.remove(&feed.key, &feed.range_end, feed.id);
     }
 
     /// Takes a feed that has read all of history back on the live one. False when more has happened meanwhile.
@@ -260,7 +242,7 @@ impl Hub {
 
     pub fn watchers(&self) -> usize {
         let inner = self.inner.lock();
-        inner.exact.values().chain(inner.ranges.values()).map(Vec::len).sum()
+        inner.feeds.groups().map(Group::len).sum()
     }
 
     /// Hands out what has been applied, in order.
@@ -268,40 +250,16 @@ impl Hub {
         let Some(last) = batch.last() else { return };
         let mut inner = self.inner.lock();
         inner.revision = last.revision;
-        for ((key, range_end), group) in &inner.ranges {
-            let span = Span::new(key, range_end);
-            let inside = |published: &Published| matching(&published.events, span).map(|events| (published.revision, events));
-            let news: Vec<_> = batch.iter().filter_map(inside).collect();
-            if !news.is_empty() {
-                self.hand_out(&news, group);
-            }
-        }
-        if !inner.exact.is_empty() {
-            batch.iter().for_each(|published| self.publish_exact(&inner, published));
+        if !inner.feeds.is_empty() {
+            inner.feeds.concerned(&by_key(batch), |group, inside| {
+                let news = news(batch, inside);
+                for feed in group.values() {
+                    feed.audience.store(group.len(), Ordering::Relaxed);
+                    feed.push(&news, &self.counters);
+                }
+            });
         }
         inner.report_to_early();
-    }
-
-    fn publish_exact(&self, inner: &Inner, published: &Published) {
-        let mut seen: Vec<&Bytes> = Vec::new();
-        for event in published.events.iter() {
-            let Some(key) = event.kv.as_ref().map(|kv| &kv.key) else { continue };
-            let Some(group) = inner.exact.get(key) else { continue };
-            if seen.contains(&key) {
-                continue;
-            }
-            seen.push(key);
-            if let Some(events) = matching(&published.events, Span::One(key)) {
-                self.hand_out(&[(published.revision, events)], group);
-            }
-        }
-    }
-
-    fn hand_out(&self, news: &[(i64, Events)], group: &[Arc<Feed>]) {
-        for feed in group {
-            feed.audience.store(group.len(), Ordering::Relaxed);
-            feed.push(news, &self.counters);
-        }
     }
 
     /// The state has been replaced by a snapshot: everybody reads history from where they are.
@@ -312,7 +270,7 @@ impl Hub {
         if active(Mutation::WatchMissesSnapshot) {
             return;
         }
-        for feed in inner.exact.values().chain(inner.ranges.values()).flatten() {
+        for feed in inner.feeds.groups().flat_map(Group::values) {
             let mut queue = feed.queue.lock();
             if queue.live {
                 queue.next = queue.next.max(before + 1);
@@ -327,34 +285,42 @@ impl Hub {
     pub fn close(&self) {
         let mut inner = self.inner.lock();
         inner.closed = true;
-        for feed in inner.exact.values().chain(inner.ranges.values()).flatten() {
+        for feed in inner.feeds.groups().flat_map(Group::values) {
             feed.queue.lock().closed = true;
             feed.wake.notify_one();
         }
     }
 }
 
-/// Takes the feed out of its group; whether the group is empty now.
-fn leave(group: &mut Vec<Arc<Feed>>, id: u64) -> bool {
-    group.retain(|feed| feed.id != id);
-    group.is_empty()
+/// An event among those that were applied together: the place of its revision, and its own place in that.
+type Place = (usize, usize);
+
+/// All events of a batch, in the order of their keys.
+fn by_key(batch: &[Published]) -> Vec<(&[u8], Place)> {
+    let mut keyed = Vec::with_capacity(batch.iter().map(|published| published.events.len()).sum());
+    for (nth, published) in batch.iter().enumerate() {
+        keyed.extend(published.events.iter().enumerate().filter_map(|(own, event)| Some((&event.kv.as_ref()?.key[..], (nth, own)))));
+    }
+    keyed.sort_unstable();
+    keyed
 }
 
-/// The events inside `span`: shared when that is all of them.
-fn matching(events: &Events, span: Span<'_>) -> Option<Events> {
-    let inside = |event: &&Event| event.kv.as_ref().is_some_and(|kv| span.contains(&kv.key));
-    let count = events.iter().filter(inside).count();
-    match count {
-        0 => None,
-        all if all == events.len() => Some(events.clone()),
-        _ => Some(events.iter().filter(inside).cloned().collect()),
-    }
+/// Some events of a batch by their revisions, in the order in which they happened: shared where that is all of a revision.
+fn news(batch: &[Published], some: &[(&[u8], Place)]) -> Vec<(i64, Events)> {
+    let mut places: Vec<Place> = some.iter().map(|(_, place)| *place).collect();
+    places.sort_unstable();
+    let of_revision = |places: &[Place]| {
+        let Published { revision, events } = batch.get(places.first()?.0)?;
+        let part = || places.iter().filter_map(|(_, own)| events.get(*own).cloned()).collect();
+        Some((*revision, if places.len() == events.len() { events.clone() } else { part() }))
+    };
+    places.chunk_by(|one, next| one.0 == next.0).filter_map(of_revision).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tricorn_proto::mvccpb::KeyValue;
+    use tricorn_proto::mvccpb::{Event, KeyValue};
 
     fn changed(revision: i64, keys: &[&'static str]) -> Published {
         let event = |key: &&'static str| Event { kv: Some(KeyValue { key: (*key).into(), ..KeyValue::default() }), ..Event::default() };
@@ -381,6 +347,15 @@ mod tests {
         assert_eq!(told(&one), [(6, 1), (8, 1)]);
         hub.publish(&[]);
         assert!(matches!(all.step(), Step::Wait));
+    }
+
+    #[test]
+    fn events_of_a_revision_keep_their_order_whatever_their_keys() {
+        let hub = Hub::new(0, Arc::default());
+        let feed = hub.add("a".into(), "m".into(), 0);
+        hub.publish(&[changed(1, &["k", "z", "b", "c"])]);
+        let Step::Deliver(Item::Events(_, events)) = feed.step() else { panic!("nothing was told") };
+        assert_eq!(events.iter().filter_map(|event| event.kv.clone()).map(|kv| kv.key).collect::<Vec<_>>(), ["k", "b", "c"]);
     }
 
     #[test]

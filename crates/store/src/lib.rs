@@ -25,6 +25,7 @@ mod handler;
 mod host;
 mod hub;
 mod identity;
+mod interests;
 mod leadership;
 mod leases;
 mod lessor;
