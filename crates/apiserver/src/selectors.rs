@@ -26,12 +26,31 @@ pub(crate) fn predicate(context: &Context, endpoint: &Arc<Endpoint>) -> Result<P
     if labels.is_everything() && fields.is_everything() && name.is_none() {
         return Ok(Predicate::all());
     }
+    let narrowest = narrowest(context, endpoint, &fields).map(|(field, value)| (field.to_owned(), value.to_owned(), endpoint.clone()));
     let endpoint = endpoint.clone();
-    Ok(Predicate::new(move |object: &Object| {
+    let predicate = Predicate::new(move |object: &Object| {
         name.as_ref().is_none_or(|name| object.name() == name)
             && (fields.is_everything() || fields.matches_by(|field| Some(endpoint.field(object, field))))
             && labels.matches_by(|key| object.label(key))
-    }))
+    });
+    let Some((field, value, endpoint)) = narrowest else { return Ok(predicate) };
+    // A field may be elsewhere in another version.
+    let named = format!("{} {field}", endpoint.gvk().api_version());
+    Ok(predicate.only_where(named, move |object| endpoint.field(object, &field), value))
+}
+
+/// A field in which all objects that the request can see have the same value, and that value: the one that few are likely to have.
+fn narrowest<'a>(context: &'a Context, endpoint: &Endpoint, fields: &'a FieldSelector) -> Option<(&'a str, &'a str)> {
+    let (name, namespace) = (context.info.name.as_str(), context.info.namespace.as_str());
+    let of_path = [("metadata.name", name), ("metadata.namespace", if endpoint.namespaced { namespace } else { "" })];
+    let of_selector = fields.requirements.iter().filter(|one| one.equal).map(|one| (one.path.as_str(), one.value.as_str()));
+    let rank = |field: &str| match field {
+        "metadata.name" => 0,
+        "spec.nodeName" => 1,
+        "metadata.namespace" => 2,
+        _ => 3,
+    };
+    of_path.into_iter().filter(|(_, value)| !value.is_empty()).chain(of_selector).min_by_key(|(field, _)| rank(field))
 }
 
 #[cfg(test)]

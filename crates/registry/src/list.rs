@@ -21,29 +21,47 @@ pub enum Version {
 
 /// Which objects are wanted.
 #[derive(Clone, Default)]
-pub struct Predicate(Option<Arc<Test>>);
+pub struct Predicate {
+    test: Option<Arc<Test>>,
+    pub(crate) narrowing: Option<Arc<Narrowing>>,
+}
 
 type Test = dyn Fn(&Object) -> bool + Send + Sync;
+pub(crate) type ReadField = dyn Fn(&Object) -> &str + Send + Sync;
+
+/// A value that all wanted objects have in a field.
+pub(crate) struct Narrowing {
+    pub field: String,
+    pub value: String,
+    pub read: Arc<ReadField>,
+}
 
 impl Predicate {
     /// Only objects for which `test` says yes.
     pub fn new(test: impl Fn(&Object) -> bool + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(test)))
+        Self { test: Some(Arc::new(test)), narrowing: None }
+    }
+
+    /// Says that no object is wanted of which `read` gives another text than `value`, so that a watch sleeps through the changes of others.
+    /// All who name the same `field` of a resource must read the same.
+    #[must_use]
+    pub fn only_where(self, field: String, read: impl Fn(&Object) -> &str + Send + Sync + 'static, value: String) -> Self {
+        Self { narrowing: Some(Arc::new(Narrowing { field, value, read: Arc::new(read) })), ..self }
     }
 
     /// Every object.
     pub fn all() -> Self {
-        Self(None)
+        Self::default()
     }
 
     /// Whether every object is wanted.
     pub fn is_all(&self) -> bool {
-        self.0.is_none()
+        self.test.is_none()
     }
 
     /// Whether this object is wanted.
     pub fn matches(&self, object: &Object) -> bool {
-        self.0.as_ref().is_none_or(|test| test(object))
+        self.test.as_ref().is_none_or(|test| test(object))
     }
 }
 

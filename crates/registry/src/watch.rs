@@ -2,12 +2,13 @@
 
 pub use crate::cache::{Batch, WatchEvent};
 
-use crate::cache::{Audience, Cache, Change, ChangeKind, GAP, Position, Told};
+use crate::cache::{Audience, Bell, Cache, Change, ChangeKind, GAP, Position, Told};
 use crate::error::too_old;
 use crate::list::Predicate;
 use crate::object::Object;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 use tricorn_meta::Status;
 use tricorn_store::Pacing;
@@ -26,6 +27,8 @@ pub struct Watch {
     predicate: Predicate,
     /// Those who see the same; none with a selector.
     audience: Option<Arc<Audience>>,
+    /// With a selector that allows it: `reached` is this bell's then, and tells only of changes that may be seen.
+    bell: Option<Arc<Bell>>,
     /// Where the watcher comes from. A cache that is behind that goes through changes which the watcher knows already.
     from: i64,
     seen: i64,
@@ -41,10 +44,11 @@ impl Watch {
         predicate: Predicate,
         seen: i64,
     ) -> Self {
-        let mut reached = cache.changes();
+        let bell = predicate.narrowing.as_ref().map(|narrowing| cache.bells.add(narrowing, position));
+        let mut reached = bell.as_ref().map_or_else(|| cache.changes(), |bell| bell.rung.subscribe());
         reached.mark_changed();
         let audience = predicate.is_all().then(|| cache.audience(&scope));
-        Self { cache, reached, position, history, scope, predicate, audience, from: seen, seen, pacing: Pacing::new(GAP) }
+        Self { cache, reached, position, history, scope, predicate, audience, bell, from: seen, seen, pacing: Pacing::new(GAP) }
     }
 
     /// The next events, or an empty batch when only the revision moved. An error means that the watcher was too slow and must list again.
@@ -77,7 +81,7 @@ impl Watch {
                 self.reached.mark_changed();
             }
             if !batch.events.is_empty() && !more {
-                self.pacing.sent(self.cache.watches());
+                self.pacing.sent(self.bell.as_ref().map_or_else(|| self.cache.watches(), |bell| bell.mates.load(Ordering::Relaxed)));
             }
             if batch.revision > self.seen || !batch.events.is_empty() {
                 self.seen = batch.revision;
@@ -86,9 +90,16 @@ impl Watch {
         }
     }
 
-    /// Asks the store how far it has come; the answer arrives as an empty batch.
+    /// Asks the store how far it has come; the answer shows in [`Watch::seen`].
     pub fn want_progress(&self) {
         self.cache.want_progress();
+    }
+
+    /// The revision up to which everything has been told, as long as somebody asks for the next events.
+    pub fn seen(&self) -> i64 {
+        let Some(bell) = &self.bell else { return self.seen };
+        let state = self.cache.state.read();
+        if bell.unread.lock().is_none() { self.seen.max(state.revision()) } else { self.seen }
     }
 
     /// What has happened behind the watcher's place, of which the cache says that it has `reached` a revision.
@@ -103,13 +114,15 @@ impl Watch {
     }
 
     fn gather(&self, reached: i64) -> Result<Told, Status> {
-        let (changes, end) = {
-            let state = self.cache.state.read();
-            let changes = state.changes_from(self.position, BATCH);
-            (changes.ok_or_else(|| too_old(self.seen, state.complete_since()))?, state.end())
-        };
-        let next = self.position + changes.len() as u64;
-        let more = next < end;
+        let state = self.cache.state.read();
+        let position = self.bell.as_ref().map_or(self.position, |bell| bell.unread.lock().unwrap_or(state.end()));
+        let changes = state.changes_from(position, BATCH).ok_or_else(|| too_old(self.seen, state.complete_since()))?;
+        let next = position + changes.len() as u64;
+        let more = next < state.end();
+        if let Some(bell) = &self.bell {
+            *bell.unread.lock() = more.then_some(next);
+        }
+        drop(state);
         let mut batch = self.collect(&changes);
         if !more {
             batch.revision = batch.revision.max(reached);
@@ -128,6 +141,14 @@ impl Watch {
             }
         }
         Batch::new(events, revision)
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        if let (Some(narrowing), Some(bell)) = (&self.predicate.narrowing, &self.bell) {
+            self.cache.bells.remove(narrowing, bell);
+        }
     }
 }
 
@@ -152,6 +173,7 @@ fn seen_through(change: &Change, predicate: &Predicate) -> Option<WatchEvent> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::cache::State;
     use crate::keys::StoredResource;
     use std::sync::Weak;
     use std::time::Duration;
@@ -247,6 +269,71 @@ mod tests {
                 assert_eq!((revisions(&told), told.revision), (expected, round + 2));
             }
         }
+    }
+
+    /// Writes an object on a node, or deletes it.
+    fn place(state: &mut State, name: &str, node: Option<&str>, revision: i64) {
+        let key = format!("/registry/configmaps/n/{name}");
+        let text = serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"labels": {"node": node}}}).to_string();
+        match node {
+            Some(_) => state.put(Arc::new(Object::decode(key.into(), text.as_bytes(), revision).unwrap())),
+            None => state.delete(&key, revision),
+        }
+        state.advance(revision);
+    }
+
+    /// What is on a node: for a watcher without a bell, and for one with.
+    fn on_node(node: &'static str) -> [Predicate; 2] {
+        let plain = Predicate::new(move |object| object.label("node") == Some(node));
+        [plain.clone(), plain.only_where("node".into(), |object| object.label("node").unwrap_or_default(), node.into())]
+    }
+
+    /// All that there is to be told.
+    async fn drained(watch: &mut Watch) -> Result<Vec<(ChangeKind, i64)>, Status> {
+        let mut told = Vec::new();
+        while let Ok(batch) = tokio::time::timeout(Duration::from_secs(1), watch.next()).await {
+            told.extend(batch?.events.iter().map(|event| (event.kind, event.object.revision())));
+        }
+        Ok(told)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_has_a_bell_is_told_what_others_are() {
+        let cache = cache();
+        let [mut plain, mut belled] = on_node("a").map(|predicate| watch(&cache, None, &predicate, 1));
+        let mut revision = 1;
+        for at_once in [1, 1, 2, 1, 7, 3 * BATCH, 1, 1, 5] {
+            for _ in 0..at_once {
+                revision += 1;
+                // Three objects, each of which comes, stays, moves and goes in its turn.
+                let node = [Some("a"), Some("b"), None, Some("a"), Some("a"), Some("c"), None][revision as usize % 7];
+                cache.change(|state| place(state, &format!("o{}", revision % 3), node, revision));
+            }
+            assert!(belled.seen() == revision || belled.reached.has_changed().unwrap());
+            assert_eq!(drained(&mut belled).await.unwrap(), drained(&mut plain).await.unwrap());
+            assert_eq!((belled.seen(), plain.seen()), (revision, revision));
+        }
+        drop(belled);
+        assert_eq!(format!("{:?}", cache.bells), "[]");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_has_a_bell_sleeps_through_more_than_the_ring_holds_unless_it_comes_at_once() {
+        let cache = cache();
+        let [_, mut belled] = on_node("a").map(|predicate| watch(&cache, None, &predicate, 1));
+        assert_eq!(drained(&mut belled).await.unwrap(), []);
+        (2..5000).for_each(|revision| cache.change(|state| place(state, "other", Some("b"), revision)));
+        assert!(!belled.reached.has_changed().unwrap());
+        assert_eq!(belled.seen(), 4999);
+        cache.change(|state| place(state, "own", Some("a"), 5000));
+        assert_eq!(belled.seen(), 1, "no bookmark goes past what has not been told");
+        assert_eq!(drained(&mut belled).await.unwrap(), [(ChangeKind::Added, 5000)]);
+
+        cache.change(|state| {
+            place(state, "own", None, 5001);
+            (5002..10_000).for_each(|revision| place(state, "other", Some("b"), revision));
+        });
+        assert_eq!(drained(&mut belled).await.unwrap_err().code(), 410);
     }
 
     #[tokio::test(start_paused = true)]

@@ -71,7 +71,6 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
         initial: initial.into(),
         end_of_initial: ends.then_some(revision),
         bookmarks: parameters.bookmarks,
-        seen: revision,
         marked: revision,
         deadline: Box::pin(tokio::time::sleep(lasts)),
         ticks,
@@ -111,8 +110,6 @@ struct Running {
     initial: VecDeque<Arc<Object>>,
     end_of_initial: Option<i64>,
     bookmarks: bool,
-    /// The revision that the watch has come to.
-    seen: i64,
     /// The revision that the client was told last.
     marked: i64,
     // Both are waited for as long as the watch lasts, not begun anew with every event.
@@ -162,7 +159,6 @@ impl Running {
             tokio::select! {
                 batch = self.watch.next_shared() => match batch {
                     Ok(batch) => {
-                        self.seen = self.seen.max(batch.revision);
                         if let Some(last) = batch.events.last() {
                             // The store may have come further than the event says.
                             self.marked = last.object.revision();
@@ -172,7 +168,7 @@ impl Running {
                     Err(refusal) => return Some(News::Refusal(refusal)),
                 },
                 _ = self.ticks.tick() => {
-                    // The answer arrives as an empty batch; what is known now is told now.
+                    // The answer is for the next time; what is known now is told now.
                     self.watch.want_progress();
                     if let Some(bookmark) = self.bookmark() {
                         return Some(bookmark);
@@ -189,9 +185,10 @@ impl Running {
 
     /// How far the store has come, for a client that wants to know and does not yet.
     fn bookmark(&mut self) -> Option<News> {
-        let is_news = self.bookmarks && self.seen > self.marked;
-        self.marked = self.seen;
-        is_news.then_some(News::Bookmark { revision: self.seen, initial_end: false })
+        let revision = self.watch.seen();
+        let is_news = self.bookmarks && revision > self.marked;
+        self.marked = revision;
+        is_news.then_some(News::Bookmark { revision, initial_end: false })
     }
 }
 

@@ -2,12 +2,14 @@
 
 mod audience;
 mod batch;
+mod bells;
 mod change;
 mod feed;
 mod state;
 
 pub(crate) use audience::{Audience, GAP, Told};
 pub use batch::{Batch, WatchEvent};
+pub(crate) use bells::Bell;
 pub use change::{Change, ChangeKind};
 pub(crate) use feed::{event_change, read, run};
 pub(crate) use state::{Position, State};
@@ -39,6 +41,8 @@ pub struct Cache {
     progress_wanted: Notify,
     /// Those who watch without a selector, by the prefix of what they see.
     audiences: Mutex<HashMap<String, Weak<Audience>>>,
+    /// Those who watch what has one value in one field.
+    pub(crate) bells: bells::Bells,
 }
 
 impl Cache {
@@ -49,6 +53,7 @@ impl Cache {
             reached: watch::Sender::new(0),
             progress_wanted: Notify::new(),
             audiences: Mutex::default(),
+            bells: bells::Bells::default(),
         }
     }
 
@@ -96,7 +101,7 @@ impl Cache {
         self.reached.subscribe()
     }
 
-    /// How many follow the changes.
+    /// How many follow all changes.
     pub fn watches(&self) -> usize {
         self.reached.receiver_count()
     }
@@ -139,7 +144,9 @@ impl Cache {
     pub(crate) fn change(&self, with: impl FnOnce(&mut State)) {
         let revision = {
             let mut state = self.state.write();
+            let end = state.end();
             with(&mut state);
+            self.bells.ring(&state, end);
             state.revision()
         };
         self.reached.send_replace(revision);

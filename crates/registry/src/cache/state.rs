@@ -163,6 +163,12 @@ impl State {
         Some(entries.map(|entry| entry.change.clone()).collect())
     }
 
+    /// All changes from `position` on; `None`: the ring has moved past it.
+    pub(crate) fn all_from(&self, position: Position) -> Option<impl Iterator<Item = &Arc<Change>>> {
+        let skip = usize::try_from(position.checked_sub(self.first)?).ok()?;
+        Some(self.ring.iter().skip(skip).map(|entry| &entry.change))
+    }
+
     /// The objects under `scope` from `start` on (both whole keys) as they were at `revision`, in key order; `None`: too long ago.
     pub(crate) fn snapshot<'a>(
         &'a self,

@@ -177,7 +177,6 @@ async fn a_bookmark_says_how_much_further_than_the_last_event_the_store_has_come
         initial: VecDeque::new(),
         end_of_initial: None,
         bookmarks: true,
-        seen: 0,
         marked: 0,
         deadline: Box::pin(tokio::time::sleep(MIN_WATCH)),
         ticks: tokio::time::interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL),
