@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Binding, Namespace, Node, ObjectReference, Pod,
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::PostParams;
-use kube::core::{Expression, Selector, SelectorExt};
+use kube::core::{Expression, Selector};
 use kube::{Api, Client};
 use parking_lot::Mutex;
 use rand::Rng;
@@ -422,10 +422,9 @@ impl Siblings {
     fn selector(&self, pod: &PodInfo) -> Option<Selector> {
         let mut all: Vec<Expression> = Vec::new();
         for service in self.services.in_namespace(pod.namespace()) {
-            let Some(labels) = service.spec.as_ref().and_then(|spec| spec.selector.clone()) else { continue };
-            let selector: Selector = labels.into_iter().collect();
-            if !selector.selects_all() && selector.matches(pod.labels()) {
-                all.extend(selector);
+            let Some(labels) = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else { continue };
+            if labels.iter().all(|(key, value)| pod.labels().get(key) == Some(value)) {
+                all.extend(labels.clone().into_iter().collect::<Selector>());
             }
         }
         let owners = pod.pod.metadata.owner_references.as_deref().unwrap_or_default();

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
-use kube::core::{Selector, SelectorExt};
-use tricorn_client::{Key, Queue, Shared};
+use tricorn_client::{Change, Key, Queue, Shared};
 
 use crate::pods;
 
@@ -42,10 +41,10 @@ pub(super) fn is_selecting(service: &Service) -> bool {
     selects && !external && service.metadata.deletion_timestamp.is_none()
 }
 
-/// The Service's selector.
-pub(super) fn selector(service: &Service) -> Option<Selector> {
-    let labels = service.spec.as_ref()?.selector.clone()?;
-    Some(labels.into_iter().collect())
+/// Whether the Service's selector takes the pod. Every Service of a namespace is asked about each pod that changes, so nothing is copied.
+fn selects(service: &Service, pod: &Pod) -> bool {
+    let wanted = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    wanted.is_some_and(|wanted| wanted.iter().all(|(key, value)| pod.labels().get(key) == Some(value)))
 }
 
 /// Whether the Service has no virtual address.
@@ -55,10 +54,9 @@ pub(super) fn is_headless(service: &Service) -> bool {
 
 /// The backends of `service` among `candidates`, in the order given.
 pub(super) fn backends(service: &Service, candidates: &[Arc<Pod>]) -> Vec<Backend> {
-    let Some(selector) = selector(service) else { return Vec::new() };
     let spec = service.spec.clone().unwrap_or_default();
     let unready_too = spec.publish_not_ready_addresses.unwrap_or(false);
-    let selected = candidates.iter().filter(|pod| selector.matches(pod.labels()) && !pods::is_terminal(pod));
+    let selected = candidates.iter().filter(|pod| selects(service, pod) && !pods::is_terminal(pod));
     let with_address = selected.filter_map(|pod| Some((pod, address(pod)?)));
     let backend = |(pod, address): (&Arc<Pod>, String)| {
         let serving = pods::is_ready(pod);
@@ -119,16 +117,18 @@ pub(super) fn follow_pods(pods: &Shared<Pod>, services: &Shared<Service>, queue:
     let (services, queue) = (services.clone(), queue.clone());
     pods.on_change(move |change| {
         let pod = change.latest();
-        if let Some(old) = change.old()
-            && !matters(old, pod)
-        {
+        // Without an address it stands behind none. One that is gone may have had one when it was last seen.
+        let is_news = match change {
+            Change::Added(_) => address(pod).is_some(),
+            Change::Updated { old, .. } => matters(old, pod) && (address(old).is_some() || address(pod).is_some()),
+            Change::Deleted(_) => true,
+        };
+        if !is_news {
             return;
         }
         let namespace = pod.namespace().unwrap_or_default();
         for service in services.in_namespace(&namespace) {
-            let Some(selector) = selector(&service).filter(|_| is_selecting(&service)) else { continue };
-            let before = change.old().is_some_and(|old| selector.matches(old.labels()));
-            if before || selector.matches(pod.labels()) {
+            if is_selecting(&service) && change.old().into_iter().chain([pod]).any(|pod| selects(&service, pod)) {
                 queue.add(Key::of(service.as_ref()));
             }
         }

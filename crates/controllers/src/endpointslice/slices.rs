@@ -51,7 +51,8 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
     follow_pods(&controller.pods, &controller.services, &queue);
     let (wake, seen) = (queue.clone(), controller.clone());
     controller.slices.on_change(move |change| {
-        let Some(service) = service_of(change.latest()) else { return };
+        let slice = change.latest();
+        let Some(service) = service_of(slice).map(|name| Key::new(slice.namespace().unwrap_or_default(), name)) else { return };
         seen.expectations.saw(&service, change);
         wake.add(service);
     });
@@ -64,11 +65,11 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The Service that a slice of this controller belongs to.
-fn service_of(slice: &EndpointSlice) -> Option<Key> {
+/// The name of the Service that a slice of this controller belongs to.
+fn service_of(slice: &EndpointSlice) -> Option<&String> {
     let labels = slice.labels();
     let ours = labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER);
-    ours.then(|| labels.get(SERVICE_NAME))?.map(|name| Key::new(slice.namespace().unwrap_or_default(), name.clone()))
+    labels.get(SERVICE_NAME).filter(|_| ours)
 }
 
 impl Controller {
@@ -78,7 +79,7 @@ impl Controller {
         }
         let Some(service) = self.services.get(key).filter(|service| is_selecting(service)) else { return Ok(Next::Done) };
         let existing: Vec<Arc<EndpointSlice>> = self.slices.in_namespace(&key.namespace);
-        let existing: Vec<_> = existing.into_iter().filter(|slice| service_of(slice).as_ref() == Some(key)).collect();
+        let existing: Vec<_> = existing.into_iter().filter(|slice| service_of(slice) == Some(&key.name)).collect();
         let backends = backends(&service, &self.pods.in_namespace(&key.namespace));
         let plan = plan(&service, &backends, &existing, &zones(&self.nodes.all()));
         if plan.create.is_empty() && plan.update.is_empty() && plan.delete.is_empty() {
