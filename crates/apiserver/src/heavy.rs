@@ -7,11 +7,21 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 /// From this size on, a body or a stored object may take longer than a heartbeat can wait.
 const HEAVY_BYTES: usize = 64 << 10;
 
-/// Does work on so many bytes. If they are many, the other tasks of this thread are handed to another meanwhile.
+/// Does work while the other tasks of this thread are handed to another.
+pub(crate) fn apart<T>(work: impl FnOnce() -> T) -> T {
+    let has_others = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if has_others { tokio::task::block_in_place(work) } else { work() }
+}
+
+/// Does work on so many bytes: [`apart`], if they are many.
+pub(crate) fn at_once<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    if bytes < HEAVY_BYTES { work() } else { apart(work) }
+}
+
+/// The same for work that waits now and then.
 pub(crate) async fn on<T>(bytes: usize, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
-    let is_heavy = bytes >= HEAVY_BYTES && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
-    poll_fn(|waker| if is_heavy { tokio::task::block_in_place(|| work.as_mut().poll(waker)) } else { work.as_mut().poll(waker) }).await
+    poll_fn(|waker| at_once(bytes, || work.as_mut().poll(waker))).await
 }
 
 #[cfg(test)]

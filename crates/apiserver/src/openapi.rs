@@ -4,6 +4,7 @@ use crate::Answer;
 use crate::context::Context;
 use crate::discovery::{hash, tagged};
 use crate::endpoint::{Endpoint, Endpoints};
+use crate::heavy;
 use crate::media;
 use crate::respond::{self, Kept};
 use crate::server::Server;
@@ -68,17 +69,12 @@ pub(crate) fn is_document(path: &str) -> bool {
     matches!(path.trim_end_matches('/'), "/openapi/v2" | "/openapi/v3") || path.starts_with("/openapi/v3/")
 }
 
-/// Answers on another thread. With hundreds of custom kinds a document takes seconds, and the threads that serve also keep Raft's time.
+/// Answers with a document. With hundreds of custom kinds, making one takes seconds.
 pub(crate) async fn serve(server: &Server, context: &Context) -> Answer {
     static WRITERS: Semaphore = Semaphore::const_new(2);
-    let turn = WRITERS.acquire().await.map_err(Status::internal)?;
+    let _turn = WRITERS.acquire().await.map_err(Status::internal)?;
     let endpoints = server.endpoints.load_full();
-    let context = Context::new(context.user.clone(), context.info.clone(), context.query.clone(), context.headers.clone(), None);
-    let written = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
-        if context.info.path.starts_with("/openapi/v2") { v2(&endpoints, &context) } else { v3(&endpoints, &context) }
-    });
-    written.await.map_err(Status::internal)?
+    heavy::apart(|| if context.info.path.starts_with("/openapi/v2") { v2(&endpoints, context) } else { v3(&endpoints, context) })
 }
 
 fn v2(endpoints: &Endpoints, context: &Context) -> Answer {

@@ -22,8 +22,6 @@ use tricorn_registry::{Object, Step, WriteOptions};
 
 /// A generated name that is taken is replaced this often.
 const NAME_ATTEMPTS: usize = 8;
-/// A client is told of this many errors at most: a body may have a hundred thousand.
-const MAX_ERRORS: usize = 1000;
 
 /// What is written where.
 #[derive(Clone, Copy)]
@@ -412,8 +410,7 @@ struct Attempt {
 }
 
 /// The refusal of an object with these errors.
-fn invalid(target: Target<'_>, mut errors: Vec<FieldError>) -> Status {
-    errors.truncate(MAX_ERRORS);
+fn invalid(target: Target<'_>, errors: Vec<FieldError>) -> Status {
     Status::invalid(target.endpoint.stored_group(), &target.endpoint.kind, target.name, errors)
 }
 

@@ -6,6 +6,7 @@ use crate::Answer;
 use crate::context::Context;
 use crate::encoded::{self, Shown};
 use crate::endpoint::Endpoint;
+use crate::heavy;
 use crate::media::{self, Encoding, Form, Meta, Offer, View};
 use crate::stamp;
 use crate::table::{self, Include};
@@ -114,14 +115,16 @@ pub(crate) fn list(context: &Context, endpoint: &Endpoint, listing: Listing) -> 
         metadata["continue"] = "".into();
     }
     let (shown, encoding) = (Shown::list(endpoint, form.view), form.encoding);
+    let size = || listing.objects.iter().map(|object| object.body().len()).sum();
     // What people read is laid out as a whole.
     if encoding == Encoding::Yaml || matches!(form.view, View::Table(..)) || (encoding == Encoding::Json && is_for_people(context)) {
-        return written(context, StatusCode::OK, form, &list_tree(endpoint, form.view, &listing, metadata));
+        return heavy::at_once(size(), || written(context, StatusCode::OK, form, &list_tree(endpoint, form.view, &listing, metadata)));
     }
     if form == Form::JSON && listing.objects.iter().all(|object| endpoint.serves_as_stored(object)) {
         return Ok(streamed(context, encoding, Pieces::new(encoding, &shown, &metadata, listing.objects, |object| object.body())?));
     }
-    let items: Result<Vec<Bytes>, Status> = listing.objects.iter().map(|object| encoded::item(endpoint, form, object)).collect();
+    let items: Result<Vec<Bytes>, Status> =
+        heavy::at_once(size(), || listing.objects.iter().map(|object| encoded::item(endpoint, form, object)).collect());
     Ok(streamed(context, encoding, Pieces::new(encoding, &shown, &metadata, items?, |item| item)?))
 }
 

@@ -13,7 +13,8 @@ const LABEL_VALUE: &str = "a valid label must be an empty string or consist of a
 const ENV: &str = "a valid environment variable name must consist only of printable ASCII characters other than '='";
 const CONFIG_KEY: &str = "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')";
 
-fn too_long(name: &str, max: usize) -> Option<String> {
+/// The complaint about a name of more than `max` bytes.
+pub fn too_long(name: &str, max: usize) -> Option<String> {
     (name.len() > max).then(|| format!("must be no more than {max} bytes"))
 }
 

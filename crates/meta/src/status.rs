@@ -168,8 +168,11 @@ impl Status {
         Self::failure(409, Reason::Conflict, message, Some(StatusDetails { causes, ..StatusDetails::default() }))
     }
 
-    /// 422: the object breaks rules of its kind.
-    pub fn invalid(group: &str, kind: &str, name: &str, errors: Vec<FieldError>) -> Self {
+    /// 422: the object breaks rules of its kind. The first thousand errors are told.
+    pub fn invalid(group: &str, kind: &str, name: &str, mut errors: Vec<FieldError>) -> Self {
+        /// A body may have a hundred thousand.
+        const TOLD_MAX: usize = 1000;
+        errors.truncate(TOLD_MAX);
         let mut message = format!("{} {name:?} is invalid", qualify(kind, group));
         if !errors.is_empty() {
             message.push_str(": ");

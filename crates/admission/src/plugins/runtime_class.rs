@@ -114,3 +114,27 @@ fn merge_selector(request: &mut Request<'_>, scheduling: &Value) -> Result<(), S
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn of_two_tolerations_the_wider_stays() {
+        let equal = json!({"key": "k", "operator": "Equal", "value": "v", "effect": "NoExecute"});
+        let any_value = json!({"key": "k", "operator": "Exists"});
+        let for_a_while = json!({"key": "k", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5});
+        for (own, added, expected) in [
+            (&equal, &equal, vec![&equal]),
+            (&equal, &any_value, vec![&any_value]),
+            (&any_value, &equal, vec![&any_value]),
+            (&equal, &for_a_while, vec![&equal, &for_a_while]),
+        ] {
+            let mut pod = json!({"spec": {"tolerations": [own]}});
+            merge_tolerations(&mut pod, std::slice::from_ref(added));
+            assert_eq!(pod["spec"]["tolerations"], json!(expected), "{own} and {added}");
+        }
+    }
+}

@@ -214,6 +214,11 @@ fn priorities_are_resolved() {
         refused(&world, Ask::create("scheduling.k8s.io", "priorityclasses", second))
             .contains("PriorityClass high is already marked as default")
     );
+    let deleted = |name| {
+        Ask { operation: Operation::Delete, new: None, ..Ask::create("scheduling.k8s.io", "priorityclasses", json!({})) }.named(name)
+    };
+    assert!(refused(&world, deleted("system-node-critical")).contains("this is a system priority class and cannot be deleted"));
+    assert!(admit(&world, deleted("high")).is_ok());
 }
 
 #[test]

@@ -101,6 +101,9 @@ async fn an_update_gives_back_what_it_replaces() {
     let world = World::start().await;
     world.create(SERVICES, &node_port("a", 30001)).await;
     let path = format!("{SERVICES}/a");
+    let address = world.get(&path, "").await.1["spec"]["clusterIP"].take();
+    let (_, kept) = world.patch(&path, &json!({"spec": {"clusterIP": null, "clusterIPs": null}})).await;
+    assert!(address.is_string() && kept["spec"]["clusterIP"] == address, "an address that is left out is not replaced: {kept}");
     let cases = [
         (json!({"spec": {"ports": [{"port": 80, "nodePort": 30002}]}}), 200, vec!["30002"]),
         (json!({"spec": {"ports": [{"port": 80, "nodePort": 30003}, {"name": "!", "port": 81}]}}), 422, vec!["30002"]),

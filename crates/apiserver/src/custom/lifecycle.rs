@@ -120,10 +120,10 @@ async fn establish(server: &Server, crd: &Arc<Object>, judged: &Judgement) -> Re
     rewrite(server, crd, &established(crd.value(), judged)).await
 }
 
-/// Gives a definition the status that `next` has, if it is still the newest.
+/// Gives a definition the status `next`, if it is still the newest.
 async fn rewrite(server: &Server, crd: &Arc<Object>, next: &Value) -> Result<(), Status> {
     // Most wake-ups change nothing: that is seen without the store.
-    if next["status"] == crd.value()["status"] {
+    if *next == crd.value()["status"] {
         return Ok(());
     }
     // What has changed meanwhile is judged anew when that is heard of.
@@ -132,7 +132,7 @@ async fn rewrite(server: &Server, crd: &Arc<Object>, next: &Value) -> Result<(),
             return Ok(Step::Keep);
         }
         let mut whole = current.value().clone();
-        whole["status"] = next["status"].clone();
+        whole["status"] = next.clone();
         Ok(Step::Put(whole))
     };
     match server.registry.update(&definitions(), "", crd.name(), WriteOptions::default(), change).await {
@@ -141,14 +141,10 @@ async fn rewrite(server: &Server, crd: &Arc<Object>, next: &Value) -> Result<(),
     }
 }
 
-/// A definition without anything but its status. The rest is large, and all are looked at whenever one changes.
-fn status_only(crd: &Value) -> Value {
-    json!({"status": crd["status"]})
-}
-
+/// The status that a definition is to have.
 fn established(crd: &Value, judged: &Judgement) -> Value {
-    let mut next = status_only(crd);
-    next["status"]["acceptedNames"] = judged.accepted.clone();
+    let mut next = crd["status"].clone();
+    next["acceptedNames"] = judged.accepted.clone();
     match &judged.conflict {
         None => condition(&mut next, "NamesAccepted", true, "NoConflicts", "no conflicts found"),
         Some((reason, message)) => condition(&mut next, "NamesAccepted", false, reason, message),
@@ -178,11 +174,11 @@ fn approval(crd: &Value) -> Option<(bool, &'static str, String)> {
 }
 
 /// Writes a condition. It is as old as its status, whatever the reasons for that.
-fn condition(crd: &mut Value, kind: &str, is_so: bool, reason: &str, message: &str) {
-    if !crd["status"]["conditions"].is_array() {
-        crd["status"]["conditions"] = json!([]);
+fn condition(status: &mut Value, kind: &str, is_so: bool, reason: &str, message: &str) {
+    if !status["conditions"].is_array() {
+        status["conditions"] = json!([]);
     }
-    let Some(conditions) = crd["status"]["conditions"].as_array_mut() else { return };
+    let Some(conditions) = status["conditions"].as_array_mut() else { return };
     let status = if is_so { "True" } else { "False" };
     let mut next =
         json!({"type": kind, "status": status, "lastTransitionTime": stamp::now().rfc3339(), "reason": reason, "message": message});
@@ -200,7 +196,7 @@ fn condition(crd: &mut Value, kind: &str, is_so: bool, reason: &str, message: &s
 /// Tells those who look at a definition that is being deleted why it is still there.
 pub(crate) fn begin_to_end(crd: &mut Value) {
     let why = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
-    condition(crd, TERMINATING, true, "InstanceDeletionPending", why);
+    condition(&mut crd["status"], TERMINATING, true, "InstanceDeletionPending", why);
 }
 
 impl Server {
@@ -232,7 +228,7 @@ async fn clean_up(server: &Server, crd: &Arc<Object>) -> Result<bool, Status> {
         let left = server.all(&endpoint.stored, Version::Latest).await?.len();
         if left > 0 {
             tracing::debug!(definition = crd.name(), left, "objects are still there");
-            let mut waiting = status_only(crd.value());
+            let mut waiting = crd.value()["status"].clone();
             condition(&mut waiting, TERMINATING, true, "InstanceDeletionInProgress", "CustomResource deletion is in progress");
             rewrite(server, crd, &waiting).await?;
             return Ok(false);
@@ -242,7 +238,7 @@ async fn clean_up(server: &Server, crd: &Arc<Object>) -> Result<bool, Status> {
         let mut next = current.value().clone();
         let left: Vec<_> = stamp::finalizers(&next).into_iter().filter(|name| name != CLEANUP).collect();
         stamp::set_finalizers(&mut next, left);
-        condition(&mut next, TERMINATING, false, "InstanceDeletionCompleted", "removed all instances");
+        condition(&mut next["status"], TERMINATING, false, "InstanceDeletionCompleted", "removed all instances");
         Ok(if stamp::may_vanish(&next) { Step::Delete } else { Step::Put(next) })
     };
     match server.registry.update(&definitions(), "", crd.name(), WriteOptions::default(), change).await {

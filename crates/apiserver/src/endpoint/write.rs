@@ -53,15 +53,16 @@ impl Endpoint {
             }
     }
 
-    /// Works out again what depends on what admission may have filled into a pod: limits of a namespace decide about the class of a new one, and what an
-    /// update left out and was put back is no change.
+    /// Works out what depends on what admission may have filled in: limits of a namespace decide about the class of a new pod, and what an update left
+    /// out and was put back is no new generation.
     pub(crate) fn settle_admitted(&self, value: &mut Value, old: Option<&Value>, subresource: &str) {
-        if !(self.is_builtin() && self.group.is_empty() && self.plural == "pods" && subresource.is_empty()) {
-            return;
-        }
         match old {
-            None => value["status"]["qosClass"] = tricorn_schema::kinds::qos_class(value).into(),
-            Some(old) => tricorn_schema::kinds::count_generation("", &self.kind, value, old, true),
+            _ if !self.is_builtin() => {}
+            Some(old) => tricorn_schema::kinds::count_generation(self.stored_group(), &self.kind, value, old, subresource.is_empty()),
+            None if self.group.is_empty() && self.plural == "pods" => {
+                value["status"]["qosClass"] = tricorn_schema::kinds::qos_class(value).into();
+            }
+            None => {}
         }
     }
 

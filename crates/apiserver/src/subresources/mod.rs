@@ -79,24 +79,20 @@ pub(crate) async fn bind(server: &Server, context: &Context, request: Request<Bo
 
 /// What an update through a subresource of a pod's spec may change: everything else is as it was. `None`: the kind's own rules say.
 pub(crate) fn confined(subresource: &str, new: &Value, old: &Value) -> Option<Value> {
-    if !matches!(subresource, "ephemeralcontainers" | "resize") {
-        // Nearly all updates: they are not to pay for a copy.
-        return None;
-    }
-    let mut result = old.clone();
-    match subresource {
+    let (had, wanted) = (&old["spec"], &new["spec"]);
+    let parts = match subresource {
         "ephemeralcontainers" => {
-            result["spec"]["ephemeralContainers"] = new["spec"].get("ephemeralContainers").cloned().unwrap_or_else(|| json!([]))
+            vec![("ephemeralContainers", Some(wanted.get("ephemeralContainers").cloned().unwrap_or_else(|| json!([]))))]
         }
         "resize" => {
-            if let Some(spec) = result["spec"].as_object_mut() {
-                stamp::put_field(spec, "resources", new["spec"].get("resources").cloned());
-                for part in ["containers", "initContainers"] {
-                    stamp::put_field(spec, part, resized(&old["spec"], &new["spec"], part));
-                }
-            }
+            let containers = |part| (part, resized(had, wanted, part));
+            vec![("resources", wanted.get("resources").cloned()), containers("containers"), containers("initContainers")]
         }
         _ => return None,
+    };
+    let mut result = old.clone();
+    if let Some(spec) = result["spec"].as_object_mut() {
+        parts.into_iter().for_each(|(name, part)| stamp::put_field(spec, name, part));
     }
     if let Some(managed) = new["metadata"].get("managedFields") {
         result["metadata"]["managedFields"] = managed.clone();

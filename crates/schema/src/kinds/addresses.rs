@@ -1,5 +1,7 @@
 //! Addresses and blocks of them.
 
+use std::cell::LazyCell;
+use std::collections::HashSet;
 use std::net::IpAddr;
 
 use serde_json::Value;
@@ -102,12 +104,11 @@ pub(crate) fn one_a_family(list: &At<'_>, what: &str, shown: impl Fn(&At<'_>) ->
     if list.len() > 2 || six != 1 {
         list.invalid(format!("may specify no more than one {what} for each IP family"), errors);
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for item in list.items() {
-        if seen.contains(&text(item.value)) {
+        if !seen.insert(text(item.value)) {
             errors.push(FieldError::duplicate(&item.path, shown(&item)));
         }
-        seen.push(text(item.value));
     }
 }
 
@@ -132,15 +133,21 @@ const LINK_LOCAL_MULTICAST: &str = "may not be in the link-local multicast range
 /// Takes back what is said of an address that the object had before, from when more ways to write one were taken.
 pub(crate) fn forgive(errors: &mut Errors, old: &Value) {
     let strict = [MAPPED, ZEROS, MAPPED_IN_BLOCK, BEYOND, ZEROS_IN_BLOCK];
-    errors.retain(|error| !(strict.contains(&error.detail.as_str()) && error.bad_value.as_ref().is_some_and(|value| holds(old, value))));
+    let had = LazyCell::new(|| {
+        let mut texts = HashSet::new();
+        gather(old, &mut texts);
+        texts
+    });
+    let was_there = |error: &FieldError| error.bad_value.as_ref().and_then(Value::as_str).is_some_and(|text| had.contains(text));
+    errors.retain(|error| !(strict.contains(&error.detail.as_str()) && was_there(error)));
 }
 
-/// Whether a value is anywhere in another.
-fn holds(whole: &Value, wanted: &Value) -> bool {
+/// All texts that are anywhere in a value.
+fn gather<'a>(whole: &'a Value, texts: &mut HashSet<&'a str>) {
     match whole {
-        Value::Array(items) => items.iter().any(|item| holds(item, wanted)),
-        Value::Object(fields) => fields.values().any(|field| holds(field, wanted)),
-        other => other == wanted,
+        Value::Array(items) => items.iter().for_each(|item| gather(item, texts)),
+        Value::Object(fields) => fields.values().for_each(|field| gather(field, texts)),
+        other => texts.extend(other.as_str()),
     }
 }
 

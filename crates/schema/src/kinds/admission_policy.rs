@@ -1,5 +1,7 @@
 //! Admission policies and their bindings. Expressions are taken as text: what they mean is for whoever evaluates them.
 
+use std::collections::HashSet;
+
 use tricorn_meta::{FieldError, names};
 
 use super::check::{At, Errors};
@@ -125,7 +127,7 @@ fn match_resources(at: &At<'_>, errors: &mut Errors) {
         metadata::selector(&at.get(key), errors);
     }
     for rule in ["resourceRules", "excludeResourceRules"].map(|key| at.get(key)).iter().flat_map(At::items) {
-        let mut seen: Vec<&str> = Vec::new();
+        let mut seen = HashSet::new();
         for name in rule.get("resourceNames").items() {
             name.named(names::path_segment, errors);
             name.unique(&mut seen, errors);
@@ -164,7 +166,7 @@ fn validations(at: &At<'_>, spec: &At<'_>, errors: &mut Errors) {
     if notes.len() > ANNOTATIONS_MAX {
         notes.invalid(format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations"), errors);
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for note in notes.items() {
         let (key, expression) = (note.get("key"), note.get("valueExpression"));
         let whole = format!("{}/{}", at.at("metadata.name").text(), key.text());
@@ -195,7 +197,7 @@ fn binding(spec: &At<'_>, errors: &mut Errors) {
 }
 
 fn actions(list: &At<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for action in list.items() {
         action.always_one_of(&["Audit", "Deny", "Warn"], errors);
         action.unique(&mut seen, errors);

@@ -1,5 +1,7 @@
 //! Requests for certificates.
 
+use std::collections::HashSet;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
@@ -43,7 +45,7 @@ pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
     }
     let usages = spec.get("usages");
     usages.need(errors);
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for usage in usages.items() {
         usage.always_one_of(&USAGES, errors);
         usage.unique(&mut seen, errors);
@@ -83,7 +85,7 @@ pub(super) fn signer_name(at: &At<'_>, errors: &mut Errors) {
 }
 
 fn conditions(list: &At<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for condition in list.items() {
         let (kind, status) = (condition.get("type"), condition.get("status"));
         kind.need(errors);

@@ -1,9 +1,16 @@
 //! The tools that the rules of kinds are written with: a cursor that knows its path, and the list of complaints.
 
+use std::collections::HashSet;
+
 use serde_json::{Map, Value};
 use tricorn_meta::{FieldError, FieldPath, Quantity, names};
 
 static NULL: Value = Value::Null;
+
+/// So many complaints show the value that they are about, however large. The next only show a small one: a list of which each item is
+/// wrong would be copied once for each.
+const SHOWN_WHOLE: usize = 16;
+const SHOWN_BYTES: usize = 512;
 
 /// The complaints found so far.
 pub(crate) type Errors = Vec<FieldError>;
@@ -53,6 +60,11 @@ impl<'a> At<'a> {
         self.value.as_str().unwrap_or_default()
     }
 
+    /// What the items of a list have in a field.
+    pub fn texts(&self, field: &str) -> HashSet<&'a str> {
+        self.items().map(|item| item.get(field).text()).collect()
+    }
+
     /// The integer.
     pub fn int(&self) -> Option<i64> {
         self.value.as_i64()
@@ -96,7 +108,8 @@ impl<'a> At<'a> {
 
     /// Complains about the value.
     pub fn invalid(&self, detail: impl Into<String>, errors: &mut Errors) {
-        errors.push(FieldError::invalid(&self.path, self.value.clone(), detail));
+        let shown = (errors.len() < SHOWN_WHOLE || fits(self.value, &mut { SHOWN_BYTES })).then(|| self.value.clone());
+        errors.push(FieldError { bad_value: shown, ..FieldError::invalid(&self.path, Value::Null, detail) });
     }
 
     /// Complains about the field, and shows something else than its value.
@@ -129,11 +142,9 @@ impl<'a> At<'a> {
     }
 
     /// The text must be none that was seen; the next one will be told of it.
-    pub fn unique(&self, seen: &mut Vec<&'a str>, errors: &mut Errors) {
-        if seen.contains(&self.text()) {
+    pub fn unique(&self, seen: &mut HashSet<&'a str>, errors: &mut Errors) {
+        if !seen.insert(self.text()) {
             self.duplicate(errors);
-        } else {
-            seen.push(self.text());
         }
     }
 
@@ -254,6 +265,18 @@ impl<'a> At<'a> {
         if self.value != old.value {
             self.invalid("field is immutable", errors);
         }
+    }
+}
+
+/// Takes about the size of a value from `room`, and says whether that was there. It looks no further than the room goes.
+fn fits(value: &Value, room: &mut usize) -> bool {
+    const EACH: usize = 16;
+    let Some(left) = room.checked_sub(EACH + value.as_str().map_or(0, str::len)) else { return false };
+    *room = left;
+    match value {
+        Value::Array(items) => items.iter().all(|item| fits(item, room)),
+        Value::Object(fields) => fields.iter().all(|(key, field)| key.len() <= *room && fits(field, room)),
+        _ => true,
     }
 }
 

@@ -1,5 +1,7 @@
 //! Conditions of the general form, which newer kinds have in their status.
 
+use std::collections::HashSet;
+
 use tricorn_meta::{FieldError, names};
 
 use super::check::{At, Errors};
@@ -10,7 +12,7 @@ const REASON: &str = "a condition reason must start with alphabetic character, o
 
 /// The rules for a list of them.
 pub(super) fn rules(list: &At<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for condition in list.items() {
         let [kind, status, since, reason, message] =
             ["type", "status", "lastTransitionTime", "reason", "message"].map(|key| condition.get(key));

@@ -1,5 +1,7 @@
 //! Small kinds that configure the cluster: leases, classes of priority and of runtimes.
 
+use std::collections::HashSet;
+
 use tricorn_meta::names;
 
 use super::check::{At, Errors};
@@ -36,13 +38,12 @@ pub(super) fn rules(kind: &str, at: &At<'_>, errors: &mut Errors) {
             let tolerations = at.at("scheduling.tolerations");
             // Upstream has the name twice in the path.
             scheduling::tolerations(&tolerations.told_at(tolerations.path.child("tolerations")), errors);
-            let mut seen = Vec::new();
+            let mut seen = HashSet::new();
             for item in tolerations.items() {
                 let tolerated = ["key", "operator", "value", "effect"].map(|key| item.get(key).text());
-                if seen.contains(&tolerated) {
+                if !seen.insert(tolerated) {
                     item.duplicate(errors);
                 }
-                seen.push(tolerated);
             }
         }
         _ => {}

@@ -1,5 +1,7 @@
 //! Definitions of custom kinds.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 use tricorn_meta::json::{list, set};
 use tricorn_meta::{FieldError, names};
@@ -65,31 +67,31 @@ pub(super) fn create(at: &At<'_>, errors: &mut Errors) {
 
 fn versions(spec: &At<'_>, errors: &mut Errors) {
     let versions = spec.get("versions");
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     let (mut stored, mut twice) = (0, false);
     // Upstream has what all versions agree on in one place, and complains of it there, once.
     let mut agreed = vec!["schema", "subresources", "additionalPrinterColumns", "selectableFields"];
     agreed.retain(|key| versions.items().all(|version| version.value[*key] == versions.value[0][*key]));
-    for version in versions.items() {
+    let has_status = |version: &At<'_>| version.at("subresources.status").is_set();
+    let any_has_status = versions.items().any(|version| has_status(&version));
+    for (place, version) in versions.items().enumerate() {
         let name = version.get("name");
         if !names::dns1035_label(name.text()).is_empty() {
             name.invalid_as(name.text(), names::dns1035_label(name.text()).join(","), errors);
         }
-        twice |= seen.contains(&name.text());
-        seen.push(name.text());
+        twice |= !seen.insert(name.text());
         stored += i32::from(version.get("storage").flag());
         warning(&version, errors);
         let shared = |key: &str, told: &str| {
             let own = version.get(key);
-            if agreed.contains(&key) && own.is_set() { (seen.len() == 1).then(|| own.told_at(spec.path.child(told))) } else { Some(own) }
+            if agreed.contains(&key) && own.is_set() { (place == 0).then(|| own.told_at(spec.path.child(told))) } else { Some(own) }
         };
         let schema = version.at("schema.openAPIV3Schema");
         if !schema.is_set() {
             schema.required("", errors);
         } else if let Some(validation) = shared("schema", "validation") {
             structural::rules(&validation.get("openAPIV3Schema"), errors);
-            let has_status = |version: &At<'_>| version.at("subresources.status").is_set();
-            if has_status(&version) || (agreed.contains(&"schema") && versions.items().any(|other| has_status(&other))) {
+            if has_status(&version) || (agreed.contains(&"schema") && any_has_status) {
                 structural::beside_status(&validation.get("openAPIV3Schema"), errors);
             }
         }
@@ -190,7 +192,7 @@ const FIELDS_MAX: usize = 8;
 
 /// The fields that objects may be selected by: plain ones, which the schema knows.
 fn fields(list: &At<'_>, schema: &At<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for path in list.items().map(|f| f.get("jsonPath")) {
         if !path.need(errors) {
             continue;
@@ -290,9 +292,10 @@ fn conversion(at: &At<'_>, errors: &mut Errors) {
 
 /// A version in which objects are stored cannot go.
 fn stored(at: &At<'_>, spec: &At<'_>, errors: &mut Errors) {
+    let known = spec.get("versions").texts("name");
     for version in at.at("status.storedVersions").items() {
         let name = version.text();
-        if !spec.get("versions").items().any(|v| v.get("name").text() == name) {
+        if !known.contains(name) {
             let words = format!(
                 "missing from spec.versions; {name} was previously a storage version, and must remain in spec.versions until a \
                  storage migration ensures no data remains persisted in {name} and removes {name} from status.storedVersions"

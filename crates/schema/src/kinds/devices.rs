@@ -3,6 +3,8 @@
 mod slice;
 mod status;
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 use tricorn_meta::{FieldError, FieldPath, names};
 
@@ -71,13 +73,13 @@ fn bounded<'a>(list: &At<'a>, max: usize, errors: &mut Errors) -> Vec<At<'a>> {
 
 /// No two items may have the same key.
 fn unique(items: &[At<'_>], key: impl Fn(&At<'_>) -> String, errors: &mut Errors) {
-    let mut seen: Vec<String> = Vec::new();
+    let mut seen = HashSet::new();
     for item in items {
         let key = key(item);
         if seen.contains(&key) {
             errors.push(FieldError::duplicate(&item.path, key));
         } else {
-            seen.push(key);
+            seen.insert(key);
         }
     }
 }

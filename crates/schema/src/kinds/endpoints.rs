@@ -1,5 +1,7 @@
 //! Endpoints of services, in one piece and in slices.
 
+use std::collections::HashSet;
+
 use tricorn_meta::{FieldError, names};
 
 use super::addresses::{address, ip, not_special, without_zeros};
@@ -93,7 +95,7 @@ fn endpoint(endpoint: &At<'_>, kind: &str, errors: &mut Errors) {
     for (key, words) in [("forZones", "name"), ("forNodes", "name")] {
         let hints = endpoint.get("hints").get(key);
         hints.at_most_items(HINTS_MAX, errors);
-        let mut seen: Vec<&str> = Vec::new();
+        let mut seen = HashSet::new();
         for name in hints.items().map(|h| h.get(words)) {
             name.unique(&mut seen, errors);
             name.named(if key == "forZones" { names::label_value } else { names::dns1123_subdomain }, errors);
@@ -118,7 +120,7 @@ fn ports(list: &At<'_>, errors: &mut Errors) {
     if list.len() > PORTS_MAX {
         return list.at_most_items(PORTS_MAX, errors);
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for port in list.items() {
         let name = port.get("name");
         name.maybe_named(names::dns1123_label, errors);

@@ -1,5 +1,7 @@
 //! Flow control: who waits where, and how long.
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 use tricorn_meta::{FieldError, names};
 
@@ -69,7 +71,7 @@ fn fixed_schema(name: &str) -> Option<Value> {
 
 /// What is told of a schema or a level: each condition once.
 pub(super) fn status(at: &At<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for condition in at.at("status.conditions").items() {
         condition.get("type").unique(&mut seen, errors);
         condition.get("type").need(errors);

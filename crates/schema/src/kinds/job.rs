@@ -1,5 +1,7 @@
 //! Jobs.
 
+use std::collections::HashSet;
+
 use serde_json::{Map, Value, json};
 use tricorn_meta::json::{ensure_object, flag, text};
 use tricorn_meta::{FieldError, LabelSelector, Timestamp, names};
@@ -39,7 +41,7 @@ pub(super) fn prepare(job: &mut Value) {
 }
 
 /// The rules for a Job that are about its name, and that the template of a CronJob is not held to.
-pub(super) fn create(at: &At<'_>, errors: &mut Errors) {
+pub(super) fn by_name(at: &At<'_>, errors: &mut Errors) {
     generated(at, errors);
     last_pod(at, errors);
 }
@@ -235,18 +237,17 @@ fn exit_codes(at: &At<'_>, spec: &At<'_>, errors: &mut Errors) {
         values.invalid_as(json!([]), "at least one value is required", errors);
     }
     values.at_most_items(255, errors);
-    let mut seen: Vec<i64> = Vec::new();
+    let mut seen = HashSet::new();
     for value in values.items() {
         let code = value.int().unwrap_or(0);
         if operator.text() == "In" && code == 0 {
             value.invalid("must not be 0 for the In operator", errors);
         }
-        if seen.contains(&code) {
+        if !seen.insert(code) {
             value.duplicate(errors);
         }
-        seen.push(code);
     }
-    if !seen.is_sorted() {
+    if !values.items().is_sorted_by_key(|value| value.int().unwrap_or(0)) {
         values.invalid("must be ordered", errors);
     }
 }
@@ -340,7 +341,7 @@ pub(super) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
             completions.invalid("can only be modified in tandem with spec.parallelism", errors);
         }
     }
-    create(at, errors);
+    by_name(at, errors);
     // A Job that is suspended and has no pods may still be told where to run, and on how much.
     let (status, template, was) = (before.get("status"), spec.get("template"), then.get("template"));
     let stands_still = !status.get("startTime").is_set() || has(&status, "Suspended");
@@ -388,7 +389,7 @@ fn counts(spec: &At<'_>, status: &At<'_>, then: &At<'_>, errors: &mut Errors) {
             status.get(key).invalid_as(count, format!("cannot decrease the {key} counter"), errors);
         }
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for uid in ["succeeded", "failed"].map(|key| status.get("uncountedTerminatedPods").get(key)).iter().flat_map(At::items) {
         if uid.is_empty() {
             uid.invalid("must not be empty", errors);

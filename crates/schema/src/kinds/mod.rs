@@ -61,7 +61,7 @@ pub fn validate_create(group: &str, kind: &str, namespaced: bool, object: &Value
     match (group, kind) {
         ("networking.k8s.io", "Ingress") => network::ingress_create(&at, &mut errors),
         ("apps", "StatefulSet") => workload::new_stateful_set(&at, &mut errors),
-        ("batch", "Job") => job::create(&at, &mut errors),
+        ("batch", "Job") => job::by_name(&at, &mut errors),
         ("apiextensions.k8s.io", "CustomResourceDefinition") => definition::create(&at, &mut errors),
         ("events.k8s.io", "Event") => event::create(&at, &mut errors),
         _ => {}

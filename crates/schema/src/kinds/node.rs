@@ -1,5 +1,7 @@
 //! Nodes.
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 use tricorn_meta::{FieldError, names};
 
@@ -28,7 +30,7 @@ pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
 }
 
 fn taint_rules(taints: &At<'_>, errors: &mut Errors) {
-    let mut seen: Vec<(&str, &str)> = Vec::new();
+    let mut seen = HashSet::new();
     for taint in taints.items() {
         let (key, value, effect) = (taint.get("key"), taint.get("value"), taint.get("effect"));
         key.named(names::qualified_name, errors);
@@ -37,14 +39,13 @@ fn taint_rules(taints: &At<'_>, errors: &mut Errors) {
             value.invalid_as(value.text(), wrong.join(";"), errors);
         }
         effect.required_one_of(&scheduling::EFFECTS, errors);
-        if seen.contains(&(key.text(), effect.text())) {
+        if !seen.insert((key.text(), effect.text())) {
             let since = taint.get("timeAdded").value;
             let shown = json!({"Key": key.text(), "Value": value.text(), "Effect": effect.text(), "TimeAdded": since});
             let mut error = FieldError::duplicate(&taint.path, shown);
             error.detail = "taints must be unique by key and effect pair".to_owned();
             errors.push(error);
         }
-        seen.push((key.text(), effect.text()));
     }
 }
 
@@ -76,11 +77,10 @@ pub(super) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
 /// What is told of a node.
 pub(super) fn status(at: &At<'_>, errors: &mut Errors) {
     amounts(at, errors);
-    let mut seen: Vec<&Value> = Vec::new();
+    let mut seen = HashSet::new();
     for address in at.at("status.addresses").items() {
-        if seen.contains(&address.value) {
+        if !seen.insert(address.value) {
             address.duplicate(errors);
         }
-        seen.push(address.value);
     }
 }

@@ -1,6 +1,6 @@
 //! Limit ranges and resource quotas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use tricorn_meta::{FieldError, Quantity, names};
 
@@ -9,13 +9,13 @@ use super::pod::resources::{self, Whose};
 
 /// The rules for a limit range.
 pub(super) fn limit_range(at: &At<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for limit in at.at("spec.limits").items() {
         limit_rules(&limit, &mut seen, errors);
     }
 }
 
-fn limit_rules<'a>(limit: &At<'a>, seen: &mut Vec<&'a str>, errors: &mut Errors) {
+fn limit_rules<'a>(limit: &At<'a>, seen: &mut HashSet<&'a str>, errors: &mut Errors) {
     let kind = limit.get("type");
     let wrong = names::qualified_name(kind.text());
     if wrong.is_empty() && !kind.text().contains('/') && !["Pod", "Container", "PersistentVolumeClaim"].contains(&kind.text()) {
@@ -134,16 +134,17 @@ fn scope_rules(scope: &str, spec: &At<'_>, unknown: &At<'_>, misfit: &At<'_>, er
         unknown.invalid("unsupported scope", errors);
         return;
     }
-    for (name, _) in spec.get("hard").entries() {
+    let misfits = |name: &str| {
         let computed = name.strip_prefix("requests.").or(name.strip_prefix("limits.")).unwrap_or(name);
         let fits = match scope {
             "BestEffort" => name == "pods",
             "VolumeAttributesClass" => matches!(name, "persistentvolumeclaims" | "requests.storage"),
             _ => name == "pods" || matches!(computed, "cpu" | "memory"),
         };
-        if resources::in_quota(name) && !fits {
-            misfit.invalid("unsupported scope applied to resource", errors);
-        }
+        resources::in_quota(name) && !fits
+    };
+    if spec.get("hard").entries().any(|(name, _)| misfits(name)) {
+        misfit.invalid("unsupported scope applied to resource", errors);
     }
 }
 

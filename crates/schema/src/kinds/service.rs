@@ -1,5 +1,7 @@
 //! Services. Addresses and node ports are allocated elsewhere; here is what holds for whatever was allocated or asked for.
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 use tricorn_meta::json::{get, list, set, text};
 use tricorn_meta::{FieldError, names};
@@ -157,7 +159,7 @@ fn addresses(spec: &At<'_>, errors: &mut Errors) {
         (true, false) => all.invalid("must be empty when `clusterIP` is not specified", errors),
         _ => {}
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for family in families.items() {
         family.always_one_of(&["IPv4", "IPv6"], errors);
         family.unique(&mut seen, errors);
@@ -253,7 +255,7 @@ fn traffic(spec: &At<'_>, errors: &mut Errors) {
 
 fn ports(spec: &At<'_>, errors: &mut Errors) {
     let several = spec.get("ports").len() > 1;
-    let (mut names_seen, mut ports_seen, mut nodes_seen): (Vec<&str>, Vec<_>, Vec<_>) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut names_seen, mut ports_seen, mut nodes_seen) = (HashSet::new(), HashSet::new(), HashSet::new());
     for port in spec.get("ports").items() {
         let (name, number, target, node) = (port.get("name"), port.get("port"), port.get("targetPort"), port.get("nodePort"));
         if several && name.is_empty() {
@@ -276,16 +278,14 @@ fn ports(spec: &At<'_>, errors: &mut Errors) {
             if spec.get("type").text() == "ClusterIP" {
                 node.forbidden("may not be used when `type` is 'ClusterIP'", errors);
             }
-            if nodes_seen.contains(&(protocol, n)) {
+            if !nodes_seen.insert((protocol, n)) {
                 node.duplicate(errors);
             }
-            nodes_seen.push((protocol, n));
         }
-        if ports_seen.contains(&(protocol, n)) {
+        if !ports_seen.insert((protocol, n)) {
             let shown = json!({"Name": "", "Protocol": protocol, "AppProtocol": null, "Port": n, "TargetPort": 0, "NodePort": 0});
             errors.push(FieldError::duplicate(&port.path, shown));
         }
-        ports_seen.push((protocol, n));
     }
 }
 

@@ -1,5 +1,7 @@
 //! Storage classes, CSI drivers and what they know of nodes and space, attachments.
 
+use std::collections::{HashMap, HashSet};
+
 use tricorn_meta::{FieldError, names};
 
 use super::check::{At, Errors, same};
@@ -56,23 +58,22 @@ fn class(at: &At<'_>, errors: &mut Errors) {
     pairs(&at.get("parameters"), errors);
     at.get("reclaimPolicy").one_of(&["Delete", "Retain"], errors);
     at.get("volumeBindingMode").required_one_of(&["Immediate", "WaitForFirstConsumer"], errors);
-    let mut seen = Vec::new();
+    let mut seen = HashSet::new();
     for term in at.get("allowedTopologies").items() {
         let expressions = term.get("matchLabelExpressions");
         topology(&expressions, errors);
-        if seen.contains(&expressions.value) {
+        if !seen.insert(expressions.value) {
             errors.push(FieldError::duplicate(&expressions.path, ""));
         }
-        seen.push(expressions.value);
     }
 }
 
 fn topology(expressions: &At<'_>, errors: &mut Errors) {
-    let mut keys: Vec<&str> = Vec::new();
+    let mut keys = HashSet::new();
     for expression in expressions.items() {
         let (key, values) = (expression.get("key"), expression.get("values"));
         values.need(errors);
-        let mut seen: Vec<&str> = Vec::new();
+        let mut seen = HashSet::new();
         values.items().for_each(|v| v.unique(&mut seen, errors));
         key.named(names::qualified_name, errors);
         key.unique(&mut keys, errors);
@@ -93,7 +94,7 @@ fn driver(at: &At<'_>, errors: &mut Errors) {
         errors.push(FieldError::not_supported(&modes.path, mode.text(), &LIFECYCLES));
     }
     spec.get("fsGroupPolicy").one_of(&["File", "None", "ReadWriteOnceWithFSType"], errors);
-    let mut audiences: Vec<&str> = Vec::new();
+    let mut audiences = HashSet::new();
     for token in spec.get("tokenRequests").items() {
         let (audience, seconds) = (token.get("audience"), token.get("expirationSeconds"));
         audience.unique(&mut audiences, errors);
@@ -112,7 +113,7 @@ fn driver(at: &At<'_>, errors: &mut Errors) {
 const NODE_ID_MAX_BYTES: usize = 256;
 
 fn node(spec: &At<'_>, errors: &mut Errors) {
-    let mut drivers: Vec<&str> = Vec::new();
+    let mut drivers = HashSet::new();
     for item in spec.get("drivers").items() {
         let (name, id, keys) = (item.get("name"), item.get("nodeID"), item.get("topologyKeys"));
         volume::driver(&name, errors);
@@ -120,7 +121,7 @@ fn node(spec: &At<'_>, errors: &mut Errors) {
             id.invalid(format!("must be {NODE_ID_MAX_BYTES} characters or less"), errors);
         }
         item.at("allocatable.count").not_negative(errors);
-        let mut seen: Vec<&str> = Vec::new();
+        let mut seen = HashSet::new();
         // Upstream tells of them as if they were the driver.
         for key in keys.items().map(|key| key.told_at(item.path.clone())) {
             if key.is_empty() {
@@ -188,10 +189,10 @@ pub(super) fn change(kind: &str, at: &At<'_>, before: &At<'_>, errors: &mut Erro
         }
         "CSINode" => {
             let now = at.at("spec.drivers");
-            for old in before.at("spec.drivers").items() {
-                let is_same = |new: &At<'_>, key: &str| same(new.get(key).value, old.get(key).value);
-                let differ = |new: &At<'_>| is_same(new, "name") && !(is_same(new, "nodeID") && is_same(new, "topologyKeys"));
-                for driver in now.items().filter(differ) {
+            let known: HashMap<_, _> = before.at("spec.drivers").items().map(|old| (old.get("name").text(), old)).collect();
+            for driver in now.items() {
+                let differs = |old: &At<'_>| ["nodeID", "topologyKeys"].iter().any(|key| !same(driver.get(key).value, old.get(key).value));
+                if known.get(driver.get("name").text()).is_some_and(differs) {
                     driver.told_at(now.path.clone()).invalid("field is immutable", errors);
                 }
             }

@@ -89,9 +89,9 @@ pub fn prepare_for_create(group: &str, kind: &str, object: &mut Value) {
     }
 }
 
-/// Makes a changed object ready to be judged and stored. `subresource` names what it came through; `None` is the object itself.
+/// Makes a changed object ready to be judged and stored. `subresource` names what it came through; `None` is the object itself. Its
+/// generation stays: [`count_generation`] comes after admission.
 pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value, subresource: Option<&str>) {
-    let through_itself = subresource.is_none();
     match subresource {
         Some("status") => only_status(group, kind, new, old),
         Some("scale") | Some("binding") | Some("ephemeralcontainers") | Some("resize") | Some("finalize") | None => {
@@ -116,7 +116,6 @@ pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value,
         _ => {}
     }
     system_metadata(new, old);
-    count_generation(group, kind, new, old, through_itself);
 }
 
 /// Writes down when what a status says came about, where its writer has not said so.

@@ -1,5 +1,7 @@
 //! Webhooks: where they are called, and what they are called for.
 
+use std::collections::HashSet;
+
 use tricorn_meta::names;
 
 use super::check::{At, Errors};
@@ -7,7 +9,7 @@ use super::metadata;
 
 /// The rules for a configuration of webhooks.
 pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for hook in at.get("webhooks").items() {
         webhook(&hook, errors);
         if !hook.get("name").is_empty() {
@@ -104,13 +106,12 @@ pub(super) fn versions(list: &At<'_>, words: &str, errors: &mut Errors) {
     if list.is_empty() {
         return list.required(words, errors);
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for version in list.items() {
-        if seen.contains(&version.text()) {
+        if !seen.insert(version.text()) {
             version.invalid("duplicate version", errors);
             continue;
         }
-        seen.push(version.text());
         version.named(names::dns1035_label, errors);
     }
     if !seen.iter().any(|v| matches!(*v, "v1" | "v1beta1")) {
@@ -123,7 +124,7 @@ const CONDITIONS_MAX: usize = 64;
 /// Expressions that have to hold before anything else is looked at. What they mean is not looked at here.
 pub(super) fn conditions(list: &At<'_>, errors: &mut Errors) {
     list.at_most_items(CONDITIONS_MAX, errors);
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for condition in list.items() {
         let (name, expression) = (condition.get("name"), condition.get("expression"));
         if expression.text().trim().is_empty() {
@@ -164,7 +165,7 @@ pub(super) fn operations(rule: &At<'_>, errors: &mut Errors) {
 /// Resources with their subresources: none may be named that another entry stands for already.
 fn resources(list: &At<'_>, errors: &mut Errors) {
     list.need(errors);
-    let (mut all_below, mut all_above): (Vec<&str>, Vec<&str>) = (Vec::new(), Vec::new());
+    let (mut all_below, mut all_above) = (HashSet::new(), HashSet::new());
     let mut last_is_whole = false;
     for item in list.items() {
         let text = item.text();
@@ -183,10 +184,10 @@ fn resources(list: &At<'_>, errors: &mut Errors) {
             item.invalid(format!("if '*/{below}' is present, must not specify {text}"), errors);
         }
         if below == "*" {
-            all_below.push(resource);
+            all_below.insert(resource);
         }
         if resource == "*" {
-            all_above.push(below);
+            all_above.insert(below);
         }
     }
     let has = |text: &str| list.items().any(|item| item.text() == text);

@@ -1,5 +1,7 @@
 //! Kinds that keep pods running: what they have in common, and those too small for a file of their own.
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 use tricorn_meta::json::{ensure_object, get, remove, set};
 use tricorn_meta::{FieldError, LabelSelector, names};
@@ -129,7 +131,8 @@ fn with_claims(spec: &At<'_>) -> Value {
         return whole;
     }
     let own = spec.at("template.spec.volumes");
-    let kept = own.items().filter(|volume| !names.contains(&volume.get("name").text())).map(|volume| volume.value.clone());
+    let taken: HashSet<&str> = names.iter().copied().collect();
+    let kept = own.items().filter(|volume| !taken.contains(volume.get("name").text())).map(|volume| volume.value.clone());
     let of_claims = names.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
     let volumes: Vec<Value> = kept.chain(of_claims).collect();
     set(&mut whole, "template.spec.volumes", volumes);

@@ -150,14 +150,15 @@ fn a_definition_says_how_far_it_is() {
         Judgement { accepted: names(), conflict: None },
         Judgement { accepted: names(), conflict: Some(("KindConflict", "\"Crown\" is already in use".to_owned())) },
     );
-    let refused = established(&definition("crowns", "Crown"), &taken);
+    let next = |crd: &Value, judged| json!({"status": established(crd, judged)});
+    let refused = next(&definition("crowns", "Crown"), &taken);
     assert_eq!(said(&refused), "NamesAccepted False KindConflict, Established False NotAccepted");
-    let served = established(&refused, &free);
+    let served = next(&refused, &free);
     assert_eq!(said(&served), "NamesAccepted True NoConflicts, Established True InitialNamesAccepted");
     // It goes on under the names that it has.
-    let renamed = established(&served, &taken);
+    let renamed = next(&served, &taken);
     assert_eq!(said(&renamed), "NamesAccepted False KindConflict, Established True InitialNamesAccepted");
-    assert_eq!(established(&renamed, &taken), renamed);
+    assert_eq!(next(&renamed, &taken), renamed);
 }
 
 #[test]

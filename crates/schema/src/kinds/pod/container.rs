@@ -31,14 +31,14 @@ impl Ports {
 const RESTARTS: [&str; 3] = ["Always", "Never", "OnFailure"];
 
 /// The rules for an ordinary container.
-pub(super) fn ordinary<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut Vec<&'a str>, errors: &mut Errors) {
+pub(super) fn ordinary<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut HashSet<&'a str>, errors: &mut Errors) {
     common(at, around, seen, errors);
     probe::all(at, around, errors);
     restart(at, errors);
 }
 
 /// The rules for a container that runs before the others, or beside them if it restarts always.
-pub(super) fn init<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut Vec<&'a str>, errors: &mut Errors) {
+pub(super) fn init<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut HashSet<&'a str>, errors: &mut Errors) {
     common(at, around, seen, errors);
     restart(at, errors);
     if at.get("restartPolicy").text() == "Always" {
@@ -58,7 +58,7 @@ pub(super) fn init<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut Vec<&'a str>
 }
 
 /// The rules for a container that is added for debugging.
-pub(super) fn ephemeral<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut Vec<&'a str>, errors: &mut Errors) {
+pub(super) fn ephemeral<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut HashSet<&'a str>, errors: &mut Errors) {
     common(at, around, seen, errors);
     let not_here = [
         "ports",
@@ -102,7 +102,7 @@ fn restart(at: &At<'_>, errors: &mut Errors) {
     }
 }
 
-fn common<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut Vec<&'a str>, errors: &mut Errors) {
+fn common<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut HashSet<&'a str>, errors: &mut Errors) {
     let name = at.get("name");
     name.need_named(names::dns1123_label, errors);
     if !name.is_empty() {
@@ -134,7 +134,7 @@ pub(super) fn trimmed(image: &At<'_>, errors: &mut Errors) {
 }
 
 fn ports(ports: &At<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for port in ports.items() {
         let name = port.get("name");
         if !name.is_empty() {
@@ -158,7 +158,7 @@ fn ports(ports: &At<'_>, errors: &mut Errors) {
 }
 
 fn resize_policy(list: &At<'_>, around: &Around<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for item in list.items() {
         let (name, policy) = (item.get("resourceName"), item.get("restartPolicy"));
         name.told_at(item.path.clone()).unique(&mut seen, errors);

@@ -10,7 +10,7 @@ use crate::kinds::volume::{descending_path, no_backsteps};
 pub(super) fn mounts(container: &At<'_>, around: &Around<'_>, errors: &mut Errors) {
     let (list, devices) = (container.get("volumeMounts"), container.get("volumeDevices"));
     let privileged = container.at("securityContext.privileged").flag();
-    let (device_names, device_paths) = (texts(&devices, "name"), texts(&devices, "devicePath"));
+    let (device_names, device_paths) = (devices.texts("name"), devices.texts("devicePath"));
     let mut seen = HashSet::new();
     for mount in list.items() {
         let (name, path) = (mount.get("name"), mount.get("mountPath"));
@@ -67,7 +67,7 @@ fn propagation(list: &At<'_>, mount: &At<'_>, privileged: bool, errors: &mut Err
 /// The rules for `volumeDevices`: they come from claims alone.
 pub(super) fn devices(container: &At<'_>, around: &Around<'_>, errors: &mut Errors) {
     let (list, mounts) = (container.get("volumeDevices"), container.get("volumeMounts"));
-    let (mount_names, mount_paths) = (texts(&mounts, "name"), texts(&mounts, "mountPath"));
+    let (mount_names, mount_paths) = (mounts.texts("name"), mounts.texts("mountPath"));
     let (mut names, mut paths) = (HashSet::new(), HashSet::new());
     for device in list.items() {
         let (name, path) = (device.get("name"), device.get("devicePath"));
@@ -101,11 +101,6 @@ pub(super) fn devices(container: &At<'_>, around: &Around<'_>, errors: &mut Erro
             names.insert(name.text());
         }
     }
-}
-
-/// What the items of a list have in a field.
-fn texts<'a>(list: &At<'a>, field: &str) -> HashSet<&'a str> {
-    list.items().map(|item| item.get(field).text()).collect()
 }
 
 /// Mounts of containers for debugging: parts of volumes would be left behind when the container ends.

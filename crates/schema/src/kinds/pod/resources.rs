@@ -1,6 +1,6 @@
 //! Names and amounts of resources: what containers and pods ask for, and what quotas and limits are about.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde_json::Value;
 use tricorn_meta::{FieldError, Quantity, names};
@@ -101,7 +101,7 @@ pub(crate) fn amount(name: &str, at: &At<'_>, errors: &mut Errors) -> Option<Qua
 }
 
 /// What a container asks for.
-pub(super) fn of_container(at: &At<'_>, claims: &[&str], errors: &mut Errors) {
+pub(super) fn of_container(at: &At<'_>, claims: &BTreeSet<&str>, errors: &mut Errors) {
     requirements(at, Whose::Container, errors);
     claimed(&at.get("claims"), claims, errors);
 }
@@ -147,9 +147,12 @@ fn amounts<'a>(list: &At<'a>, whose: Whose, errors: &mut Errors) -> BTreeMap<&'a
     found
 }
 
+/// So many of a pod's claims are named to whoever uses one that it has not: all, to each, would be their square.
+const CLAIMS_NAMED: usize = 32;
+
 /// The pod's claims that a container uses, whole or one request of them.
-fn claimed(list: &At<'_>, claims: &[&str], errors: &mut Errors) {
-    let mut seen: Vec<(&str, &str)> = Vec::new();
+fn claimed(list: &At<'_>, claims: &BTreeSet<&str>, errors: &mut Errors) {
+    let (mut seen, mut used) = (HashSet::new(), HashSet::new());
     for item in list.items() {
         let (name, request) = (item.get("name").text(), item.get("request").text());
         if name.is_empty() {
@@ -157,16 +160,16 @@ fn claimed(list: &At<'_>, claims: &[&str], errors: &mut Errors) {
             continue;
         }
         item.get("request").maybe_named(names::dns1123_label, errors);
-        if seen.contains(&(name, "")) || (request.is_empty() && seen.iter().any(|(n, _)| *n == name)) {
+        let is_used = !used.insert(name);
+        if seen.contains(&(name, "")) || (request.is_empty() && is_used) {
             errors.push(FieldError::duplicate(&item.path, name));
         } else if seen.contains(&(name, request)) {
             errors.push(FieldError::duplicate(&item.path, format!("{name}/{request}")));
         }
-        seen.push((name, request));
+        seen.insert((name, request));
         if !claims.contains(&name) {
             let mut error = FieldError::not_found(&item.path, name);
-            let mut known = claims.to_vec();
-            known.sort_unstable();
+            let known: Vec<&str> = claims.iter().copied().take(CLAIMS_NAMED).collect();
             let rest = if known.is_empty() { " which is empty".to_owned() } else { format!(": {}", known.join(", ")) };
             error.detail = format!("must be one of the names in pod.spec.resourceClaims{rest}");
             errors.push(error);

@@ -1,6 +1,6 @@
 //! Where a pod may run: tolerations, affinity, spreading, gates.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use tricorn_meta::{FieldError, FieldPath, names};
 
@@ -19,7 +19,7 @@ pub(super) fn scheduling(spec: &At<'_>, errors: &mut Errors) {
 }
 
 fn gates(list: &At<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for gate in list.items() {
         let name = gate.get("name").told_at(gate.path);
         name.named(names::qualified_name, errors);
@@ -195,7 +195,8 @@ fn pod_term(term: &At<'_>, errors: &mut Errors) {
     label_keys(&same, &selector, errors);
     label_keys(&other, &selector, errors);
     twice(&same, &selector, &term.path, errors);
-    for key in same.items().filter(|k| other.items().any(|o| o.text() == k.text())) {
+    let others: HashSet<&str> = other.items().map(|key| key.text()).collect();
+    for key in same.items().filter(|key| others.contains(key.text())) {
         key.invalid("exists in both matchLabelKeys and mismatchLabelKeys", errors);
     }
     let key = term.get("topologyKey");
@@ -216,13 +217,12 @@ fn label_keys(keys: &At<'_>, selector: &At<'_>, errors: &mut Errors) {
 /// A key of the pod's own is in the selector once, since it is put there on creation; twice is once too often.
 fn twice(keys: &At<'_>, selector: &At<'_>, told: &FieldPath, errors: &mut Errors) {
     let labels = selector.get("matchLabels");
-    let mut seen: Vec<&str> = labels.entries().map(|(key, _)| key).collect();
+    let mut seen: HashSet<&str> = labels.entries().map(|(key, _)| key).collect();
+    let places: HashMap<&str, usize> = keys.items().map(|key| key.text()).zip(0..).collect();
     for key in selector.get("matchExpressions").items().map(|e| e.get("key")) {
-        let place = keys.items().position(|k| k.text() == key.text());
-        if let Some(i) = place.filter(|_| seen.contains(&key.text())) {
-            errors.push(FieldError::invalid(&told.index(i), key.text(), "exists in both matchLabelKeys and labelSelector"));
+        if let (false, Some(place)) = (seen.insert(key.text()), places.get(key.text())) {
+            errors.push(FieldError::invalid(&told.index(*place), key.text(), "exists in both matchLabelKeys and labelSelector"));
         }
-        seen.push(key.text());
     }
 }
 

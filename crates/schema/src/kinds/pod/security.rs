@@ -1,5 +1,7 @@
 //! Security contexts of pods and containers.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 use tricorn_meta::{FieldError, names};
 
@@ -106,7 +108,7 @@ const SYSCTL: &str =
     "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
 
 fn sysctls(spec: &At<'_>, list: &At<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for sysctl in list.items() {
         let name = sysctl.get("name");
         if name.need(errors) {

@@ -1,6 +1,6 @@
 //! The pod spec as a whole.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use tricorn_meta::names;
 
@@ -13,7 +13,7 @@ use crate::kinds::{metadata, volume};
 /// What the rules of a container have to know of the pod that it is in.
 pub(super) struct Around<'a> {
     pub volumes: HashMap<&'a str, At<'a>>,
-    pub claims: Vec<&'a str>,
+    pub claims: BTreeSet<&'a str>,
     pub grace_seconds: Option<i64>,
     pub restart: &'a str,
     pub host_users: bool,
@@ -76,7 +76,7 @@ fn containers<'a>(spec: &At<'a>, around: &Around<'a>, errors: &mut Errors) {
     if ordinary.is_empty() {
         ordinary.required("", errors);
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     let mut ports = Ports::default();
     for item in ordinary.items() {
         container::ordinary(&item, around, &mut seen, errors);
@@ -100,8 +100,8 @@ fn containers<'a>(spec: &At<'a>, around: &Around<'a>, errors: &mut Errors) {
 }
 
 /// The claims of devices; gives their names.
-fn claims<'a>(list: &At<'a>, errors: &mut Errors) -> Vec<&'a str> {
-    let mut seen: Vec<&str> = Vec::new();
+fn claims<'a>(list: &At<'a>, errors: &mut Errors) -> BTreeSet<&'a str> {
+    let mut seen = HashSet::new();
     for claim in list.items() {
         let (name, by_name, by_template) = (claim.get("name"), claim.get("resourceClaimName"), claim.get("resourceClaimTemplateName"));
         if name.need(errors) {
@@ -119,7 +119,7 @@ fn claims<'a>(list: &At<'a>, errors: &mut Errors) -> Vec<&'a str> {
             reference.named(names::dns1123_subdomain, errors);
         }
     }
-    seen
+    seen.into_iter().collect()
 }
 
 /// In the host's network a container's port is the host's. A template may leave that for the Pod to say.
@@ -220,7 +220,6 @@ const UNDERSCORED: &str = "a lowercase RFC 1123 subdomain must consist of lower 
 /// The rule of search paths: a subdomain whose labels may have underscores where dashes may be, and one before them.
 fn underscored(name: &str) -> Vec<String> {
     let labels: Vec<_> = name.split('.').map(|label| label.strip_prefix('_').unwrap_or(label).replace('_', "-")).collect();
-    let too_long = (name.len() > names::DNS_SUBDOMAIN_MAX).then(|| format!("must be no more than {} bytes", names::DNS_SUBDOMAIN_MAX));
     let is_misspelt = labels.iter().any(|label| !names::dns1123_subdomain(label).is_empty());
-    too_long.into_iter().chain(is_misspelt.then(|| UNDERSCORED.to_owned())).collect()
+    names::too_long(name, names::DNS_SUBDOMAIN_MAX).into_iter().chain(is_misspelt.then(|| UNDERSCORED.to_owned())).collect()
 }

@@ -63,7 +63,7 @@ fn user(user: &At<'_>, errors: &mut Errors) {
 /// How a container's devices are.
 fn devices(status: &At<'_>, errors: &mut Errors) {
     for allocated in status.get("allocatedResourcesStatus").items() {
-        let mut seen = Vec::new();
+        let mut seen = HashSet::new();
         for resource in allocated.get("resources").items() {
             resource.get("health").always_one_of(&["Healthy", "Unhealthy", "Unknown"], errors);
             resource.get("resourceID").unique(&mut seen, errors);
@@ -119,10 +119,10 @@ fn restarts_all(spec: &At<'_>) -> bool {
 }
 
 fn claims(statuses: &At<'_>, claims: &At<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let (known, mut seen) = (claims.texts("name"), HashSet::new());
     for status in statuses.items() {
         let name = status.get("name");
-        if !claims.items().any(|c| c.get("name").text() == name.text()) {
+        if !known.contains(name.text()) {
             name.invalid("must match the name of an entry in `spec.resourceClaims`", errors);
         }
         name.unique(&mut seen, errors);

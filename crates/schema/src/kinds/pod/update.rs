@@ -1,7 +1,5 @@
 //! What of a pod may change, and how.
 
-use std::collections::HashSet;
-
 use serde_json::Value;
 use tricorn_meta::json::text;
 
@@ -74,7 +72,7 @@ fn deadline(spec: &At<'_>, before: &At<'_>, errors: &mut Errors) -> bool {
 }
 
 fn gates(now: &At<'_>, then: &At<'_>, errors: &mut Errors) {
-    let known: HashSet<&str> = then.items().map(|g| g.get("name").text()).collect();
+    let known = then.texts("name");
     for name in now.items().map(|g| g.get("name")) {
         if !known.contains(name.text()) {
             name.forbidden(&format!("only deletion is allowed, but found new scheduling gate '{}'", name.text()), errors);

@@ -136,7 +136,7 @@ fn templates_count_their_changes() {
     let old = templates.made(&json!({}));
     for (change, expected) in [(json!({"metadata": {"labels": {"a": "b"}}}), 1), (json!({"template": {"spec": {"hostname": "h"}}}), 2)] {
         let mut new = laid(old.clone(), &change);
-        prepare_for_update("", "PodTemplate", &mut new, &old, None);
+        count_generation("", "PodTemplate", &mut new, &old, true);
         assert_eq!(new["metadata"]["generation"], expected, "{change}");
     }
 }

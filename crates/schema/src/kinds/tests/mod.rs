@@ -9,6 +9,7 @@ fn texts(errors: &[FieldError]) -> Vec<String> {
 mod cluster;
 mod extensions;
 mod guards;
+mod lengths;
 mod networks;
 mod pods;
 mod volumes;
@@ -257,9 +258,10 @@ fn generations_count_changes_of_what_is_wanted() {
     new["metadata"]["labels"] = json!({"a": "b"});
     new["status"] = json!({"replicas": 9});
     prepare_for_update("apps", "Deployment", &mut new, &old, None);
+    count_generation("apps", "Deployment", &mut new, &old, true);
     assert_eq!((&new["metadata"]["generation"], &new["status"]), (&json!(1), &json!({})));
     new["spec"]["replicas"] = json!(5);
-    prepare_for_update("apps", "Deployment", &mut new, &old, None);
+    count_generation("apps", "Deployment", &mut new, &old, true);
     assert_eq!(new["metadata"]["generation"], json!(2));
 }
 
@@ -269,7 +271,7 @@ fn some_metadata_is_wanted_too() {
         let of = Of::new(group, kind, true, json!({"spec": {}, "addressType": "IPv4"}));
         let old = of.made(&json!({}));
         let mut new = laid(old.clone(), &change);
-        prepare_for_update(group, kind, &mut new, &old, part);
+        count_generation(group, kind, &mut new, &old, part.is_none());
         new["metadata"]["generation"].as_i64().unwrap()
     };
     let note = |key: &str| json!({"metadata": {"annotations": {key: "x"}}});

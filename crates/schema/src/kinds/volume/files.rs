@@ -1,5 +1,7 @@
 //! Volumes that hold what the API server knows.
 
+use std::collections::HashSet;
+
 use tricorn_meta::{FieldError, names};
 
 use super::local_path;
@@ -57,7 +59,7 @@ fn downward(at: &At<'_>, errors: &mut Errors) {
 const SOURCES: [&str; 6] = ["secret", "configMap", "downwardAPI", "serviceAccountToken", "clusterTrustBundle", "podCertificate"];
 
 fn projected(at: &At<'_>, errors: &mut Errors) {
-    let mut paths: Vec<&str> = Vec::new();
+    let mut paths = HashSet::new();
     for source in at.get("sources").items() {
         for key in ["secret", "configMap"] {
             let inner = source.get(key);
@@ -90,14 +92,13 @@ fn projected(at: &At<'_>, errors: &mut Errors) {
 }
 
 /// No two sources may write the same file.
-fn once<'a>(volume: &At<'_>, path: &At<'a>, shown: &str, seen: &mut Vec<&'a str>, errors: &mut Errors) {
+fn once<'a>(volume: &At<'_>, path: &At<'a>, shown: &str, seen: &mut HashSet<&'a str>, errors: &mut Errors) {
     if path.is_empty() {
         return;
     }
-    if seen.contains(&path.text()) {
+    if !seen.insert(path.text()) {
         errors.push(FieldError::invalid(&volume.path, shown, "conflicting duplicate paths"));
     }
-    seen.push(path.text());
 }
 
 /// How long a token is good for: no less than it takes to renew it in peace.

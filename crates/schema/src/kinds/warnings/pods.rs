@@ -199,6 +199,9 @@ fn amounts_and_variables(container: &At<'_>, said: &mut Said) {
     }
 }
 
+/// A port is compared with so many of its number before it: with all, what is said would be the square of what was sent.
+const PORTS_COMPARED: usize = 8;
+
 /// One port: the address and the port of the host, and where it is.
 type Port<'a> = (&'a str, i64, FieldPath);
 
@@ -223,7 +226,9 @@ fn ports(spec: &At<'_>, said: &mut Said) {
             };
             tell(&port.path, &format!("{what} port definition with {other}"), said);
         }
-        others.push((address, host, port.path));
+        if others.len() < PORTS_COMPARED {
+            others.push((address, host, port.path));
+        }
     }
 }
 

@@ -1,0 +1,90 @@
+//! Objects in which every list is long. What is said of them must not grow faster than they do: a request of three megabytes would
+//! otherwise have the server write gigabytes.
+
+use super::*;
+use crate::{Kind, Node, catalog};
+
+/// How the items of a list differ from each other.
+#[derive(Clone, Copy, Debug)]
+enum Items {
+    Alike,
+    Distinct,
+    /// And nothing that one field names is what another names.
+    Strangers,
+}
+
+struct Maker {
+    length: usize,
+    /// No deeper than this.
+    levels: usize,
+    items: Items,
+    made: usize,
+}
+
+impl Maker {
+    /// A value for the place `index` of its list. Only the first item of a list has lists and maps itself, so that the size goes with the length.
+    fn value(&mut self, node: Node<'_>, index: usize, depth: usize) -> Option<Value> {
+        self.made += 1;
+        let mark = match self.items {
+            Items::Alike => 1,
+            Items::Distinct => index + 1,
+            Items::Strangers => self.made,
+        };
+        let is_rich = index == 0 && depth < self.levels;
+        Some(match (node.kind(), node.items(), node.additional()) {
+            (Kind::Array, Some(item), _) if is_rich => (0..self.length).filter_map(|index| self.value(item, index, depth + 1)).collect(),
+            (Kind::Object, _, Some(entry)) if is_rich => {
+                (0..self.length).filter_map(|index| Some((format!("n{}", index + 1), self.value(entry, index, depth + 1)?))).collect()
+            }
+            (Kind::Object, _, None) if depth < self.levels => {
+                // Of further items, only what is near the top.
+                let below = if index == 0 { depth + 1 } else { (depth + 1).max(self.levels - 1) };
+                let names = node.field_names().filter(|name| *name != "managedFields");
+                names.filter_map(|name| Some((name, self.value(node.field(name)?, index, below)?))).collect()
+            }
+            (Kind::String, ..) if node.format().is_none() => format!("n{mark}").into(),
+            (Kind::Integer | Kind::IntOrString, ..) => mark.into(),
+            (Kind::Quantity, ..) => mark.to_string().into(),
+            _ => return None,
+        })
+    }
+}
+
+/// Bytes of what is said of such an object, when it is made and when it takes the place of another, for each byte of it.
+fn said_for_each_byte(resource: &crate::Resource, items: Items, length: usize) -> f64 {
+    let (group, kind) = (resource.group.as_str(), resource.kind.as_str());
+    // Schemas hold schemas, without end.
+    let levels = if kind == "CustomResourceDefinition" { 7 } else { 12 };
+    let made = |items| {
+        let mut object = Maker { length, levels, items, made: 0 }.value(resource.schema().unwrap(), 0, 0).unwrap();
+        crate::defaults::default(group, kind, &mut object);
+        object
+    };
+    let (new, old) = (made(items), made(Items::Distinct));
+    let mut first = new.clone();
+    prepare_for_create(group, kind, &mut first);
+    let mut said = texts(&validate_create(group, kind, resource.namespaced, &first));
+    said.extend(warnings(group, kind, &first, None));
+    for part in [None, Some("status"), Some("resize"), Some("ephemeralcontainers")] {
+        if part.is_none_or(|part| resource.subresource(part).is_some()) {
+            let mut next = new.clone();
+            prepare_for_update(group, kind, &mut next, &old, part);
+            said.extend(texts(&update_errors(group, kind, &next, &old, part)));
+        }
+    }
+    said.iter().map(String::len).sum::<usize>() as f64 / new.to_string().len() as f64
+}
+
+#[test]
+fn what_is_said_of_long_lists_grows_no_faster_than_they_do() {
+    let mut wrong = Vec::new();
+    for resource in catalog().resources().filter(|resource| resource.has_verb("create") && resource.schema().is_some()) {
+        for items in [Items::Alike, Items::Distinct, Items::Strangers] {
+            let (short, long) = (said_for_each_byte(resource, items, 40), said_for_each_byte(resource, items, 160));
+            if long > short * 1.25 {
+                wrong.push(format!("{} {items:?}: {short:.1} bytes for each, and {long:.1} at four times the length", resource.kind));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
