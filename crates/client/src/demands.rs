@@ -1,9 +1,9 @@
 //! What a pod demands of a node: selectors, affinity and tolerations. The scheduler and the controllers that place pods
-//! themselves must agree on it.
+//! themselves must agree on it, and on what a Service demands of a pod.
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, Taint, Toleration};
+use k8s_openapi::api::core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, Service, Taint, Toleration};
 
 /// The labels of a node.
 pub fn node_labels(node: &Node) -> &BTreeMap<String, String> {
@@ -19,6 +19,12 @@ pub fn matches_demands(pod: &Pod, node: &Node) -> bool {
     let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
     let required = affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
     plain && required.is_none_or(|required| matches_selector(required, node))
+}
+
+/// The selector of a Service, if it takes the pod. Every Service of a namespace is asked about each pod, so nothing is copied.
+pub fn selector_taking<'a>(service: &'a Service, pod: &Pod) -> Option<&'a BTreeMap<String, String>> {
+    let wanted = service.spec.as_ref()?.selector.as_ref()?;
+    wanted.iter().all(|(key, value)| pod.metadata.labels.as_ref().and_then(|labels| labels.get(key)) == Some(value)).then_some(wanted)
 }
 
 fn matches_selector(selector: &NodeSelector, node: &Node) -> bool {

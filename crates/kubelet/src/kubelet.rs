@@ -1,8 +1,7 @@
 //! Starts all parts in order, and ends them in the opposite one.
 
-use std::collections::HashMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -76,7 +75,7 @@ impl Kubelet {
             services,
             machine,
         });
-        let pods: Pods = Arc::new(Mutex::new(HashMap::new()));
+        let pods = Pods::default();
         let server = server::Server::bind(context.clone(), pods.clone()).await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(server.run(stop.clone()));

@@ -1,7 +1,7 @@
 //! All pods of the node: follows the API's and the runtime's changes and hands them to the pods' workers.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::runtime::{WatchStreamExt, watcher};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tricorn_proto::cri;
@@ -29,7 +30,7 @@ pub type Pods = Arc<Mutex<HashMap<String, Arc<Handle>>>>;
 
 /// The node's pods as the API has them, for the server.
 pub fn list(pods: &Pods) -> Vec<Arc<Pod>> {
-    pods.lock().map(|pods| pods.values().map(|handle| handle.pod()).collect()).unwrap_or_default()
+    pods.lock().values().map(|handle| handle.pod()).collect()
 }
 
 /// A pod by namespace and name.
@@ -84,8 +85,7 @@ impl Manager {
     }
 
     async fn end(self) {
-        let handles: Vec<Arc<Handle>> =
-            self.pods.lock().map(|mut pods| pods.drain().map(|(_, handle)| handle).collect()).unwrap_or_default();
+        let handles: Vec<Arc<Handle>> = self.pods.lock().drain().map(|(_, handle)| handle).collect();
         if self.context.config.stop_pods_on_shutdown {
             handles.iter().for_each(|handle| handle.forget());
             let deadline = tokio::time::Instant::now() + STOP_LIMIT;
@@ -126,7 +126,7 @@ impl Manager {
     }
 
     fn with<T>(&self, access: impl FnOnce(&mut HashMap<String, Arc<Handle>>) -> T) -> T {
-        let mut pods = self.pods.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut pods = self.pods.lock();
         access(&mut pods)
     }
 
@@ -191,7 +191,7 @@ impl Manager {
         }
         self.with(|pods| pods.retain(|_, handle| !handle.finished()));
         let pods = self.pods.clone();
-        self.context.objects.forget(|uid| pods.lock().is_ok_and(|pods| pods.contains_key(uid)));
+        self.context.objects.forget(|uid| pods.lock().contains_key(uid));
         self.known = now.into_iter().map(|(id, (uid, state, _))| (id, (uid, state))).collect();
     }
 

@@ -2,7 +2,6 @@
 //! container can be started again while no server answers.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
@@ -10,6 +9,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount};
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
 use kube::api::PostParams;
+use parking_lot::Mutex;
 
 use crate::pod::spec;
 use crate::volumes::payload::Objects;
@@ -59,14 +59,14 @@ impl ApiObjects {
     /// Forgets what only pods have used that are gone.
     pub fn forget(&self, is_there: impl Fn(&str) -> bool) {
         fn sweep<T>(cache: &Cache<T>, is_there: &impl Fn(&str) -> bool) {
-            locked(cache).retain(|_, kept| {
+            cache.lock().retain(|_, kept| {
                 kept.users.retain(|uid| is_there(uid));
                 !kept.users.is_empty()
             });
         }
         sweep(&self.config_maps, &is_there);
         sweep(&self.secrets, &is_there);
-        locked(&self.tokens).retain(|(uid, ..), _| is_there(uid));
+        self.tokens.lock().retain(|(uid, ..), _| is_there(uid));
     }
 
     async fn cached<T>(&self, cache: &Cache<T>, pod: &Pod, name: &str) -> Result<Option<T>, String>
@@ -78,11 +78,11 @@ impl ApiObjects {
     {
         let namespace = spec::namespace(pod);
         let key = (namespace.to_owned(), name.to_owned());
-        if let Some(kept) = locked(cache).get_mut(&key).filter(|kept| kept.object.is_some() && kept.asked.elapsed() < FRESH) {
+        if let Some(kept) = cache.lock().get_mut(&key).filter(|kept| kept.object.is_some() && kept.asked.elapsed() < FRESH) {
             return Ok(kept.for_pod(pod));
         }
         let answer = Api::<T>::namespaced(self.client.clone(), namespace).get_opt(name).await;
-        let mut cache = locked(cache);
+        let mut cache = cache.lock();
         match answer {
             Ok(object) => {
                 let users = cache.remove(&key).map(|before| before.users).unwrap_or_default();
@@ -94,10 +94,6 @@ impl ApiObjects {
             }
         }
     }
-}
-
-fn locked<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Whether the API could not answer, as opposed to having said no.
@@ -125,7 +121,7 @@ impl Objects for ApiObjects {
     async fn token(&self, pod: &Pod, audience: Option<&str>, seconds: i64) -> Result<String, String> {
         let key = (spec::uid(pod).to_owned(), audience.unwrap_or_default().to_owned(), seconds);
         let now = Timestamp::now();
-        if let Some(token) = locked(&self.tokens).get(&key).filter(|token| !stale(token, now)) {
+        if let Some(token) = self.tokens.lock().get(&key).filter(|token| !stale(token, now)) {
             return Ok(token.text.clone());
         }
         let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.clone()).unwrap_or_else(|| "default".into());
@@ -147,14 +143,14 @@ impl Objects for ApiObjects {
             Ok(answer) => answer,
             // The old one is in the pod's volume anyway, and is replaced there when the API is back.
             Err(error) => {
-                let old = locked(&self.tokens).get(&key).filter(|_| is_away(&error)).map(|token| token.text.clone());
+                let old = self.tokens.lock().get(&key).filter(|_| is_away(&error)).map(|token| token.text.clone());
                 return old.ok_or_else(|| format!("failed to fetch token of service account {}/{account}: {error}", spec::namespace(pod)));
             }
         };
         let status = answer.status.ok_or_else(|| "the token request was answered without a token".to_owned())?;
         let text = status.token.unwrap_or_default();
         let token = Token { text: text.clone(), made: now, expires: status.expiration_timestamp.map_or(now, |time| time.0) };
-        locked(&self.tokens).insert(key, token);
+        self.tokens.lock().insert(key, token);
         Ok(text)
     }
 }
@@ -186,7 +182,7 @@ mod tests {
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}})).unwrap();
         let served = async |answer: u16| {
             code.store(answer, Ordering::Relaxed);
-            locked(&objects.config_maps).values_mut().for_each(|kept| kept.asked -= FRESH);
+            objects.config_maps.lock().values_mut().for_each(|kept| kept.asked -= FRESH);
             (objects.config_map(&pod, "c").await.is_ok_and(|found| found.is_some()), objects.token(&pod, None, 600).await.is_ok())
         };
         assert_eq!(served(500).await, (false, false), "nothing is known yet");

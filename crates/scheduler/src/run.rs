@@ -422,8 +422,7 @@ impl Siblings {
     fn selector(&self, pod: &PodInfo) -> Option<Selector> {
         let mut all: Vec<Expression> = Vec::new();
         for service in self.services.in_namespace(pod.namespace()) {
-            let Some(labels) = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else { continue };
-            if labels.iter().all(|(key, value)| pod.labels().get(key) == Some(value)) {
+            if let Some(labels) = tricorn_client::demands::selector_taking(&service, &pod.pod) {
                 all.extend(labels.clone().into_iter().collect::<Selector>());
             }
         }

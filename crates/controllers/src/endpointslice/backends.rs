@@ -5,6 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
+use tricorn_client::demands::selector_taking;
 use tricorn_client::{Change, Key, Queue, Shared};
 
 use crate::pods;
@@ -41,12 +42,6 @@ pub(super) fn is_selecting(service: &Service) -> bool {
     selects && !external && service.metadata.deletion_timestamp.is_none()
 }
 
-/// Whether the Service's selector takes the pod. Every Service of a namespace is asked about each pod that changes, so nothing is copied.
-fn selects(service: &Service, pod: &Pod) -> bool {
-    let wanted = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    wanted.is_some_and(|wanted| wanted.iter().all(|(key, value)| pod.labels().get(key) == Some(value)))
-}
-
 /// Whether the Service has no virtual address.
 pub(super) fn is_headless(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
@@ -56,7 +51,7 @@ pub(super) fn is_headless(service: &Service) -> bool {
 pub(super) fn backends(service: &Service, candidates: &[Arc<Pod>]) -> Vec<Backend> {
     let spec = service.spec.clone().unwrap_or_default();
     let unready_too = spec.publish_not_ready_addresses.unwrap_or(false);
-    let selected = candidates.iter().filter(|pod| selects(service, pod) && !pods::is_terminal(pod));
+    let selected = candidates.iter().filter(|pod| selector_taking(service, pod).is_some() && !pods::is_terminal(pod));
     let with_address = selected.filter_map(|pod| Some((pod, address(pod)?)));
     let backend = |(pod, address): (&Arc<Pod>, String)| {
         let serving = pods::is_ready(pod);
@@ -128,7 +123,7 @@ pub(super) fn follow_pods(pods: &Shared<Pod>, services: &Shared<Service>, queue:
         }
         let namespace = pod.namespace().unwrap_or_default();
         for service in services.in_namespace(&namespace) {
-            if is_selecting(&service) && change.old().into_iter().chain([pod]).any(|pod| selects(&service, pod)) {
+            if is_selecting(&service) && change.old().into_iter().chain([pod]).any(|pod| selector_taking(&service, pod).is_some()) {
                 queue.add(Key::of(service.as_ref()));
             }
         }

@@ -2,13 +2,14 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
@@ -90,7 +91,7 @@ impl Handle {
 
     /// A container of the pod has ended, or one of its sandboxes.
     pub fn ended(&self, id: &str) {
-        self.ended.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned(), Instant::now());
+        self.ended.lock().insert(id.to_owned(), Instant::now());
         self.wake.notify_one();
     }
 
@@ -285,7 +286,7 @@ impl Worker {
 
     /// Whether a container is still listed as running whose end was told of.
     fn is_behind(&self, now: Instant) -> bool {
-        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ended = self.ended.lock();
         let running = |id: &String| self.observed.containers.iter().any(|instance| instance.id == *id && instance.running());
         // What was told after the runtime was looked at is not known to be there yet.
         ended.retain(|id, told| now.duration_since(*told) < LAG_LIMIT && (*told > self.looked || running(id)));
