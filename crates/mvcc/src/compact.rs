@@ -7,8 +7,10 @@ use crate::record::{LogRow, Revision, log_key, old_key, read_i64, split_log_key}
 use crate::table::{Table, View};
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Where the walk stands.
+/// Where the walk stands: the key of a log row, and [`CLEAR`] or nothing.
 const SWEPT: &[u8] = b"swept";
+/// Says that no log row is left before that one.
+const CLEAR: u8 = 1;
 
 /// The last log row that a sweep has dealt with.
 pub(crate) fn swept(view: &dyn View) -> Result<Revision> {
@@ -25,6 +27,7 @@ impl Pending<'_> {
     pub fn sweep(&mut self, rows: usize) -> Result<bool> {
         let compacted = counter(&*self, COMPACTED, -1)?;
         let from = swept(&*self)?;
+        let is_clear = self.get(Table::META, SWEPT)?.is_some_and(|row| row.strip_prefix(&log_key(from)) == Some(&[CLEAR]));
         if from.main > compacted || compacted <= 0 {
             return Ok(true);
         }
@@ -34,8 +37,9 @@ impl Pending<'_> {
         let mut done = true;
         {
             // The row stopped at is looked at again: its deletes may be repeated. Tombstones at the last compaction's own revision go
-            // only now, those too that a sweep had passed when this compaction came.
-            let start = if from.main < compacted { Revision { sub: 0, ..from } } else { from };
+            // only now, those too that a sweep had passed when this compaction came. But only once is a revision begun anew: to find the
+            // first row that is left of it, an engine goes through all that are gone.
+            let start = if from.main < compacted && !is_clear { Revision { sub: 0, ..from } } else { from };
             let mut cursor = self.scan(Table::LOG, &log_key(start), Some(&end))?;
             let mut seen = 0;
             while let Some((key, row)) = cursor.row() {
@@ -63,8 +67,10 @@ impl Pending<'_> {
         }
         let at = if done { Revision { main: compacted, sub: 0 } } else { last };
         if at != from || !done {
-            let mut row = BytesMut::with_capacity(12);
-            row.put_slice(&log_key(at));
+            let mut row = BytesMut::from(&log_key(at)[..]);
+            if at.main < compacted {
+                row.put_u8(CLEAR);
+            }
             self.put(Table::META, Bytes::from_static(SWEPT), row.freeze());
         }
         Ok(done)

@@ -1,11 +1,12 @@
 //! What happened: events read back from the log, for watchers that begin in the past or fell behind.
 
 use crate::read::Reader;
-use crate::record::{LogRow, Record, Revision, log_key, old_key, shared_key_value, split_log_key};
+use crate::record::{LogRow, Record, Revision, log_key, old_key, old_prefix, shared_key_value, split_log_key, split_old_key};
 use crate::span::Span;
 use crate::table::Table;
 use crate::{Error, Result};
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use tricorn_proto::mvccpb::event::EventType;
 use tricorn_proto::mvccpb::{Event, KeyValue};
 
@@ -35,6 +36,16 @@ pub struct History {
     pub next: i64,
 }
 
+impl History {
+    /// The next event.
+    fn push(&mut self, revision: Revision, event: Event) {
+        match self.revisions.last_mut() {
+            Some((main, events)) if *main == revision.main => events.push(event),
+            _ => self.revisions.push((revision.main, vec![event])),
+        }
+    }
+}
+
 impl Reader<'_> {
     /// The events of `spans` keys from revision `from` on, up to the newest.
     pub fn history(&self, from: i64, span: Span<'_>, limits: HistoryLimits) -> Result<History> {
@@ -56,14 +67,47 @@ impl Reader<'_> {
             if span.contains(row.key) {
                 let event = self.event(revision, &row, limits.previous)?;
                 bytes += row.key.len() + [&event.kv, &event.prev_kv].into_iter().flatten().map(|kv| kv.value.len()).sum::<usize>();
-                match found.revisions.last_mut() {
-                    Some((main, events)) if *main == revision.main => events.push(event),
-                    _ => found.revisions.push((revision.main, vec![event])),
-                }
+                found.push(revision, event);
             }
             cursor.advance()?;
         }
         Ok(found)
+    }
+
+    /// All of the same at once, for a span that has seen few changes: they are found by its keys, however many other keys have changed. None if
+    /// it has more versions, of any age, than `limits` allow, or if `from` is not behind the compacted revision, of which only the log knows all.
+    pub fn history_of_few(&self, from: i64, span: Span<'_>, limits: HistoryLimits) -> Result<Option<History>> {
+        let Some(versions) = (if from > self.compacted { self.versions(span, limits)? } else { None }) else { return Ok(None) };
+        let mut found = History { revisions: Vec::new(), next: self.revision + 1 };
+        for revision in versions.range(Revision { main: from, sub: 0 }..) {
+            let row = self.view.get(Table::LOG, &log_key(*revision))?;
+            let row = row.ok_or_else(|| Error::State(format!("revision {}.{} is not in the log", revision.main, revision.sub)))?;
+            found.push(*revision, self.event(*revision, &LogRow::decode(&row)?, limits.previous)?);
+        }
+        Ok(Some(found))
+    }
+
+    /// When the keys of a span were written or deleted, unless that takes more reading than `limits` allow.
+    fn versions(&self, span: Span<'_>, limits: HistoryLimits) -> Result<Option<BTreeSet<Revision>>> {
+        let end = match span {
+            Span::One(key) => Some([key, &[0]].concat()),
+            Span::Until(start, end) => Some(end.max(start).to_vec()),
+            Span::From(_) => None,
+        };
+        let (mut versions, mut bytes) = (BTreeSet::new(), 0);
+        let (old_start, old_end) = (old_prefix(span.start()), end.as_deref().map(old_prefix));
+        for (table, start, end) in [(Table::CURRENT, span.start(), end), (Table::OLD, &old_start[..], old_end)] {
+            let mut cursor = self.view.scan(table, start, end.as_deref())?;
+            while let Some((key, row)) = cursor.row() {
+                versions.insert(if table == Table::OLD { split_old_key(key)?.1 } else { Record::decode(row)?.modified });
+                bytes += key.len() + row.len();
+                if versions.len() > limits.rows || bytes > limits.bytes {
+                    return Ok(None);
+                }
+                cursor.advance()?;
+            }
+        }
+        Ok(Some(versions))
     }
 
     fn event(&self, revision: Revision, row: &LogRow<'_>, previous: bool) -> Result<Event> {

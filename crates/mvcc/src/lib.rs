@@ -10,6 +10,7 @@
 mod auth;
 mod check;
 mod compact;
+mod counts;
 mod encoded;
 mod error;
 mod hash;
@@ -31,6 +32,7 @@ mod write;
 
 pub use auth::{Access, AuthState, Rights, RightsCache, TokenChange};
 pub use check::{Limits, check_command, check_range, is_read_only, is_serializable};
+pub use counts::Counts;
 pub use error::{Code, Error, Result};
 pub use hash::KvHash;
 pub use history::{History, HistoryLimits};

@@ -25,6 +25,9 @@ const HELD_BYTES: usize = 32 << 20;
 /// Bytes of others that are stored together.
 const PART_BYTES: usize = 4 << 20;
 
+/// Rows of a run that make way for one more, at most.
+const MOVED_ROWS: usize = 32;
+
 /// What becomes of a row.
 enum Row {
     Gone,
@@ -55,7 +58,8 @@ fn counter(number: i64) -> Bytes {
 /// What has changed in one table, by key.
 enum Rows {
     Tree(BTreeMap<Bytes, Row>),
-    /// For a table whose rows come in the order of their keys: the next one is put behind the others, without a search.
+    /// As long as rows are few or come in the order of their keys, as those of the log and of a deleted range do: the next one is put behind
+    /// the others, without a search.
     Run(Vec<(Bytes, Row)>),
 }
 
@@ -71,10 +75,6 @@ fn place(run: &[(Bytes, Row)], key: &[u8]) -> Result<usize, usize> {
 }
 
 impl Rows {
-    fn of(table: Table) -> Self {
-        if table == Table::LOG { Self::Run(Vec::new()) } else { Self::Tree(BTreeMap::new()) }
-    }
-
     fn len(&self) -> usize {
         match self {
             Self::Tree(rows) => rows.len(),
@@ -96,7 +96,8 @@ impl Rows {
             }
             Self::Run(rows) => match place(rows, &key) {
                 Ok(at) => rows[at].1 = row,
-                Err(at) => rows.insert(at, (key, row)),
+                Err(at) if rows.len() - at <= MOVED_ROWS => rows.insert(at, (key, row)),
+                Err(_) => *self = Self::Tree(rows.drain(..).chain([(key, row)]).collect()),
             },
         }
     }
@@ -137,7 +138,7 @@ impl<'v> Pending<'v> {
     /// Nothing changed yet.
     #[must_use]
     pub fn new(base: &'v dyn View) -> Self {
-        Self { base, rows: Table::ALL.map(Rows::of), bytes: 0, held: 0, most_held: HELD_BYTES }
+        Self { base, rows: Table::ALL.map(|_| Rows::Run(Vec::new())), bytes: 0, held: 0, most_held: HELD_BYTES }
     }
 
     /// Holds no more than so many bytes of superseded records in memory.

@@ -1,7 +1,8 @@
 //! Reads: the latest records are one scan; an older revision is that scan merged with what has been superseded since.
 
+use crate::counts::{Counts, Then};
 use crate::ordered::HELD_BYTES;
-use crate::record::{Record, Revision, old_key, old_prefix, read_i64, shared_key_value, split_old_key};
+use crate::record::{Record, Revision, behind_old, old_key, old_prefix, read_i64, shared_key_value, split_old_key};
 use crate::span::Span;
 use crate::table::{Table, View};
 use crate::{Error, Result};
@@ -51,6 +52,7 @@ pub struct Reader<'v> {
     pub(crate) compacted: i64,
     /// Bytes of rows that are held while they are sorted.
     pub(crate) held: usize,
+    pub(crate) counts: Option<&'v Counts>,
 }
 
 pub(crate) fn counter(view: &dyn View, name: &[u8], unset: i64) -> Result<i64> {
@@ -67,7 +69,7 @@ pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
 
 impl<'v> Reader<'v> {
     pub(crate) fn new(view: &'v dyn View, revision: i64, compacted: i64) -> Self {
-        Self { view, revision, compacted, held: HELD_BYTES }
+        Self { view, revision, compacted, held: HELD_BYTES, counts: None }
     }
 
     /// Reads the counters that belong to `view`.
@@ -178,13 +180,11 @@ impl<'v> Reader<'v> {
                     }
                 }
             }
-            if order.is_ge() {
-                let row = groups.take(at)?;
-                if let (false, Some((key, row))) = (shown, row)
-                    && visit(&key, Record::decode(&row)?)?.is_break()
-                {
-                    return Ok(());
-                }
+            if order.is_ge()
+                && let Some((key, row)) = groups.take((!shown).then_some(at))?
+                && visit(&key, Record::decode(&row)?)?.is_break()
+            {
+                return Ok(());
             }
             if order.is_le() {
                 current.advance()?;
@@ -242,23 +242,18 @@ impl<'v> Reader<'v> {
     /// The first keys of a Range without an order or filters of its own: no more than its limit, and none behind the one with which they
     /// have `bytes`. `more` says whether that left any out. All keys are counted, unless it was their bytes that ended the page.
     pub fn page(&self, request: &RangeRequest, bytes: usize) -> Result<RangeResponse> {
-        let at = self.resolve(request.revision)?;
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let limit = if request.count_only { 0 } else { limit };
-        let (mut kvs, mut taken, mut count, mut more) = (Vec::new(), 0, 0, false);
-        self.visit(Span::new(&request.key, &request.range_end), at, &mut |key, record| {
-            if kvs.len() >= limit {
+        let (mut kvs, mut taken, mut more) = (Vec::new(), 0, false);
+        let count = self.count(request, |key, record| {
+            if kvs.len() >= limit || taken >= bytes {
                 more = !request.count_only;
-            } else if taken >= bytes {
-                more = true;
-                return Ok(ControlFlow::Break(()));
-            } else {
-                let next = record.to_key_value(Bytes::copy_from_slice(key), request.keys_only);
-                taken += weight(&next.key, &next.value);
-                kvs.push(next);
+                return Ok(if kvs.len() >= limit { Then::Count } else { Then::Stop });
             }
-            count += 1;
-            Ok(ControlFlow::Continue(()))
+            let next = record.to_key_value(Bytes::copy_from_slice(key), request.keys_only);
+            taken += weight(&next.key, &next.value);
+            kvs.push(next);
+            Ok(Then::Next)
         })?;
         Ok(RangeResponse { header: header(self.revision), kvs, more, count })
     }
@@ -266,18 +261,19 @@ impl<'v> Reader<'v> {
     /// Shows what a Range wants, in the order of the keys and no more of it than its plan needs. The answer has everything else.
     pub(crate) fn find(&self, plan: &Plan<'_>, mut show: impl FnMut(&[u8], Record<'_>) -> Result<()>) -> Result<RangeResponse> {
         let request = plan.request;
-        let at = self.resolve(request.revision)?;
-        let mut count: i64 = 0;
         let mut matching: usize = 0;
-        self.visit(Span::new(&request.key, &request.range_end), at, &mut |key, record| {
-            count += 1;
-            if !request.count_only && plan.keep(&record) {
-                matching += 1;
-                if matching <= plan.reach {
-                    show(key, record)?;
-                }
+        let count = self.count(request, |key, record| {
+            if request.count_only {
+                return Ok(Then::Count);
             }
-            Ok(ControlFlow::Continue(()))
+            if plan.keep(&record) {
+                matching += 1;
+                if matching > plan.reach {
+                    return Ok(Then::Count);
+                }
+                show(key, record)?;
+            }
+            Ok(Then::Next)
         })?;
         Ok(RangeResponse { header: header(self.revision), kvs: Vec::new(), more: matching > plan.limit, count })
     }
@@ -379,21 +375,16 @@ impl<'a> OldGroups<'a> {
         Ok(())
     }
 
-    /// The key's record as of `at`, unless it was not there; goes to the next key.
-    fn take(&mut self, at: i64) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
+    /// The key's record as of `at`, if that is wanted and it was there; goes to the next key. Its other versions, which may be thousands, are not read.
+    fn take(&mut self, at: Option<i64>) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
         let Some(key) = self.key.take() else { return Ok(None) };
-        let prefix = old_prefix(&key);
+        let behind = behind_old(&key);
         let mut found = None;
-        let mut decided = false;
-        while let Some((old, row)) = self.cursor.row()
-            && let Some(revision) = old.strip_prefix(&prefix[..])
-        {
-            if !decided && !read_i64(revision, "history")? <= at {
-                decided = true;
-                found = (!row.is_empty()).then(|| row.to_vec());
-            }
-            self.cursor.advance()?;
+        if let Some(at) = at {
+            self.cursor.skip_to(&old_key(&key, Revision { main: at, sub: u32::MAX }))?;
+            found = self.cursor.row().filter(|(old, row)| *old < &behind[..] && !row.is_empty()).map(|(_, row)| row.to_vec());
         }
+        self.cursor.skip_to(&behind)?;
         self.read_key()?;
         Ok(found.map(|row| (key, row)))
     }

@@ -98,6 +98,14 @@ pub(crate) fn old_prefix(key: &[u8]) -> Vec<u8> {
     out
 }
 
+/// What lies behind all OLD rows of `key`, and before those of the next.
+pub(crate) fn behind_old(key: &[u8]) -> Vec<u8> {
+    let mut out = old_prefix(key);
+    out.pop();
+    out.push(1);
+    out
+}
+
 /// The key of an OLD row. Revisions are inverted: a forward scan meets the newest first.
 pub(crate) fn old_key(key: &[u8], revision: Revision) -> Vec<u8> {
     let mut out = old_prefix(key);

@@ -57,4 +57,12 @@ pub trait Cursor {
     fn row(&self) -> Option<(&[u8], &[u8])>;
     /// Goes to the next row.
     fn advance(&mut self) -> Result<()>;
+
+    /// Goes on to the first row from `key` on; never back.
+    fn skip_to(&mut self, key: &[u8]) -> Result<()> {
+        while self.row().is_some_and(|(here, _)| here < key) {
+            self.advance()?;
+        }
+        Ok(())
+    }
 }

@@ -14,6 +14,11 @@ use tricorn_proto::mvccpb::{Event, KeyValue};
 
 /// Bytes of keys and values in the answer to a write: every member runs it, and holds the answer for a moment.
 const READ_BYTES: usize = 64 << 20;
+/// Bytes of a range that are read at once, to be deleted.
+const PART_BYTES: usize = 256 << 10;
+
+/// A key and its row.
+type Keyed = (Bytes, Bytes);
 
 /// Writes rows on top of what is pending.
 pub(crate) struct Writer<'p, 'v> {
@@ -105,37 +110,59 @@ impl<'p, 'v> Writer<'p, 'v> {
     }
 
     pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse> {
-        let mut keys = Vec::new();
-        let reader = self.reader();
-        reader.visit(Span::new(&request.key, &request.range_end), reader.revision, &mut |key, _| {
-            keys.push(Bytes::copy_from_slice(key));
-            Ok(ControlFlow::Continue(()))
-        })?;
-        let mut prev_kvs = Vec::new();
-        let deleted = i64::try_from(keys.len()).unwrap_or(i64::MAX);
-        for key in keys {
-            let gone = self.delete(key)?;
-            if request.prev_kv {
-                prev_kvs.extend(gone.and_then(|was| self.told(was)));
+        let (mut deleted, mut prev_kvs) = (0, Vec::new());
+        let mut start = Some(request.key.clone());
+        while let Some(key) = start {
+            let part;
+            (part, start) = self.first_rows(Span::new(&key, &request.range_end))?;
+            for (key, row) in part {
+                let was = self.remove(key, &row)?;
+                deleted += 1;
+                if request.prev_kv {
+                    prev_kvs.extend(self.told(was));
+                }
             }
         }
         Ok(DeleteRangeResponse { header: header(self.revision()), deleted, prev_kvs })
     }
 
+    /// The first keys of a span with their latest rows, and the key that comes next, if those are not all.
+    fn first_rows(&self, span: Span<'_>) -> Result<(Vec<Keyed>, Option<Bytes>)> {
+        let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
+        self.reader().visit(span, self.revision(), &mut |key, record| {
+            let key = Bytes::copy_from_slice(key);
+            if bytes >= PART_BYTES {
+                next = Some(key);
+                return Ok(ControlFlow::Break(()));
+            }
+            let row = record.encode();
+            bytes += key.len() + row.len();
+            rows.push((key, row));
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok((rows, next))
+    }
+
     /// Removes one key, if it is there.
-    pub fn delete(&mut self, key: Bytes) -> Result<Option<KeyValue>> {
-        let Some(before) = self.pending.get(Table::CURRENT, &key)? else { return Ok(None) };
-        let lease = Record::decode(&before)?.lease;
+    pub fn delete(&mut self, key: Bytes) -> Result<()> {
+        if let Some(row) = self.pending.get(Table::CURRENT, &key)? {
+            self.remove(key, &row)?;
+        }
+        Ok(())
+    }
+
+    /// Removes a key whose latest row is `before`, and says what it was.
+    fn remove(&mut self, key: Bytes, before: &Bytes) -> Result<KeyValue> {
+        let gone = shared_key_value(key.clone(), before)?;
         let revision = self.next();
-        self.detach(lease, &key);
-        let (previous, is_held) = self.supersede(&key, Some(&before))?;
+        self.detach(gone.lease, &key);
         self.bury(&key, revision);
+        let (previous, is_held) = self.supersede(&key, Some(before))?;
         self.log(revision, &key, previous, true);
         self.pending.delete(Table::CURRENT, key.clone());
-        let gone = shared_key_value(key.clone(), &before)?;
         let kv = KeyValue { key, mod_revision: revision.main, ..KeyValue::default() };
         self.publish(EventType::Delete, kv, is_held.then(|| gone.clone()));
-        Ok(Some(gone))
+        Ok(gone)
     }
 
     /// Leaves a tombstone.

@@ -24,7 +24,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tricorn_mvcc::{Access, AuthState, LeaseChange, Machine, Pending, Place, Reader, RightsCache, Table, TokenChange, View};
+use tricorn_mvcc::{Access, AuthState, Counts, LeaseChange, Machine, Pending, Place, Reader, RightsCache, Table, TokenChange, View};
 use tricorn_proto::etcdserverpb::{AlarmMember, RangeRequest, RangeResponse};
 use tricorn_proto::peer;
 use tricorn_proto::peer::answer::Reply;
@@ -65,6 +65,7 @@ pub(crate) struct State {
     /// The auth revision, doubled, and one more while authentication is on.
     auth: AtomicU64,
     rights: Mutex<RightsCache>,
+    counts: Counts,
     /// What watches over space, as the state machine has it.
     room: ArcSwap<Room>,
     /// See [`State::size`].
@@ -157,6 +158,7 @@ impl State {
             tokens,
             auth: AtomicU64::new(packed(machine.auth())),
             rights: Mutex::default(),
+            counts: Counts::default(),
             room: ArcSwap::from_pointee(Room::of(&machine)),
             size: AtomicU64::new(u64::MAX),
             counters,
@@ -206,7 +208,7 @@ impl State {
     ) -> Result<T> {
         let engine = self.engine();
         let view = engine.view().map_err(|error| Error::disk("read the state", &error))?;
-        let reader = Reader::open(view.as_ref())?;
+        let reader = Reader::open(view.as_ref())?.counting(&self.counts);
         let auth = if caller.is_some() { reader.auth_state()? } else { AuthState::default() };
         let access = if auth.enabled { Access::of(caller, auth, view.as_ref(), &mut self.rights.lock())? } else { Access::unlimited() };
         Ok(ask(&reader, &access)?)

@@ -14,6 +14,12 @@ use tricorn_mvcc::{History, HistoryLimits};
 use tricorn_proto::mvccpb::Event;
 use tricorn_proto::mvccpb::event::EventType;
 
+/// Who is so many revisions behind asks for the versions of its keys before it goes through the log: after a failover thousands of watches come
+/// back with revisions that are old because their keys are quiet.
+const FAR_BEHIND: i64 = 256;
+/// Versions that are looked at before that is given up.
+const FEW_VERSIONS: usize = 1024;
+
 /// What to watch.
 #[derive(Debug, Clone, Default)]
 pub struct WatchOptions {
@@ -67,6 +73,8 @@ pub struct Watcher {
     /// A revision whose events are being read from history, since too much has changed for the feed to say what was before. That goes on while
     /// nobody waits for the next message.
     whole: Option<(i64, JoinHandle<Result<Events>>)>,
+    /// Its keys have had too many versions for history to be found by them.
+    is_wide: bool,
     ended: bool,
 }
 
@@ -87,7 +95,7 @@ impl WatchHandle {
 impl Watcher {
     pub(crate) fn new(hub: Arc<Hub>, state: Arc<State>, options: WatchOptions) -> Self {
         let feed = hub.add(options.key.clone(), options.range_end.clone(), options.start_revision);
-        Self { hub, state, feed, options, ready: VecDeque::new(), whole: None, ended: false }
+        Self { hub, state, feed, options, ready: VecDeque::new(), whole: None, is_wide: false, ended: false }
     }
 
     /// A handle for requests beside the messages.
@@ -176,9 +184,17 @@ impl Watcher {
         }
         let (state, feed) = (self.state.clone(), self.feed.clone());
         let limits = HistoryLimits { previous: self.options.prev_kv, ..HistoryLimits::default() };
-        let read = host::blocking(move || read_history(&state, &feed, from, limits)).await;
-        match read {
-            Ok(Ok(history)) => {
+        let by_keys = !self.is_wide && state.applied.borrow().revision - from >= FAR_BEHIND;
+        let read = host::blocking(move || {
+            if by_keys {
+                state.read(|reader| reader.history_of_few(from, feed.span(), HistoryLimits { rows: FEW_VERSIONS, ..limits }))
+            } else {
+                read_history(&state, &feed, from, limits).map(Some)
+            }
+        });
+        match read.await {
+            Ok(Ok(None)) => self.is_wide = true,
+            Ok(Ok(Some(history))) => {
                 for (revision, events) in history.revisions {
                     let events = Events::from(events);
                     if let Some(events) = self.wanted(&events) {
@@ -284,6 +300,25 @@ mod tests {
         let mut watch = store.watch(WatchOptions { key: "k".into(), start_revision: 2, ..WatchOptions::default() });
         let Some(WatchMessage::Canceled { compact_revision, .. }) = watch.next().await else { panic!("it has begun") };
         assert_eq!(compact_revision, 3);
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn who_is_far_behind_is_told_all_whether_its_keys_were_quiet_or_not() {
+        let store = alone().await;
+        let put = |key: &'static str| store.put(PutRequest { key: key.into(), ..PutRequest::default() }, None);
+        let last = FEW_VERSIONS as i64 + FAR_BEHIND;
+        for revision in 2..=last {
+            put(if revision % 100 == 0 { "quiet" } else { "busy" }).await.unwrap();
+        }
+        for (key, is_wide) in [("quiet", false), ("busy", true)] {
+            let mut watch = store.watch(WatchOptions { key: key.into(), start_revision: 150, ..WatchOptions::default() });
+            let now = put(key).await.unwrap().header.unwrap().revision;
+            for wanted in (150..=last).filter(|revision| (revision % 100 != 0) == is_wide).chain([now]) {
+                assert!(matches!(watch.next().await, Some(WatchMessage::Events { revision, .. }) if revision == wanted), "{wanted}");
+            }
+            assert_eq!(watch.is_wide, is_wide);
+        }
         store.shutdown().await.unwrap();
     }
 

@@ -142,6 +142,17 @@ fn compare(host: &Host, model: &Model) {
         }
     }
     replay(host, model);
+    by_keys(host, model);
+}
+
+/// What is found by the keys is what the log has.
+fn by_keys(host: &Host, model: &Model) {
+    let spans = [Span::One(b"a"), Span::One(b"cd"), Span::Until(b"ab", b"c"), Span::Until(b"c", b"b"), Span::From(b"b")];
+    for (from, span) in (1..=model.revision() + 1).zip(spans.into_iter().cycle()) {
+        let found = host.reader().history_of_few(from, span, HistoryLimits::default()).unwrap();
+        let logged = (from > model.compacted).then(|| host.reader().history(from, span, HistoryLimits::default()).unwrap());
+        assert_eq!(found.map(|all| (all.revisions, all.next)), logged.map(|all| (all.revisions, all.next)), "{span:?} from {from}");
+    }
 }
 
 /// History, read in small pieces, leads from the first readable revision to the present.
@@ -170,10 +181,13 @@ fn replay(host: &Host, model: &Model) {
     }
 }
 
-/// A change of a row with a short key, in a table of either kind: one is written in the order of its keys.
+/// Enough for rows that come in no order to be many.
+const KEYS: u8 = 100;
+
+/// A change of a row with a short key, in one of two tables.
 fn change() -> impl Strategy<Value = Change> {
     let table = prop::sample::select(vec![Table::CURRENT, Table::LOG]);
-    (table, 0..12_u8, prop::option::of(any::<u8>())).prop_map(|(table, key, value)| Change {
+    (table, 0..KEYS, prop::option::of(any::<u8>())).prop_map(|(table, key, value)| Change {
         table,
         key: Bytes::copy_from_slice(&[key]),
         value: value.map(|value| Bytes::copy_from_slice(&[value])),
@@ -195,10 +209,10 @@ proptest! {
 
     #[test]
     fn rows_are_seen_before_they_are_stored(
-        stored in prop::collection::vec(change(), 0..12),
-        written in prop::collection::vec(change(), 0..30),
-        start in 0..13_u8,
-        end in 0..13_u8,
+        stored in prop::collection::vec(change(), 0..100),
+        written in prop::collection::vec(change(), 0..250),
+        start in 0..=KEYS,
+        end in 0..=KEYS,
     ) {
         let mut rows = Rows::default();
         rows.take(stored);
@@ -213,7 +227,7 @@ proptest! {
         }
         for table in [Table::CURRENT, Table::LOG] {
             prop_assert_eq!(rows_between(&pending, table, start, end), rows_between(&after, table, start, end));
-            for key in 0..12 {
+            for key in 0..KEYS {
                 prop_assert_eq!(pending.get(table, &[key]).unwrap(), after.get(table, &[key]).unwrap());
             }
         }

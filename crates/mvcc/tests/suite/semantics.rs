@@ -1,8 +1,12 @@
 //! What etcd does, case by case.
 
-use crate::rows::{Host, bytes, database, delete, op, parts, put, range, txn};
+use crate::rows::{Host, Rows, bytes, database, delete, op, parts, put, range, txn};
+use bytes::Bytes;
 use prost::Message;
-use tricorn_mvcc::{Error, HistoryLimits, LeaseChange, Limits, Machine, Pending, Place, Reader, Span, Table, check_command, check_range};
+use std::cell::RefCell;
+use tricorn_mvcc::{
+    Cursor, Error, HistoryLimits, LeaseChange, Limits, Machine, Pending, Place, Reader, Span, Table, View, check_command, check_range,
+};
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use tricorn_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -240,14 +244,14 @@ fn goes_at_once_and_is_not_held(op: Op) {
         }
     }
     let command = Command { op: Some(op), ..Command::default() };
-    let run = |rows: &crate::rows::Rows| {
+    let run = |rows: &Rows| {
         let mut pending = Pending::new(rows).holding(3 << 20);
         let applied = Machine::load(rows).unwrap().apply(&mut pending, &command, Place { term: 1, index: 7 });
         let known = |event: &Event| event.prev_kv.is_some();
         assert_eq!(applied.events.iter().map(known).collect::<Vec<_>>(), [&[true][..], &[false; 9]].concat());
         parts(pending)
     };
-    let seen = |rows: &crate::rows::Rows| {
+    let seen = |rows: &Rows| {
         let reader = Reader::open(rows).unwrap();
         let history = reader.history(2, Span::From(b"\0"), HistoryLimits { rows: 100, bytes: usize::MAX, previous: true }).unwrap();
         let ranges = [0, 7].map(|revision| reader.range(&RangeRequest { revision, ..range("k", "l") }).unwrap());
@@ -469,6 +473,51 @@ fn a_compaction_that_overtakes_a_sweep_has_its_rows_given_back_too() {
     host.apply(compact(7)).answer.unwrap();
     while !host.sweep(6) {}
     assert_eq!([Table::OLD, Table::LOG].map(|table| host.rows.count(table)), [0, 1]);
+}
+
+/// An engine that looks for the first row from a key on goes through all that have been deleted there.
+#[test]
+fn a_sweep_does_not_go_back_to_what_it_has_dropped() {
+    struct Seen<'a>(&'a Rows, RefCell<Vec<Vec<u8>>>);
+    impl View for Seen<'_> {
+        fn get(&self, table: Table, key: &[u8]) -> tricorn_mvcc::Result<Option<Bytes>> {
+            self.0.get(table, key)
+        }
+
+        fn scan<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> tricorn_mvcc::Result<Box<dyn Cursor + 'a>> {
+            self.1.borrow_mut().push(start.to_vec());
+            self.0.scan(table, start, end)
+        }
+    }
+
+    let mut host = Host::new();
+    (0..50).for_each(|n| drop(host.put(&format!("k{n}"), "")));
+    host.delete("k", "l");
+    let last = host.put("a", "").revision;
+    host.apply(compact(last)).answer.unwrap();
+    let seen = Seen(&host.rows, RefCell::default());
+    let mut pending = Pending::new(&seen);
+    while !pending.sweep(5).unwrap() {}
+    let changes = parts(pending).concat();
+    assert!(seen.1.take().is_sorted_by(|one, next| one < next));
+    host.rows.take(changes);
+    assert_eq!([Table::OLD, Table::LOG].map(|table| host.rows.count(table)), [0, 1]);
+}
+
+#[test]
+fn history_is_found_by_keys_as_long_as_they_have_few_versions() {
+    let mut host = Host::new();
+    for key in ["a", "b", "a\0", "a", "b", "b"] {
+        host.put(key, "12345");
+    }
+    let found = |span, rows, bytes| {
+        let history = host.reader().history_of_few(3, span, HistoryLimits { rows, bytes, previous: false }).unwrap();
+        history.map(|history| history.revisions.iter().map(|(revision, _)| *revision).collect::<Vec<_>>())
+    };
+    assert_eq!(found(Span::One(b"a"), 2, 1000), Some(vec![5]));
+    assert_eq!(found(Span::Until(b"a", b"b"), 3, 1000), Some(vec![4, 5]));
+    assert_eq!(found(Span::One(b"b"), 2, 1000), None);
+    assert_eq!(found(Span::One(b"a"), 2, 50), None);
 }
 
 /// Some versions of etcd keep it and others do not, and all of them leave it out.

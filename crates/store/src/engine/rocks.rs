@@ -43,12 +43,18 @@ const PAST_RUNS: i32 = 16;
 /// room back then. To merge whenever much was forgotten would copy the rest again and again for as long as more is being forgotten.
 const PAST_SECONDS: u64 = 24 * 60 * 60;
 
+/// A file with so many deletions in a row is merged at once: until then, every range there goes through them and through what they hide.
+const MASS_DELETION: usize = 8192;
+
 /// The blocks of a file that has been merged into others leave the cache with it. Left to age out, they would fill all of the cache on any
 /// member that is written to, however little it holds. The number says how long RocksDB looks for them: to the end.
 const UNCACHE: &str = "uncache_aggressiveness=10000";
 
 /// Bytes of a table that go to the disk at once. A sync of the log waits for all that the disk has been given.
 const BURST_BYTES: u64 = 256 << 10;
+
+/// So many rows are walked past sooner than a place is searched in every file.
+const NEAR_ROWS: usize = 4;
 
 /// What a row takes in a batch beside its bytes, at most.
 const ROW_BYTES: usize = 16;
@@ -147,6 +153,9 @@ impl RocksDisk {
             // Each new key is looked for first, and is not among what is still in memory either.
             options.set_memtable_whole_key_filtering(true);
             options.set_memtable_prefix_bloom_ratio(0.01);
+        }
+        if table == Table::CURRENT || table == Table::LEASE_KEY {
+            options.add_compact_on_deletion_collector_factory(MASS_DELETION, MASS_DELETION * 7 / 8, 0.0);
         }
         if table != Table::LOG {
             blocks.set_bloom_filter(10.0, false);
@@ -353,6 +362,19 @@ impl Cursor for RocksCursor<'_> {
         self.rows.next();
         self.check()
     }
+
+    fn skip_to(&mut self, key: &[u8]) -> Result<()> {
+        let mut steps = 0;
+        while self.rows.key().is_some_and(|here| here < key) {
+            if steps < NEAR_ROWS {
+                self.rows.next()
+            } else {
+                self.rows.seek(key)
+            }
+            steps += 1;
+        }
+        self.check()
+    }
 }
 
 #[cfg(test)]
@@ -429,6 +451,20 @@ mod tests {
         let engine = disk.open("state", Purpose::State).unwrap();
         engine.write(past(0..4000), true).unwrap();
         engine.write(gone(0..3900), true).unwrap();
+        let begun = Instant::now();
+        while engine.size() > 2_000_000 {
+            assert!(begun.elapsed() < Duration::from_secs(30), "{} bytes are left", engine.size());
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn many_keys_that_are_deleted_at_once_leave_nothing_for_ranges_to_go_through() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+        for rows in [past(0..10_000), gone(0..10_000)] {
+            engine.write(rows.into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect(), true).unwrap();
+        }
         let begun = Instant::now();
         while engine.size() > 2_000_000 {
             assert!(begun.elapsed() < Duration::from_secs(30), "{} bytes are left", engine.size());

@@ -42,6 +42,16 @@ fn contract(disk: &dyn Disk) {
         assert_eq!(keys(engine.view().unwrap().as_ref(), table, "", None), ["a", "e"]);
         engine.flush().unwrap();
         engine.reclaim().unwrap();
+        engine.write((10..40).map(|n| row(Table::OLD, &n.to_string(), Some(""))).collect(), true).unwrap();
+        let view = engine.view().unwrap();
+        let mut cursor = view.scan(Table::OLD, b"", Some(b"35")).unwrap();
+        for (wanted, found) in [("1", Some("10")), ("12", Some("12")), ("245", Some("25")), ("11", Some("25")), ("37", None), ("11", None)]
+        {
+            cursor.skip_to(wanted.as_bytes()).unwrap();
+            assert_eq!(cursor.row().map(|(key, _)| key), found.map(str::as_bytes), "{wanted}");
+        }
+        drop(cursor);
+        drop(view);
         drop(engine);
         let again = disk.open(&name, purpose).unwrap();
         assert_eq!(keys(again.view().unwrap().as_ref(), table, "", None), ["a", "e"], "it is still there");
