@@ -39,18 +39,20 @@ pub(crate) fn predicate(context: &Context, endpoint: &Arc<Endpoint>) -> Result<P
     Ok(predicate.only_where(named, move |object| endpoint.field(object, &field), value))
 }
 
-/// A field in which all objects that the request can see have the same value, and that value: the one that few are likely to have.
+/// A field in which all objects that the request can see have the same value, and that value: the one that few are likely to have. None where
+/// that is the namespace of the path, which the registry knows itself.
 fn narrowest<'a>(context: &'a Context, endpoint: &Endpoint, fields: &'a FieldSelector) -> Option<(&'a str, &'a str)> {
-    let (name, namespace) = (context.info.name.as_str(), context.info.namespace.as_str());
-    let of_path = [("metadata.name", name), ("metadata.namespace", if endpoint.namespaced { namespace } else { "" })];
+    let of_path = Some(("metadata.name", context.info.name.as_str())).filter(|(_, name)| !name.is_empty());
     let of_selector = fields.requirements.iter().filter(|one| one.equal).map(|one| (one.path.as_str(), one.value.as_str()));
+    let in_namespace = endpoint.namespaced && !context.info.namespace.is_empty();
     let rank = |field: &str| match field {
-        "metadata.name" => 0,
-        "spec.nodeName" => 1,
-        "metadata.namespace" => 2,
-        _ => 3,
+        "metadata.name" => Some(0),
+        "spec.nodeName" => Some(1),
+        _ if in_namespace => None,
+        "metadata.namespace" => Some(2),
+        _ => Some(3),
     };
-    of_path.into_iter().filter(|(_, value)| !value.is_empty()).chain(of_selector).min_by_key(|(field, _)| rank(field))
+    of_path.into_iter().chain(of_selector).filter(|(field, _)| rank(field).is_some()).min_by_key(|(field, _)| rank(field))
 }
 
 #[cfg(test)]

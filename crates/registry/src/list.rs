@@ -36,6 +36,20 @@ pub(crate) struct Narrowing {
     pub read: Arc<ReadField>,
 }
 
+impl Narrowing {
+    /// For the keys under `scope`, if those are the keys of one namespace among all under `prefix`.
+    pub fn of_scope(prefix: &str, scope: &str) -> Option<Self> {
+        let skipped = prefix.len();
+        let read: Arc<ReadField> = Arc::new(move |object| first_folder(object.key(), skipped));
+        (scope != prefix).then(|| Self { field: "scope".to_owned(), value: first_folder(scope, skipped).to_owned(), read })
+    }
+}
+
+/// What a key has between its first bytes and the next slash.
+fn first_folder(key: &str, skipped: usize) -> &str {
+    key.get(skipped..).and_then(|rest| rest.split('/').next()).unwrap_or_default()
+}
+
 impl Predicate {
     /// Only objects for which `test` says yes.
     pub fn new(test: impl Fn(&Object) -> bool + Send + Sync + 'static) -> Self {

@@ -2,13 +2,12 @@
 
 pub use crate::cache::{Batch, WatchEvent};
 
-use crate::cache::{Audience, Bell, Cache, Change, ChangeKind, GAP, Position, Told};
+use crate::cache::{Alarm, Audience, Bell, Cache, Change, ChangeKind, GAP, Position, Told};
 use crate::error::too_old;
-use crate::list::Predicate;
+use crate::list::{Narrowing, Predicate};
 use crate::object::Object;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 use tricorn_meta::Status;
 use tricorn_store::Pacing;
@@ -27,8 +26,10 @@ pub struct Watch {
     predicate: Predicate,
     /// Those who see the same; none with a selector.
     audience: Option<Arc<Audience>>,
-    /// With a selector that allows it: `reached` is this bell's then, and tells only of changes that may be seen.
+    /// Where the scope or the predicate allows it: `reached` is this bell's then, and tells only of changes that may be seen.
     bell: Option<Arc<Bell>>,
+    /// While one who has a bell sleeps: where it goes on, in the place of `position`.
+    alarm: Option<Alarm>,
     /// Where the watcher comes from. A cache that is behind that goes through changes which the watcher knows already.
     from: i64,
     seen: i64,
@@ -41,14 +42,28 @@ impl Watch {
         position: Position,
         history: VecDeque<Arc<Change>>,
         scope: String,
-        predicate: Predicate,
+        mut predicate: Predicate,
         seen: i64,
     ) -> Self {
-        let bell = predicate.narrowing.as_ref().map(|narrowing| cache.bells.add(narrowing, position));
+        predicate.narrowing = predicate.narrowing.or_else(|| Narrowing::of_scope(&cache.resource().prefix, &scope).map(Arc::new));
+        let bell = predicate.narrowing.as_ref().map(|narrowing| cache.bells.join(narrowing));
         let mut reached = bell.as_ref().map_or_else(|| cache.changes(), |bell| bell.rung.subscribe());
         reached.mark_changed();
         let audience = predicate.is_all().then(|| cache.audience(&scope));
-        Self { cache, reached, position, history, scope, predicate, audience, bell, from: seen, seen, pacing: Pacing::new(GAP) }
+        Self {
+            cache,
+            reached,
+            position,
+            history,
+            scope,
+            predicate,
+            audience,
+            bell,
+            alarm: None,
+            from: seen,
+            seen,
+            pacing: Pacing::new(GAP),
+        }
     }
 
     /// The next events, or an empty batch when only the revision moved. An error means that the watcher was too slow and must list again.
@@ -74,14 +89,16 @@ impl Watch {
                 return Err(Status::service_unavailable("the server is shutting down".to_owned()));
             }
             let reached = *self.reached.borrow_and_update();
+            self.wake_up();
             let Told { batch, next, more } = self.told(reached)?;
             self.position = next;
+            self.fall_asleep();
             // Others may have been told this before the cache came so far.
             if more || batch.revision < reached {
                 self.reached.mark_changed();
             }
             if !batch.events.is_empty() && !more {
-                self.pacing.sent(self.bell.as_ref().map_or_else(|| self.cache.watches(), |bell| bell.mates.load(Ordering::Relaxed)));
+                self.pacing.sent(self.mates());
             }
             if batch.revision > self.seen || !batch.events.is_empty() {
                 self.seen = batch.revision;
@@ -97,9 +114,31 @@ impl Watch {
 
     /// The revision up to which everything has been told, as long as somebody asks for the next events.
     pub fn seen(&self) -> i64 {
-        let Some(bell) = &self.bell else { return self.seen };
+        let Some(alarm) = &self.alarm else { return self.seen };
         let state = self.cache.state.read();
-        if bell.unread.lock().is_none() { self.seen.max(state.revision()) } else { self.seen }
+        if alarm.get().is_none() { self.seen.max(state.revision()) } else { self.seen }
+    }
+
+    /// Goes past what has been slept through.
+    fn wake_up(&mut self) {
+        if let Some(alarm) = self.alarm.take() {
+            let state = self.cache.state.read();
+            self.position = alarm.get().copied().unwrap_or(state.end());
+        }
+    }
+
+    /// Leaves it to the bell to say where to go on. Who has not seen all yet looks again, since no bell may ring before the ring has moved past it.
+    fn fall_asleep(&mut self) {
+        let Some(bell) = &self.bell else { return };
+        self.alarm = bell.alarm(&self.cache.state.read(), self.position);
+        if self.alarm.is_none() {
+            self.reached.mark_changed();
+        }
+    }
+
+    /// How many are woken together with this one.
+    fn mates(&self) -> usize {
+        self.bell.as_ref().map_or_else(|| self.cache.watches(), |bell| bell.rung.receiver_count())
     }
 
     /// What has happened behind the watcher's place, of which the cache says that it has `reached` a revision.
@@ -107,7 +146,7 @@ impl Watch {
         match &self.audience {
             // Who has seen nothing yet may know some of what others are told, and who is alone has nobody to share with.
             Some(audience) if self.seen > self.from && Arc::strong_count(audience) > 1 => {
-                audience.tell(self.position, self.cache.watches(), || self.gather(reached))
+                audience.tell(self.position, self.mates(), || self.gather(reached))
             }
             _ => self.gather(reached),
         }
@@ -115,13 +154,9 @@ impl Watch {
 
     fn gather(&self, reached: i64) -> Result<Told, Status> {
         let state = self.cache.state.read();
-        let position = self.bell.as_ref().map_or(self.position, |bell| bell.unread.lock().unwrap_or(state.end()));
-        let changes = state.changes_from(position, BATCH).ok_or_else(|| too_old(self.seen, state.complete_since()))?;
-        let next = position + changes.len() as u64;
+        let changes = state.changes_from(self.position, BATCH).ok_or_else(|| too_old(self.seen, state.complete_since()))?;
+        let next = self.position + changes.len() as u64;
         let more = next < state.end();
-        if let Some(bell) = &self.bell {
-            *bell.unread.lock() = more.then_some(next);
-        }
         drop(state);
         let mut batch = self.collect(&changes);
         if !more {
@@ -146,8 +181,8 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        if let (Some(narrowing), Some(bell)) = (&self.predicate.narrowing, &self.bell) {
-            self.cache.bells.remove(narrowing, bell);
+        if let (Some(narrowing), Some(bell)) = (&self.predicate.narrowing, self.bell.take()) {
+            self.cache.bells.leave(narrowing, bell);
         }
     }
 }
@@ -334,6 +369,32 @@ mod tests {
             (5002..10_000).for_each(|revision| place(state, "other", Some("b"), revision));
         });
         assert_eq!(drained(&mut belled).await.unwrap_err().code(), 410);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn those_of_a_namespace_share_what_they_are_told_and_sleep_through_the_rest() {
+        let cache = cache();
+        let [mut prompt, mut late] = [(), ()].map(|()| watch(&cache, Some("n"), &Predicate::all(), 1));
+        write(&cache, "n/a", 2);
+        for watch in [&mut prompt, &mut late] {
+            assert_eq!(revisions(&watch.next_shared().await.unwrap()), [2]);
+        }
+        write(&cache, "m/a", 3);
+        write(&cache, "n/a", 4);
+        let told = prompt.next_shared().await.unwrap();
+        // It rings no bell, and is behind what the late one is told.
+        write(&cache, "m/a", 5);
+        assert!(Arc::ptr_eq(&told, &late.next_shared().await.unwrap()));
+        assert_eq!(revisions(&told), [4]);
+        assert_eq!(drained(&mut late).await.unwrap(), []);
+
+        (6..5000).for_each(|revision| write(&cache, "m/a", revision));
+        assert!([&prompt, &late].iter().all(|watch| !watch.reached.has_changed().unwrap() && watch.seen() == 4999));
+        drop(prompt);
+        write(&cache, "n/a", 5000);
+        assert_eq!(drained(&mut late).await.unwrap(), [(ChangeKind::Modified, 5000)]);
+        drop(late);
+        assert_eq!(format!("{:?}", cache.bells), "[]");
     }
 
     #[tokio::test(start_paused = true)]

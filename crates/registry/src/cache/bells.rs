@@ -1,42 +1,46 @@
-//! Watchers who can only care about objects with one value in one field: the pods of a node, the ConfigMap of a name. There are thousands of
-//! them and a change is for few, so each has a bell of its own, and the others are not woken to find that out.
+//! Watchers who can only care about objects with one value in one field: those of a namespace, the pods of a node, the ConfigMap of a name.
+//! There are thousands of them and a change is for few, so each value has a bell, and the others are not woken to find that out.
 
+use super::change::ChangeKind;
 use super::state::{Position, State};
 use crate::list::{Narrowing, ReadField};
+use crate::object::Object;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
-/// What one watcher has still to look at. It is rung while the state is locked for writing, and read while that is locked for reading.
-#[derive(Debug)]
+/// The place of the first change for those who fell asleep before it, once there is one. Nothing between concerns them, so it is no matter how far
+/// the ring has moved on meanwhile. It is set while the state is locked for writing.
+pub(crate) type Alarm = Arc<OnceLock<Position>>;
+
+/// What all who want the same value listen to.
+#[derive(Debug, Default)]
 pub(crate) struct Bell {
-    /// Nothing before this place is for it; none: nothing at all. So it is no matter how far the ring moves on meanwhile.
-    pub unread: Mutex<Option<Position>>,
-    /// How many were rung with it the last time.
-    pub mates: AtomicUsize,
-    /// The revision of the cache at that time.
+    alarm: Mutex<Alarm>,
+    /// The revision of the cache when it was last rung.
     pub rung: watch::Sender<i64>,
 }
 
 impl Bell {
-    fn ring(&self, place: Position, revision: i64, mates: usize) {
-        self.unread.lock().get_or_insert(place);
-        self.mates.store(mates, Ordering::Relaxed);
-        self.rung.send_replace(revision);
+    /// For a watcher at `place`, if it has seen all that `state` has.
+    pub fn alarm(&self, state: &State, place: Position) -> Option<Alarm> {
+        (place == state.end()).then(|| self.alarm.lock().clone())
     }
 
-    /// What tells it from all others while it is there.
-    fn id(self: &Arc<Self>) -> usize {
-        Arc::as_ptr(self).addr()
+    fn ring(&self, place: Position, revision: i64) {
+        let mut alarm = self.alarm.lock();
+        if Arc::strong_count(&alarm) > 1 {
+            std::mem::take(&mut *alarm).get_or_init(|| place);
+        }
+        self.rung.send_replace(revision);
     }
 }
 
 /// Those who look at the same field, by the value that they want there.
 struct Field {
     read: Arc<ReadField>,
-    by_value: HashMap<String, BTreeMap<usize, Arc<Bell>>>,
+    by_value: HashMap<String, Arc<Bell>>,
 }
 
 /// All bells of one cache, by the names of their fields.
@@ -50,21 +54,19 @@ impl std::fmt::Debug for Bells {
 }
 
 impl Bells {
-    /// The bell of a watcher who stands at `place`.
-    pub fn add(&self, Narrowing { field, value, read }: &Narrowing, place: Position) -> Arc<Bell> {
-        let bell = Arc::new(Bell { unread: Mutex::new(Some(place)), mates: AtomicUsize::new(1), rung: watch::Sender::new(0) });
+    /// The bell of a value, for one more watcher.
+    pub fn join(&self, Narrowing { field, value, read }: &Narrowing) -> Arc<Bell> {
         let mut fields = self.0.lock();
         let field = fields.entry(field.clone()).or_insert_with(|| Field { read: read.clone(), by_value: HashMap::new() });
-        field.by_value.entry(value.clone()).or_default().insert(bell.id(), bell.clone());
-        bell
+        field.by_value.entry(value.clone()).or_default().clone()
     }
 
-    pub fn remove(&self, Narrowing { field, value, .. }: &Narrowing, bell: &Arc<Bell>) {
+    /// Takes it back. It goes with its last watcher.
+    pub fn leave(&self, Narrowing { field, value, .. }: &Narrowing, bell: Arc<Bell>) {
         let mut fields = self.0.lock();
+        drop(bell);
         let Some(Field { by_value, .. }) = fields.get_mut(field) else { return };
-        let Some(mates) = by_value.get_mut(value) else { return };
-        mates.remove(&bell.id());
-        if mates.is_empty() {
+        if by_value.get(value).is_some_and(|bell| Arc::strong_count(bell) == 1) {
             by_value.remove(value);
         }
         if by_value.is_empty() {
@@ -72,20 +74,25 @@ impl Bells {
         }
     }
 
+    /// Has an object remember the fields that [`Bells::ring`] will ask it for: that may take parsing, for which no reader of the state should wait.
+    pub fn look_ahead(&self, object: &Object) {
+        for Field { read, .. } in self.0.lock().values() {
+            read(object);
+        }
+    }
+
     /// Rings for the changes from `from` on: for who wanted an object as it was, and for who wants it as it is.
     pub fn ring(&self, state: &State, from: Position) {
         for Field { read, by_value } in self.0.lock().values() {
-            let ring =
-                |mates: &BTreeMap<usize, Arc<Bell>>, place| mates.values().for_each(|bell| bell.ring(place, state.revision(), mates.len()));
             let Some(changes) = state.all_from(from) else {
                 // More came at once than the ring holds, and nobody knows whom the first were for.
-                by_value.values().for_each(|mates| ring(mates, from));
+                by_value.values().for_each(|bell| bell.ring(from, state.revision()));
                 continue;
             };
             for (change, place) in changes.zip(from..) {
-                let (now, before) = (read(&change.object), change.previous.as_deref().map(&**read));
-                let values = before.filter(|before| *before != now).into_iter().chain([now]);
-                values.filter_map(|value| by_value.get(value)).for_each(|mates| ring(mates, place));
+                let before = change.previous.as_deref().map(&**read);
+                let now = (change.kind != ChangeKind::Deleted).then(|| read(&change.object)).filter(|now| Some(*now) != before);
+                before.into_iter().chain(now).filter_map(|value| by_value.get(value)).for_each(|bell| bell.ring(place, state.revision()));
             }
         }
     }

@@ -75,6 +75,7 @@ fn take(cache: &Cache, revision: i64, events: &[Event]) {
             }
         })
         .collect();
+    parsed.iter().filter_map(|(_, written)| written.as_deref()).for_each(|object| cache.bells.look_ahead(object));
     cache.change(|state| {
         for (deleted, written) in parsed {
             if let Some(object) = written {

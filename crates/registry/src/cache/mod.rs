@@ -9,7 +9,7 @@ mod state;
 
 pub(crate) use audience::{Audience, GAP, Told};
 pub use batch::{Batch, WatchEvent};
-pub(crate) use bells::Bell;
+pub(crate) use bells::{Alarm, Bell};
 pub use change::{Change, ChangeKind};
 pub(crate) use feed::{event_change, read, run};
 pub(crate) use state::{Position, State};

@@ -151,11 +151,15 @@ impl State {
         Some(self.first + self.ring.partition_point(|entry| entry.change.revision <= revision) as u64)
     }
 
+    /// The ring from `position` on; `None`: it has moved past that.
+    fn entries_from(&self, position: Position) -> Option<impl Iterator<Item = &Entry>> {
+        Some(self.ring.iter().skip(usize::try_from(position.checked_sub(self.first)?).ok()?))
+    }
+
     /// Up to `limit` changes from `position` on, fewer if they are large; `None`: the ring has moved past it.
     pub(crate) fn changes_from(&self, position: Position, limit: usize) -> Option<Vec<Arc<Change>>> {
-        let skip = usize::try_from(position.checked_sub(self.first)?).ok()?;
         let mut bytes = 0;
-        let entries = self.ring.iter().skip(skip).take(limit).take_while(|entry| {
+        let entries = self.entries_from(position)?.take(limit).take_while(|entry| {
             let before = bytes;
             bytes += entry.bytes;
             before < BATCH_BYTES
@@ -163,10 +167,9 @@ impl State {
         Some(entries.map(|entry| entry.change.clone()).collect())
     }
 
-    /// All changes from `position` on; `None`: the ring has moved past it.
+    /// The same without a limit.
     pub(crate) fn all_from(&self, position: Position) -> Option<impl Iterator<Item = &Arc<Change>>> {
-        let skip = usize::try_from(position.checked_sub(self.first)?).ok()?;
-        Some(self.ring.iter().skip(skip).map(|entry| &entry.change))
+        Some(self.entries_from(position)?.map(|entry| &entry.change))
     }
 
     /// The objects under `scope` from `start` on (both whole keys) as they were at `revision`, in key order; `None`: too long ago.
