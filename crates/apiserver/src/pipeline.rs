@@ -106,6 +106,9 @@ pub(crate) fn settle(target: Target<'_>, value: &mut Value) -> Result<(), Status
     }
     let sent = GroupVersionKind::of(value);
     let expected = endpoint.gvk();
+    if let Some(field) = ["apiVersion", "kind"].into_iter().find(|field| !matches!(value[field], Value::Null | Value::String(_))) {
+        return Err(cannot_be_handled(&expected.kind, &expected.version, &format!("{field} must be a string")));
+    }
     if !sent.kind.is_empty() && sent.kind != expected.kind {
         return Err(Status::bad_request(format!(
             "{} in version {:?} cannot be handled as a {}: no kind {:?} is registered here",
@@ -183,6 +186,7 @@ impl Server {
             single_owners(write.context, &mut value, "");
         }
         self.prepare(write, None, &mut value);
+        endpoint.date(&mut value, &Value::Null, "", stamp::now());
         if is_certificate_request(endpoint) {
             stamp::requester(&mut value, &write.context.user);
         }
@@ -348,7 +352,7 @@ impl Server {
         }
         self.prepare(write, Some(&endpoint.as_read(old.value())), &mut new);
         // What the server writes down itself is nobody's.
-        endpoint.date_status(&mut new, old.value(), target.subresource, stamp::now());
+        endpoint.date(&mut new, old.value(), target.subresource, stamp::now());
         let mut request = self.admission_request(context, target, Operation::Update, parameters.dry_run);
         request.object = Some(new);
         request.old_object = Some(old.shared());
@@ -450,7 +454,7 @@ fn check_identity(write: Write<'_>, old: &Object, new: &Value) -> Result<(), Sta
     if is_of_another {
         // Controllers patch with the uid of the object that they know, and take this for its end.
         let error = FieldError::invalid(&FieldPath::new("metadata.uid"), uid, "field is immutable");
-        return Err(Status::invalid(endpoint.stored_group(), &endpoint.kind, name, vec![error]));
+        return Err(invalid(write.target, vec![error]));
     }
     Ok(())
 }

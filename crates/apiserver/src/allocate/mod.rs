@@ -175,13 +175,13 @@ fn ip_address(namespace: &str, name: &str, uid: &str, address: &str) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "IPAddress",
         "metadata": {
-            "name": address, "uid": stamp::uid(), "creationTimestamp": stamp::now().rfc3339(), "generation": 1,
+            "name": address, "uid": stamp::uid(), "creationTimestamp": stamp::now().rfc3339(),
             "labels": {
                 "ipaddress.kubernetes.io/ip-family": "IPv4", "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io",
                 OWNER: uid,
             },
         },
-        "spec": {"parentRef": {"group": "", "resource": "services", "namespace": namespace, "name": name}},
+        "spec": {"parentRef": {"resource": "services", "namespace": namespace, "name": name}},
     })
 }
 

@@ -352,7 +352,7 @@ async fn the_address_of_a_service_stays_taken() {
     repair_once(&world.server, stamp::now()).await.unwrap();
     assert_eq!(ports(&world).await, ["30001"]);
     let (_, found) = world.get(&path, "application/json").await;
-    assert_eq!(found["spec"]["parentRef"], json!({"group": "", "resource": "services", "namespace": "default", "name": "a"}));
+    assert_eq!(found["spec"]["parentRef"], json!({"resource": "services", "namespace": "default", "name": "a"}));
     assert_eq!(world.delete(&format!("{SERVICES}/a")).await.0, 200);
     assert!(allocated(&world, addresses).await.is_empty());
     world.stop().await;

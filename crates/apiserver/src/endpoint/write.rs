@@ -87,10 +87,10 @@ impl Endpoint {
         }
     }
 
-    /// Writes down when what a status says came about, where its writer has not said so.
-    pub(crate) fn date_status(&self, new: &mut Value, old: &Value, subresource: &str, now: Timestamp) {
+    /// Writes down when what an object says came about, where its writer has not said so.
+    pub(crate) fn date(&self, new: &mut Value, old: &Value, subresource: &str, now: Timestamp) {
         if self.is_builtin() {
-            tricorn_schema::kinds::date_status(&self.group, &self.kind, new, old, subresource, now);
+            tricorn_schema::kinds::date(&self.group, &self.kind, new, old, subresource, now);
         }
     }
 

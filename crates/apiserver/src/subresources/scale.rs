@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tricorn_meta::{FieldError, FieldPath, GroupVersionKind, Status};
 use tricorn_patch::{FieldSet, Writer, apply, from_scale, to_scale, track_update};
 use tricorn_registry::Object;
-use tricorn_schema::{Node, definition_name, definitions, mismatches, prune};
+use tricorn_schema::{Node, definition_name, definitions, kinds, mismatches, prune};
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<Endpoint>, request: Request<Body>) -> Answer {
     let paths = endpoint.scale_paths().ok_or_else(Status::path_not_found)?;
@@ -158,9 +158,12 @@ fn read(
 
 fn apply_to(target: Target<'_>, paths: &ScalePaths, new: &mut Value, after: &Value) -> Result<(), Status> {
     let replicas = after["spec"]["replicas"].as_i64().unwrap_or(0);
+    let mut errors = if target.endpoint.is_builtin() { kinds::validate_scale(after) } else { Vec::new() };
     if replicas < 0 {
-        let error = FieldError::invalid(&FieldPath::new("spec.replicas"), replicas, "must be greater than or equal to 0");
-        return Err(Status::invalid("autoscaling", "Scale", target.name, vec![error]));
+        errors.push(FieldError::invalid(&FieldPath::new("spec.replicas"), replicas, "must be greater than or equal to 0"));
+    }
+    if !errors.is_empty() {
+        return Err(Status::invalid("autoscaling", "Scale", target.name, errors));
     }
     set(new, &paths.spec_replicas, replicas.into());
     Ok(())

@@ -110,6 +110,8 @@ impl Patch {
     /// Changes an object of the type `node`. An apply is more than a change of the object.
     pub(crate) fn change(&self, node: Node<'_>, value: &mut Value) -> Result<(), Status> {
         match self {
+            // What Go makes of no operations, and of no changes.
+            Self::Json(Value::Null) | Self::Strategic(Value::Null) => Ok(()),
             Self::Json(patch) => json_patch(value, patch),
             Self::Merge(patch) => merge_patch(value, patch),
             Self::Strategic(patch) => strategic_merge(node, value, patch),

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::order::{arrange, identity, places};
+use super::order::{arrange, follows, identity, places};
 use super::{PATCH, Rules, merge_map, without_directives};
 
 /// Merges `items` of the patch into `existing`. `order` and `delete` are the list's directives; without the first, `items` have the order.
@@ -18,6 +18,9 @@ pub(crate) fn merge_list(
 ) -> Result<Vec<Value>, String> {
     let of_objects = items.iter().chain(&existing).chain(order.unwrap_or_default()).any(Value::is_object);
     let key = rules.merge_key.filter(|_| of_objects);
+    if order.is_some_and(|order| !follows(items, order, key)) {
+        return Err(format!("The order in patch list {name} doesn't match setElementOrder list"));
+    }
     let before = places(&existing, key);
     let merged = match key {
         Some(key) => merge_objects(rules, key, existing, items)?,

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
+use super::PATCH;
+
 /// Orders `merged`: elements that `order` names come in that order. The others, which only the server has, keep their places among
 /// those by where they were `before`, and stand behind what was not there. `key` is the merge key for lists of objects.
 pub(crate) fn arrange(merged: Vec<Value>, order: &[Value], before: &HashMap<String, usize>, key: Option<&str>) -> Vec<Value> {
@@ -28,6 +30,13 @@ pub(crate) fn arrange(merged: Vec<Value>, order: &[Value], before: &HashMap<Stri
         out.extend(if other_first { others.next() } else { named.next() });
     }
     out.into_iter().chain(named).chain(others).map(|(_, item)| item).collect()
+}
+
+/// Whether `order` has the `items` of a patch, directives aside, and has them in their order. One that is empty asks for nothing.
+pub(super) fn follows(items: &[Value], order: &[Value], key: Option<&str>) -> bool {
+    let mut left = order.iter().filter_map(|item| identity(item, key));
+    let mut wanted = items.iter().filter(|item| item.get(PATCH).is_none()).filter_map(|item| identity(item, key));
+    order.is_empty() || wanted.all(|id| left.any(|next| next == id))
 }
 
 /// What makes an element the one it is: the value of its merge key, or itself. `None` for an element without the key.

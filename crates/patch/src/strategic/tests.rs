@@ -152,6 +152,8 @@ fn patches_that_make_no_sense() {
         json!({"items": [{"name": "b", "$patch": "merge"}]}),
         json!({"union": {"$retainKeys": ["a"], "b": "1"}}),
         json!({"$setElementOrder/items": 3}),
+        json!({"$setElementOrder/items": [{"name": "a"}], "items": [{"name": "b"}]}),
+        json!({"$setElementOrder/finalizers": ["a", "b"], "finalizers": ["b", "a"]}),
     ];
     for patch in cases {
         assert_eq!(patched(json!({"items": [{"name": "a"}], "union": {}}), &patch).unwrap_err().code(), 400, "{patch}");

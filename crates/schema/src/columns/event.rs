@@ -55,6 +55,9 @@ fn either_reporting(event: &Value, core: &str, new: &str) -> Option<String> {
 }
 
 fn count(event: &Value) -> i64 {
-    let paths = ["series.count", "count", "deprecatedCount"];
+    if event["series"].is_object() {
+        return int(event, "series.count").unwrap_or(0);
+    }
+    let paths = ["count", "deprecatedCount"];
     paths.into_iter().find_map(|path| int(event, path).filter(|count| *count != 0)).unwrap_or(1)
 }

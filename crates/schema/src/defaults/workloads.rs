@@ -62,7 +62,9 @@ fn own_labels(object: &mut Value, labels: &Value) {
 
 /// Completions and parallelism depend on which of them is given; the back-off limit on whether there is one an index.
 pub(super) fn job(object: &mut Value) {
-    if let Some(labels) = get(object, "spec.template.metadata.labels").filter(|l| l.as_object().is_some_and(|l| !l.is_empty())).cloned() {
+    // One that is still to get its selector takes the labels of its pods afterwards, with those that name it.
+    let labels = get(object, "spec.selector").and(get(object, "spec.template.metadata.labels"));
+    if let Some(labels) = labels.filter(|l| l.as_object().is_some_and(|l| !l.is_empty())).cloned() {
         own_labels(object, &labels);
     }
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else { return };

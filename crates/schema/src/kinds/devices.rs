@@ -3,6 +3,8 @@
 mod slice;
 mod status;
 
+pub(super) use slice::date_taints;
+
 use std::collections::HashSet;
 
 use serde_json::Value;

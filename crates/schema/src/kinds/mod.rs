@@ -45,7 +45,7 @@ pub use definition::is_guarded;
 pub use devices::{ADMIN_ACCESS, admin_access};
 pub use metadata::ANNOTATIONS_MAX;
 pub use pod::qos_class;
-pub use strategy::{count_generation, date_status, has_generation, has_status, prepare_for_create, prepare_for_update};
+pub use strategy::{count_generation, date, has_generation, has_status, prepare_for_create, prepare_for_update};
 pub use warnings::{custom_warnings, early_warnings, warnings};
 
 /// What is wrong with a new object. It has been defaulted and prepared, and has its name and namespace. It is in the form in which it is stored;
@@ -66,6 +66,14 @@ pub fn validate_create(group: &str, kind: &str, namespaced: bool, object: &Value
         ("events.k8s.io", "Event") => event::create(&at, &mut errors),
         _ => {}
     }
+    errors
+}
+
+/// What is wrong with the labels and annotations of a Scale, which are checked and not kept.
+pub fn validate_scale(scale: &Value) -> Vec<FieldError> {
+    let (metadata, mut errors) = (At::root(scale).get("metadata"), Errors::new());
+    metadata::labels(&metadata.get("labels"), &mut errors);
+    metadata::annotations(&metadata.get("annotations"), &mut errors);
     errors
 }
 

@@ -6,7 +6,7 @@ use tricorn_meta::Timestamp;
 use tricorn_meta::json::{ensure_object, get, int, list, remove, set};
 
 use super::check::same;
-use super::{certificates, core, definition, job, node, pod, service, volume, workload};
+use super::{certificates, core, definition, devices, job, node, pod, service, volume, workload};
 
 /// Kinds whose status is written through the `status` subresource alone, and the status a new object begins with.
 fn first_status(group: &str, kind: &str) -> Option<Value> {
@@ -118,11 +118,12 @@ pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value,
     system_metadata(new, old);
 }
 
-/// Writes down when what a status says came about, where its writer has not said so.
-pub fn date_status(group: &str, kind: &str, new: &mut Value, old: &Value, subresource: &str, now: Timestamp) {
+/// Writes down when what an object says came about, where its writer has not said so. Of a new one `old` is null.
+pub fn date(group: &str, kind: &str, new: &mut Value, old: &Value, subresource: &str, now: Timestamp) {
     match (group, kind, subresource) {
         ("certificates.k8s.io", "CertificateSigningRequest", "status" | "approval") => certificates::date_conditions(new, old, now),
         ("", "PersistentVolume", "status") => volume::persistent::date_phase(new, old, now),
+        ("resource.k8s.io", "ResourceSlice", "") => devices::date_taints(new, old, now),
         _ => {}
     }
 }
@@ -148,11 +149,12 @@ fn system_metadata(new: &mut Value, old: &Value) {
 
 /// Gives a changed object the generation of `old`, or the next if it asks for something else. `through_itself`: not through a subresource.
 pub fn count_generation(group: &str, kind: &str, new: &mut Value, old: &Value, through_itself: bool) {
-    if !has_generation(group, kind) {
+    let differ = |path: &str| !same(get(new, path).unwrap_or(&Value::Null), get(old, path).unwrap_or(&Value::Null));
+    // A driver has none before its first change.
+    if !(has_generation(group, kind) || ((group, kind) == ("storage.k8s.io", "CSIDriver") && differ("spec"))) {
         return;
     }
     let current = int(old, "metadata.generation").unwrap_or(0);
-    let differ = |path: &str| !same(get(new, path).unwrap_or(&Value::Null), get(old, path).unwrap_or(&Value::Null));
     let changed = match kind {
         "Deployment" => differ("spec") || (through_itself && notes(new) != notes(old)),
         "PodTemplate" => differ("template"),

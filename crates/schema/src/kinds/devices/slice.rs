@@ -1,7 +1,10 @@
 //! Slices: which devices a driver has, how much of what is in them, and which nodes can use them.
 
+use std::collections::HashMap;
+
 use serde_json::Value;
-use tricorn_meta::{FieldError, Quantity, names};
+use tricorn_meta::json::{list, text};
+use tricorn_meta::{FieldError, Quantity, Timestamp, names};
 
 use super::{EFFECTS, binding_conditions, bounded, name_of, pool, text_of, unique};
 use crate::kinds::check::{At, Errors};
@@ -13,6 +16,23 @@ const DEVICES_MAX: usize = 128;
 const RICH_DEVICES_MAX: usize = 64;
 const COUNTER_SETS_MAX: usize = 8;
 const COUNTERS_MAX: usize = 32;
+
+/// Writes down since when devices have their taints: tolerations for a time count from then. One that was there keeps its time.
+pub(in crate::kinds) fn date_taints(slice: &mut Value, old: &Value, now: Timestamp) {
+    let which = |device: &str, taint: &Value| [device, text(taint, "key"), text(taint, "effect")].map(str::to_owned);
+    let mut known = HashMap::new();
+    for device in list(old, "spec.devices") {
+        known.extend(list(device, "taints").iter().filter_map(|taint| Some((which(text(device, "name"), taint), taint.get("timeAdded")?))));
+    }
+    for device in slice.pointer_mut("/spec/devices").and_then(Value::as_array_mut).into_iter().flatten() {
+        // A name that is too long is refused later, and not copied for every taint before.
+        let name: String = text(device, "name").chars().take(64).collect();
+        let taints = device.get_mut("taints").and_then(Value::as_array_mut).into_iter().flatten();
+        for taint in taints.filter(|taint| taint.is_object() && taint["timeAdded"].is_null()) {
+            taint["timeAdded"] = known.get(&which(&name, taint)).map_or_else(|| now.rfc3339().into(), |time| (*time).clone());
+        }
+    }
+}
 
 pub(super) fn spec(spec: &At<'_>, errors: &mut Errors) {
     volume::driver(&spec.get("driver"), errors);

@@ -214,7 +214,8 @@ fn label_keys(keys: &At<'_>, selector: &At<'_>, errors: &mut Errors) {
     keys.items().for_each(|k| k.named(names::qualified_name, errors));
 }
 
-/// A key of the pod's own is in the selector once, since it is put there on creation; twice is once too often.
+/// A key of the pod's own is in the selector once, since it is put there on creation; twice is once too often. Of a key that is listed twice,
+/// upstream names the last place.
 fn twice(keys: &At<'_>, selector: &At<'_>, told: &FieldPath, errors: &mut Errors) {
     let labels = selector.get("matchLabels");
     let mut seen: HashSet<&str> = labels.entries().map(|(key, _)| key).collect();

@@ -1,5 +1,6 @@
 //! Rows about nodes, namespaces, quotas and the small kinds of the core group.
 use super::*;
+use tricorn_meta::Timestamp;
 
 #[test]
 fn metadata_of_our_kinds_and_of_others() {
@@ -269,11 +270,9 @@ fn events_of_both_apis() {
 
 #[test]
 fn a_condition_of_a_request_knows_when_it_came_about() {
-    use tricorn_meta::Timestamp;
     let condition = |status: &str| json!({"status": {"conditions": [{"type": "Approved", "status": status}]}});
     let (mut first, early, late) = (condition("True"), Timestamp::from_seconds(0), Timestamp::from_seconds(60));
-    let date =
-        |new: &mut Value, old: &Value, now| date_status("certificates.k8s.io", "CertificateSigningRequest", new, old, "approval", now);
+    let date = |new: &mut Value, old: &Value, now| date("certificates.k8s.io", "CertificateSigningRequest", new, old, "approval", now);
     date(&mut first, &json!({}), early);
     let times = |of: &Value| ["lastUpdateTime", "lastTransitionTime"].map(|key| of["status"]["conditions"][0][key].clone());
     assert_eq!(times(&first), ["1970-01-01T00:00:00Z", "1970-01-01T00:00:00Z"]);
@@ -282,4 +281,17 @@ fn a_condition_of_a_request_knows_when_it_came_about() {
         date(&mut second, &first, late);
         assert_eq!(times(&second), ["1970-01-01T00:01:00Z", since]);
     }
+}
+
+#[test]
+fn the_taint_of_a_device_keeps_the_time_at_which_it_came() {
+    let [first, told, now] = ["2020-01-01T00:00:00Z", "2021-01-01T00:00:00Z", "2022-01-01T00:00:00Z"];
+    let dated = |taints: Value, old: &Value, now| {
+        let mut slice = json!({"spec": {"devices": [{"name": "d", "taints": taints}]}});
+        date("resource.k8s.io", "ResourceSlice", &mut slice, old, "", Timestamp::parse(now).unwrap());
+        slice
+    };
+    let old = dated(json!([{"key": "a"}]), &Value::Null, first);
+    let new = dated(json!([{"key": "b"}, {"key": "a"}, {"key": "c", "timeAdded": told}]), &old, now);
+    assert_eq!([0, 1, 2].map(|nth| &new["spec"]["devices"][0]["taints"][nth]["timeAdded"]), [now, first, told]);
 }

@@ -95,7 +95,7 @@ fn a_volume_knows_since_when_it_is_in_its_phase() {
     ] {
         let mut new = old.clone();
         new["status"] = status.clone();
-        date_status("", "PersistentVolume", &mut new, &old, "status", Timestamp::parse(now).unwrap());
+        date("", "PersistentVolume", &mut new, &old, "status", Timestamp::parse(now).unwrap());
         assert_eq!(new["status"][SINCE], expected, "{status}");
     }
 }
@@ -339,4 +339,15 @@ fn classes_and_drivers() {
             (json!({}), failed(json!({"errorCode": -1})), "status.attachError.errorCode: Invalid value: -1: must be between 0 and"),
         ],
     );
+}
+
+#[test]
+fn a_driver_counts_generations_from_its_first_change_on() {
+    let mut old = Of::new("storage.k8s.io", "CSIDriver", false, json!({"spec": {}})).made(&json!({}));
+    for (republishes, generation) in [(false, Value::Null), (true, json!(1)), (true, json!(1)), (false, json!(2))] {
+        let mut new = laid(old.clone(), &json!({"spec": {"requiresRepublish": republishes}}));
+        count_generation("storage.k8s.io", "CSIDriver", &mut new, &old, true);
+        assert_eq!(new["metadata"]["generation"], generation);
+        old = new;
+    }
 }

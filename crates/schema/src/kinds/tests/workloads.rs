@@ -427,3 +427,15 @@ fn autoscalers_and_budgets() {
         (spec(json!({"unhealthyPodEvictionPolicy": "x"})), "spec.unhealthyPodEvictionPolicy: Unsupported value: \"x\""),
     ]);
 }
+
+#[test]
+fn a_job_without_labels_has_those_of_its_pods_and_is_found_by_its_name() {
+    let jobs = Of::new("batch", "Job", true, json!({"metadata": {"uid": "u"}, "spec": {"template": {"metadata": {"labels": {"a": "b"}}}}}));
+    let job = jobs.made(&json!({}));
+    assert_eq!(job["metadata"]["labels"], job["spec"]["template"]["metadata"]["labels"]);
+    assert_eq!([&job["metadata"]["labels"]["a"], &job["metadata"]["labels"]["job-name"]], ["b", "x"]);
+    let manual = json!({"spec": {"manualSelector": true, "selector": {"matchLabels": {"a": "b"}}}});
+    for told in [json!({"metadata": {"labels": {"a": "b"}}}), manual] {
+        assert_eq!(jobs.made(&told)["metadata"]["labels"], json!({"a": "b"}), "{told}");
+    }
+}
