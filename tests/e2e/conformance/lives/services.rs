@@ -33,7 +33,7 @@ pub async fn life(api: &Api, case: &Case) {
     case.equal(
         "the address is an object",
         &held.body["spec"]["parentRef"],
-        &json!({"group": "", "resource": "services", "namespace": name, "name": "a"}),
+        &json!({"resource": "services", "namespace": name, "name": "a"}),
     );
     let taken = api.post(&all, &service("b", json!({"clusterIP": address}))).await;
     case.refused("an address that is taken", &taken, 422, "Invalid", "provided IP is already allocated");
