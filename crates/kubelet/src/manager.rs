@@ -109,8 +109,8 @@ impl Manager {
                 self.updated(pod);
             }
             watcher::Event::InitDone => {
-                let gone: Vec<Arc<Handle>> = self
-                    .with(|pods| pods.iter().filter(|(uid, _)| !self.listed.contains(*uid)).map(|(_, handle)| handle.clone()).collect());
+                let gone: Vec<Arc<Handle>> =
+                    self.pods.lock().iter().filter(|(uid, _)| !self.listed.contains(*uid)).map(|(_, handle)| handle.clone()).collect();
                 gone.iter().for_each(|handle| handle.forget());
                 if !std::mem::replace(&mut self.synced, true) {
                     self.compare().await;
@@ -125,13 +125,8 @@ impl Manager {
         }
     }
 
-    fn with<T>(&self, access: impl FnOnce(&mut HashMap<String, Arc<Handle>>) -> T) -> T {
-        let mut pods = self.pods.lock();
-        access(&mut pods)
-    }
-
     fn handle(&self, uid: &str) -> Option<Arc<Handle>> {
-        self.with(|pods| pods.get(uid).cloned())
+        self.pods.lock().get(uid).cloned()
     }
 
     fn updated(&mut self, pod: Pod) {
@@ -142,7 +137,7 @@ impl Manager {
             Some(_) => {}
             None => {
                 let handle = Handle::start(self.context.clone(), pod, self.workers_stop.clone());
-                self.with(|pods| pods.insert(uid, Arc::new(handle)));
+                self.pods.lock().insert(uid, Arc::new(handle));
             }
         }
     }
@@ -189,7 +184,7 @@ impl Manager {
                 }
             }
         }
-        self.with(|pods| pods.retain(|_, handle| !handle.finished()));
+        self.pods.lock().retain(|_, handle| !handle.finished());
         let pods = self.pods.clone();
         self.context.objects.forget(|uid| pods.lock().contains_key(uid));
         self.known = now.into_iter().map(|(id, (uid, state, _))| (id, (uid, state))).collect();
@@ -211,7 +206,7 @@ impl Manager {
         tracing::info!(pod = spec::display(&pod), "ending a pod that the API no longer has");
         let handle = Handle::start(self.context.clone(), Arc::new(pod), self.workers_stop.clone());
         handle.forget();
-        self.with(|pods| pods.insert(uid.to_owned(), Arc::new(handle)));
+        self.pods.lock().insert(uid.to_owned(), Arc::new(handle));
     }
 
     /// Containers and sandboxes by id: pod UID, state, labels.

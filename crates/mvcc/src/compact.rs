@@ -3,7 +3,7 @@
 use crate::Result;
 use crate::pending::Pending;
 use crate::read::{COMPACTED, counter};
-use crate::record::{LogRow, Revision, log_key, old_key, read_i64, split_log_key};
+use crate::record::{LogRow, Revision, log_key, old_key, split_log_key};
 use crate::table::{Table, View};
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -12,12 +12,11 @@ const SWEPT: &[u8] = b"swept";
 /// Says that no log row is left before that one.
 const CLEAR: u8 = 1;
 
-/// The last log row that a sweep has dealt with.
-pub(crate) fn swept(view: &dyn View) -> Result<Revision> {
-    match view.get(Table::META, SWEPT)? {
-        Some(row) => split_log_key(&row),
-        None => Ok(Revision::default()),
-    }
+/// The last log row that a sweep has dealt with, and whether none is left before it.
+pub(crate) fn swept(view: &dyn View) -> Result<(Revision, bool)> {
+    let Some(row) = view.get(Table::META, SWEPT)? else { return Ok((Revision::default(), false)) };
+    let last = split_log_key(&row)?;
+    Ok((last, row.strip_prefix(&log_key(last)) == Some(&[CLEAR])))
 }
 
 impl Pending<'_> {
@@ -26,8 +25,7 @@ impl Pending<'_> {
     /// Each member does this on its own, when it has time: it changes nothing that can be read.
     pub fn sweep(&mut self, rows: usize) -> Result<bool> {
         let compacted = counter(&*self, COMPACTED, -1)?;
-        let from = swept(&*self)?;
-        let is_clear = self.get(Table::META, SWEPT)?.is_some_and(|row| row.strip_prefix(&log_key(from)) == Some(&[CLEAR]));
+        let (from, is_clear) = swept(&*self)?;
         if from.main > compacted || compacted <= 0 {
             return Ok(true);
         }
@@ -78,9 +76,6 @@ impl Pending<'_> {
 
     /// The compaction that [`Pending::sweep`] has finished; the present one when nothing is left to do.
     pub fn swept(&self) -> Result<i64> {
-        match self.get(Table::META, SWEPT)? {
-            Some(row) => read_i64(&row, "swept"),
-            None => Ok(0),
-        }
+        Ok(swept(self)?.0.main)
     }
 }

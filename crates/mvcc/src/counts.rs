@@ -20,7 +20,7 @@ const ENDS_BYTES: usize = 4 << 10;
 #[derive(Debug, Default)]
 pub struct Counts(Mutex<VecDeque<Counted>>);
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 struct Counted {
     revision: i64,
     key: Bytes,
@@ -35,13 +35,17 @@ impl Counts {
         self.0.lock().iter().filter(holds).max_by_key(|known| &known.key).cloned()
     }
 
-    fn keep(&self, request: &RangeRequest, revision: i64, keys: i64) {
+    /// Keeps a count in the place of the one that it went by, so that a long list does not push out those of others.
+    fn keep(&self, request: &RangeRequest, revision: i64, keys: i64, before: Option<&Counted>) {
         if request.range_end.is_empty() || request.key.len() + request.range_end.len() > ENDS_BYTES {
             return;
         }
         // They are parts of a larger buffer, which must not live as long as this.
         let [key, range_end] = [&request.key, &request.range_end].map(|end| Bytes::copy_from_slice(end));
         let mut kept = self.0.lock();
+        if let Some(before) = before {
+            kept.retain(|known| known != before);
+        }
         kept.truncate(KEPT - 1);
         kept.push_front(Counted { revision, key, range_end, keys });
     }
@@ -82,7 +86,7 @@ impl<'v> Reader<'v> {
             keys += 1;
             Ok(ControlFlow::Continue(()))
         })?;
-        if let Some(around) = around {
+        if let Some(around) = &around {
             keys = around.keys;
             self.visit(Span::Until(&around.key, &request.key), at, &mut |_, _| {
                 keys -= 1;
@@ -90,7 +94,7 @@ impl<'v> Reader<'v> {
             })?;
         }
         if let (Then::Count, Some(counts)) = (then, self.counts) {
-            counts.keep(request, at, keys);
+            counts.keep(request, at, keys, around.as_ref());
         }
         Ok(keys)
     }
@@ -118,6 +122,16 @@ mod tests {
         let (reader, third) = (Reader::open(&rows).unwrap(), page(21, 0, 10, 101));
         assert!(reader.range(&third).is_err());
         assert_eq!(reader.counting(&counts).range(&third).unwrap().count, 80);
+    }
+
+    #[test]
+    fn a_list_has_one_count_however_long_it_is() {
+        let (mut rows, mut machine, counts) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap(), Counts::default());
+        (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
+        for key in 1..100 {
+            assert_eq!(Reader::open(&rows).unwrap().counting(&counts).range(&page(key, 0, 1, 101)).unwrap().count, 101 - i64::from(key));
+        }
+        assert_eq!(counts.0.lock().len(), 1);
     }
 
     proptest! {

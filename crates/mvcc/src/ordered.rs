@@ -95,7 +95,7 @@ impl Reader<'_> {
 
     /// The same with the values, which are looked up when their turn comes.
     pub fn in_order<E: From<Error>>(&self, go_on: GoOn<'_, E>, take: TakeRow<'_, E>) -> Result<(), E> {
-        let swept = swept(self.view)?.main;
+        let swept = swept(self.view)?.0.main;
         // One half of the room is for keys, the other for what is looked up.
         let half = self.holding(self.held / 2);
         let mut batch = Batch::new(half);

@@ -128,6 +128,10 @@ impl<'p, 'v> Writer<'p, 'v> {
 
     /// The first keys of a span with their latest rows, and the key that comes next, if those are not all.
     fn first_rows(&self, span: Span<'_>) -> Result<(Vec<Keyed>, Option<Bytes>)> {
+        if let Span::One(key) = span {
+            let row = self.pending.get(Table::CURRENT, key)?;
+            return Ok((row.map(|row| (Bytes::copy_from_slice(key), row)).into_iter().collect(), None));
+        }
         let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
         self.reader().visit(span, self.revision(), &mut |key, record| {
             let key = Bytes::copy_from_slice(key);

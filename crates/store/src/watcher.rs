@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use tricorn_mvcc::{History, HistoryLimits};
+use tricorn_mvcc::HistoryLimits;
 use tricorn_proto::mvccpb::Event;
 use tricorn_proto::mvccpb::event::EventType;
 
@@ -186,11 +186,11 @@ impl Watcher {
         let limits = HistoryLimits { previous: self.options.prev_kv, ..HistoryLimits::default() };
         let by_keys = !self.is_wide && state.applied.borrow().revision - from >= FAR_BEHIND;
         let read = host::blocking(move || {
-            if by_keys {
-                state.read(|reader| reader.history_of_few(from, feed.span(), HistoryLimits { rows: FEW_VERSIONS, ..limits }))
-            } else {
-                read_history(&state, &feed, from, limits).map(Some)
-            }
+            // Of the compacted revision only the log knows all: the keys are asked once that is read.
+            state.read(|reader| match by_keys && from > reader.compacted() {
+                true => reader.history_of_few(from, feed.span(), HistoryLimits { rows: FEW_VERSIONS, ..limits }),
+                false => reader.history(from, feed.span(), limits).map(Some),
+            })
         });
         match read.await {
             Ok(Ok(None)) => self.is_wide = true,
@@ -258,7 +258,7 @@ async fn read_again(state: Arc<State>, feed: Arc<Feed>, revision: i64, bare: Eve
     let events = bare.clone();
     let read = async move {
         let limits = HistoryLimits { rows: 1, bytes: 1, previous: true };
-        match host::blocking(move || read_history(&state, &feed, revision, limits)).await.map_err(|_| Error::Stopped)? {
+        match host::blocking(move || state.read(|reader| reader.history(revision, feed.span(), limits))).await.map_err(|_| Error::Stopped)? {
             Ok(history) => {
                 let found = history.revisions.into_iter().find(|(found, _)| *found == revision);
                 Ok(found.map_or(events, |(_, whole)| whole.into()))
@@ -268,10 +268,6 @@ async fn read_again(state: Arc<State>, feed: Arc<Feed>, revision: i64, bare: Eve
         }
     };
     bare.whole(read).await
-}
-
-fn read_history(state: &State, feed: &Feed, from: i64, limits: HistoryLimits) -> Result<History> {
-    state.read(|reader| reader.history(from, feed.span(), limits))
 }
 
 #[cfg(test)]

@@ -80,7 +80,6 @@ pub fn prepare_for_create(group: &str, kind: &str, object: &mut Value) {
         ("", "ServiceAccount") => core::secret_names(object),
         ("", "Service") => service::prepare(object),
         ("", "Node") => node::prepare(object),
-        ("", "PersistentVolume") => volume::persistent::date_first_phase(object),
         ("", "PersistentVolumeClaim") => volume::claim::prepare(object, &Value::Null),
         ("apps", "DaemonSet") => workload::count_templates(object, None),
         ("batch", "Job") => job::prepare(object),
@@ -122,7 +121,7 @@ pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value,
 pub fn date(group: &str, kind: &str, new: &mut Value, old: &Value, subresource: &str, now: Timestamp) {
     match (group, kind, subresource) {
         ("certificates.k8s.io", "CertificateSigningRequest", "status" | "approval") => certificates::date_conditions(new, old, now),
-        ("", "PersistentVolume", "status") => volume::persistent::date_phase(new, old, now),
+        ("", "PersistentVolume", "" | "status") => volume::persistent::date_phase(new, old, now),
         ("resource.k8s.io", "ResourceSlice", "") => devices::date_taints(new, old, now),
         _ => {}
     }

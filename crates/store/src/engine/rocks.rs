@@ -395,6 +395,14 @@ mod tests {
         rows.map(|n| Change { table: Table::OLD, key: n.to_be_bytes().to_vec().into(), value: None }).collect()
     }
 
+    async fn until_small(engine: &dyn Engine) {
+        let begun = Instant::now();
+        while engine.size() > 2_000_000 {
+            assert!(begun.elapsed() < Duration::from_secs(30), "{} bytes are left", engine.size());
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
     #[test]
     fn history_that_an_earlier_build_kept_in_levels_is_read_and_gives_its_room_back() {
         let dir = tempfile::tempdir().unwrap();
@@ -451,11 +459,7 @@ mod tests {
         let engine = disk.open("state", Purpose::State).unwrap();
         engine.write(past(0..4000), true).unwrap();
         engine.write(gone(0..3900), true).unwrap();
-        let begun = Instant::now();
-        while engine.size() > 2_000_000 {
-            assert!(begun.elapsed() < Duration::from_secs(30), "{} bytes are left", engine.size());
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        until_small(engine.as_ref()).await;
     }
 
     #[tokio::test]
@@ -465,11 +469,7 @@ mod tests {
         for rows in [past(0..10_000), gone(0..10_000)] {
             engine.write(rows.into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect(), true).unwrap();
         }
-        let begun = Instant::now();
-        while engine.size() > 2_000_000 {
-            assert!(begun.elapsed() < Duration::from_secs(30), "{} bytes are left", engine.size());
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        until_small(engine.as_ref()).await;
     }
 
     #[test]

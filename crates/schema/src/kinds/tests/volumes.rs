@@ -84,7 +84,8 @@ fn a_volume_knows_since_when_it_is_in_its_phase() {
     use tricorn_meta::Timestamp;
     const SINCE: &str = "lastPhaseTransitionTime";
     let (made, now, said) = ("2026-01-01T00:00:00Z", "2026-01-01T00:00:09Z", "2026-01-01T00:00:05Z");
-    let old = persistent().made(&json!({"metadata": {"creationTimestamp": made}}));
+    let mut old = persistent().made(&json!({}));
+    date("", "PersistentVolume", &mut old, &Value::Null, "", Timestamp::parse(made).unwrap());
     assert_eq!(old["status"], json!({"phase": "Pending", SINCE: made}));
     for (status, expected) in [
         (json!({"phase": "Available"}), now),

@@ -26,13 +26,6 @@ const PHASE: &str = "status.phase";
 /// Since when a volume is in its phase.
 const SINCE: &str = "status.lastPhaseTransitionTime";
 
-/// A new volume waits since it was made.
-pub(in crate::kinds) fn date_first_phase(volume: &mut Value) {
-    if let Some(created) = get(volume, "metadata.creationTimestamp").cloned() {
-        set(volume, SINCE, created);
-    }
-}
-
 /// Writes down when a volume came into its phase, where whoever put it there has not said so.
 pub(in crate::kinds) fn date_phase(volume: &mut Value, before: &Value, now: Timestamp) {
     let known = get(before, SINCE).filter(|time| !time.is_null());
