@@ -56,6 +56,9 @@ pub(crate) fn delete_options(headers: &HeaderMap, bytes: &[u8]) -> Result<Value,
 }
 
 fn typed(value: Value, definition: &str, version: &str, kind: &str) -> Result<Value, Status> {
+    if let Some(other) = value["kind"].as_str().filter(|said| !said.is_empty() && *said != kind) {
+        return Err(cannot_be_handled(kind, version, &format!("it is of the kind {other:?}")));
+    }
     let node = definitions().node(definition);
     match node.and_then(|node| mismatches(node, &value).into_iter().next()) {
         Some(wrong) => Err(cannot_be_handled(kind, version, &wrong.reason)),

@@ -88,6 +88,11 @@ impl Endpoint {
         matches!(self.source, Source::Builtin(_))
     }
 
+    /// Whether it is this resource, in whichever version.
+    pub(crate) fn is(&self, group: &str, plural: &str) -> bool {
+        self.group == group && self.plural == plural
+    }
+
     /// The custom kind that it is a version of.
     pub(crate) fn custom_kind(&self) -> Option<&CustomKind> {
         match &self.source {

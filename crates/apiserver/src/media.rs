@@ -2,7 +2,7 @@
 
 use crate::cbor;
 use crate::table::Include;
-use tricorn_meta::Status;
+use tricorn_meta::{Reason, Status};
 
 /// The encodings that are read and written.
 pub(crate) const JSON: &str = "application/json";
@@ -174,7 +174,17 @@ pub(crate) fn negotiate(accept: &str, offer: Offer) -> Result<Form, Status> {
     choose(accept, offer).ok_or_else(|| Status::not_acceptable(&[JSON, YAML, PROTOBUF, CBOR]))
 }
 
-/// The same for a watch.
+/// Refuses who wants the metadata of one object and is to get a list, or the other way round.
+pub(crate) fn check_number(accept: &str, offer: Offer, is_list: bool) -> Result<(), Status> {
+    let wanted = clauses(accept).find(|clause| clause.form(offer).is_some()).map_or("", |clause| clause.as_kind);
+    if wanted.ends_with("List") == is_list {
+        return Ok(());
+    }
+    let message = format!("you requested {wanted}, but the requested object is {}a list", if is_list { "" } else { "not " });
+    Err(Status::custom(406, Reason::NotAcceptable, message, None))
+}
+
+/// The form for a watch.
 pub(crate) fn negotiate_stream(accept: &str, offer: Offer) -> Result<Form, Status> {
     choose(accept, offer).filter(|form| form.encoding.stream_media().is_some()).ok_or_else(|| {
         Status::not_acceptable(&[

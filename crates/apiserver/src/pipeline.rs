@@ -41,7 +41,7 @@ impl<'a> Target<'a> {
 
     /// The namespace as admission sees it.
     fn admission_namespace(&self) -> &'a str {
-        if self.endpoint.group.is_empty() && self.endpoint.plural == "namespaces" { self.name } else { self.namespace }
+        if self.endpoint.is("", "namespaces") { self.name } else { self.namespace }
     }
 }
 
@@ -98,6 +98,16 @@ pub(crate) fn check_namespace(target: Target<'_>, value: &Value) -> Result<(), S
     Err(Status::bad_request("the namespace of the provided object does not match the namespace sent on the request"))
 }
 
+/// The refusal of an object of a custom kind that does not say so. Only built-in ones may leave that to the path.
+fn of_another_kind(target: Target<'_>, value: &Value, said: &str) -> Status {
+    let kind = &target.endpoint.kind;
+    if said.is_empty() {
+        return Status::bad_request(format!("the object provided is unrecognized (must be of type {kind}): Object 'Kind' is missing"));
+    }
+    let error = FieldError::invalid(&FieldPath::new("kind"), said, format!("must be {kind}"));
+    Status::invalid(&target.endpoint.group, said, stamp::text(value, "name"), vec![error])
+}
+
 /// Checks type and place of what a client sent, and writes them in where they are missing. Its numbers are written as they will be stored.
 pub(crate) fn settle(target: Target<'_>, value: &mut Value) -> Result<(), Status> {
     let endpoint = target.endpoint;
@@ -108,6 +118,9 @@ pub(crate) fn settle(target: Target<'_>, value: &mut Value) -> Result<(), Status
     let expected = endpoint.gvk();
     if let Some(field) = ["apiVersion", "kind"].into_iter().find(|field| !matches!(value[field], Value::Null | Value::String(_))) {
         return Err(cannot_be_handled(&expected.kind, &expected.version, &format!("{field} must be a string")));
+    }
+    if !endpoint.is_builtin() && sent.kind != expected.kind {
+        return Err(of_another_kind(target, value, &sent.kind));
     }
     if !sent.kind.is_empty() && sent.kind != expected.kind {
         return Err(Status::bad_request(format!(
@@ -161,6 +174,10 @@ impl Server {
         stamp::create(&mut value, stamp::now());
         let base = if stamp::text(&value, "name").is_empty() { stamp::text(&value, "generateName").to_owned() } else { String::new() };
         if base.is_empty() {
+            // Nobody refers to these by their names.
+            if write.target.endpoint.is("", "limitranges") && stamp::text(&value, "name").is_empty() {
+                value["metadata"]["name"] = value["metadata"]["uid"].clone();
+            }
             return self.create_named(write, value).await;
         }
         let mut attempts = 0;
@@ -187,7 +204,7 @@ impl Server {
         }
         self.prepare(write, None, &mut value);
         endpoint.date(&mut value, &Value::Null, "", stamp::now());
-        if is_certificate_request(endpoint) {
+        if endpoint.is("certificates.k8s.io", "certificatesigningrequests") {
             stamp::requester(&mut value, &write.context.user);
         }
         let name = stamp::text(&value, "name").to_owned();
@@ -422,11 +439,6 @@ fn forget_owners(value: &mut Value) {
     if let Some(metadata) = stamp::metadata(value) {
         metadata.shift_remove("managedFields");
     }
-}
-
-/// Whether these are requests for certificates, of which the server writes down who makes them.
-fn is_certificate_request(endpoint: &Endpoint) -> bool {
-    (endpoint.group.as_str(), endpoint.kind.as_str()) == ("certificates.k8s.io", "CertificateSigningRequest")
 }
 
 /// The refusal of what was meant for an object with another `what`. These are the words of upstream's store: logs are searched for them.

@@ -28,8 +28,13 @@ use tricorn_registry::{Listing, Object};
 const GZIP_FROM_BYTES: usize = 128 << 10;
 
 /// The form for an object or a list.
-fn object_form(context: &Context, offer: Offer) -> Result<Form, Status> {
-    with_include(context, media::negotiate(context.header(ACCEPT), offer)?)
+fn object_form(context: &Context, offer: Offer, is_list: bool) -> Result<Form, Status> {
+    let accept = context.header(ACCEPT);
+    let form = media::negotiate(accept, offer)?;
+    if matches!(form.view, View::Metadata(_)) {
+        media::check_number(accept, offer, is_list)?;
+    }
+    with_include(context, form)
 }
 
 /// Whether there is a form for the answer: asked before anything is done, so that nothing is done for who cannot be answered.
@@ -55,7 +60,7 @@ fn offer(endpoint: &Endpoint) -> Offer {
 
 /// One object.
 pub(crate) fn object(context: &Context, endpoint: &Endpoint, code: StatusCode, object: &Object) -> Answer {
-    let form = object_form(context, offer(endpoint))?;
+    let form = object_form(context, offer(endpoint), false)?;
     match form.encoding {
         Encoding::Protobuf | Encoding::Cbor => {
             let item = encoded::item(endpoint, form, object)?;
@@ -95,7 +100,7 @@ pub(crate) fn partial_text(object: &Object, meta: Meta) -> String {
 
 /// A document of a built-in kind that no endpoint stores, such as the Scale of `endpoint`'s object, in the form for an object.
 pub(crate) fn unstored(context: &Context, endpoint: &Endpoint, code: StatusCode, document: &Value) -> Answer {
-    let form = object_form(context, offer(endpoint))?;
+    let form = object_form(context, offer(endpoint), false)?;
     match form.view {
         View::Table(meta, include) => {
             let shown = table::unstored(document, (meta, include), version_of(document), stamp::now());
@@ -108,7 +113,7 @@ pub(crate) fn unstored(context: &Context, endpoint: &Endpoint, code: StatusCode,
 
 /// A list, or a page of one.
 pub(crate) fn list(context: &Context, endpoint: &Endpoint, listing: Listing) -> Answer {
-    let form = object_form(context, offer(endpoint))?;
+    let form = object_form(context, offer(endpoint), true)?;
     let mut metadata = list_metadata(&listing);
     // Clients without types index by it, as upstream's lists of custom kinds always have it.
     if !endpoint.is_builtin() && listing.continuation.is_none() && form.view == View::Object {

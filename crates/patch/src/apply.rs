@@ -5,12 +5,12 @@ use tricorn_meta::{GroupVersionKind, Reason, Status};
 use tricorn_schema::Node;
 use tricorn_schema::kinds::ANNOTATIONS_MAX;
 
-use crate::compare::{Changes, NEVER_OWNED, compare};
+use crate::compare::{Changes, NEVER_OWNED, compare, same};
 use crate::conflict::{Conflicts, Contested};
 use crate::fields::FieldSet;
 use crate::managed::{self, Entry, Writer};
 use crate::merge::merge;
-use crate::prune::prune;
+use crate::prune::{Emptied, prune};
 use crate::reconcile::reconcile;
 use crate::track::all_of;
 use crate::typed::{Type, to_set};
@@ -58,9 +58,12 @@ pub fn apply<'a>(
     if !let_go.is_empty() {
         let mut owned = FieldSet::default();
         entries.iter().for_each(|e| owned.union(translated(e.fields.clone(), &e.api_version)));
-        // A list or map that pruning emptied and dropped comes back where the configuration asks for an empty one.
-        object = merge(of, &prune(of, object, &last, &owned), applied);
+        // Most fields of custom kinds may not be null.
+        let emptied = if writer.builtin { Emptied::BecomesNull } else { Emptied::Stays };
+        // What pruning has emptied is empty again where the configuration asks for that.
+        object = merge(of, &prune(of, object, &last, &owned, emptied), applied);
     }
+    let only_owns = same(&live_object, &object);
     let changes = changed(of, &live_object, &object, writer);
     let mut unchanged = changes.is_empty();
     let others = |api_version: &str| {
@@ -75,7 +78,7 @@ pub fn apply<'a>(
         tricorn_schema::prune(node, &mut object);
         unchanged = unchanged || changed(of, &live_object, &object, writer).is_empty();
     }
-    finish(&mut entries, unchanged, writer);
+    finish(&mut entries, unchanged, only_owns, writer);
     managed::store(&mut object, managed::encode(entries));
     if writer.name() == KUBECTL {
         renew_last_applied(&mut object, applied);
@@ -225,10 +228,11 @@ fn applied_by_client(node: Node<'_>, live: &Value, writer: &Writer<'_>) -> Optio
 }
 
 /// Strips what is never owned from the writer's entry, and sets its time if the object changes: owning more or less of it does not count.
-fn finish(entries: &mut Vec<Entry>, unchanged: bool, writer: &Writer<'_>) {
+/// `only_owns`: the writer has said nothing that was not there, and gets no first time for that either.
+fn finish(entries: &mut Vec<Entry>, unchanged: bool, only_owns: bool, writer: &Writer<'_>) {
     if let Some(own) = entries.iter_mut().find(|e| e.is_of(writer, true)) {
         own.fields.subtract(&never_owned());
-        if !unchanged || own.time.is_none() {
+        if !unchanged || (own.time.is_none() && !only_owns) {
             own.time = Some(writer.time.to_owned());
         }
     }

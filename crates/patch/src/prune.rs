@@ -6,8 +6,8 @@ use crate::fields::{FieldSet, field};
 use crate::typed::{Shape, Type, steps, to_set, with_named_parents};
 
 /// Takes out of `merged` what is in `last` (the manager's former set) but in nobody's set now. `owned` is the union of
-/// all managers' sets, the applying manager's new one included.
-pub(crate) fn prune(of: Type<'_>, merged: Value, last: &FieldSet, owned: &FieldSet) -> Value {
+/// all managers' sets, the applying manager's new one included. A list or map that somebody owns is still there when its last part has gone.
+pub(crate) fn prune(of: Type<'_>, merged: Value, last: &FieldSet, owned: &FieldSet, emptied: Emptied) -> Value {
     if last.is_empty() {
         return merged;
     }
@@ -31,7 +31,7 @@ pub(crate) fn prune(of: Type<'_>, merged: Value, last: &FieldSet, owned: &FieldS
     // A struct of which only an empty list is left has no path of its own then; its owner keeps it all the same.
     drop.subtract(&owned);
     let mut pruned = merged;
-    remove(of, &mut pruned, &drop, Emptied::Goes);
+    remove(of, &mut pruned, &drop, emptied);
     pruned
 }
 
@@ -47,9 +47,10 @@ pub(crate) fn keep(of: Type<'_>, value: &mut Value, mut set: FieldSet) {
 
 /// What becomes of a list or map that has nothing left in it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Emptied {
+pub(crate) enum Emptied {
     /// It stays as a null, so that its own path is still there.
     BecomesNull,
+    Stays,
     Goes,
 }
 
@@ -84,12 +85,12 @@ fn remove(of: Type<'_>, value: &mut Value, set: &FieldSet, emptied: Emptied) -> 
             });
             !list.is_empty()
         }
+        (_, Value::Object(_) | Value::Array(_)) if emptied == Emptied::Stays => return false,
         (_, Value::Object(_) | Value::Array(_)) => false,
         _ => true,
     };
     if !left && emptied == Emptied::BecomesNull {
         *value = Value::Null;
-        return true;
     }
-    left
+    left || emptied != Emptied::Goes
 }

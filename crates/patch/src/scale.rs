@@ -19,7 +19,7 @@ pub fn to_scale(managed: Option<&Value>, replicas: &[&str]) -> Result<Vec<Value>
 }
 
 /// The managed fields of an object of version `api_version` once its Scale has been written, from what they were and from the Scale's.
-/// Who no longer owns the Scale's replicas loses the object's; who owns them anew owns nothing else.
+/// Who no longer owns the Scale's replicas loses the object's; who owns them anew owns nothing else, and has no time, as upstream has it.
 pub fn from_scale(managed: Option<&Value>, scale: Option<&Value>, replicas: &[&str], api_version: &str) -> Result<Vec<Value>, Status> {
     let mut owners = managed::decode(scale)?;
     owners.retain(|entry| entry.fields.has_fields(&SCALE_REPLICAS));
@@ -29,11 +29,16 @@ pub fn from_scale(managed: Option<&Value>, scale: Option<&Value>, replicas: &[&s
         let same =
             |owner: &Entry| (&owner.manager, owner.applied, &owner.subresource) == (&entry.manager, entry.applied, &entry.subresource);
         match owners.iter().position(same) {
-            Some(at) => entry.time = owners.remove(at).time,
+            Some(at) => drop(owners.remove(at)),
             None => entry.fields.subtract(&path),
         }
     }
-    entries.extend(owners.into_iter().map(|owner| Entry { api_version: api_version.to_owned(), fields: path.clone(), ..owner }));
+    entries.extend(owners.into_iter().map(|owner| Entry {
+        api_version: api_version.to_owned(),
+        fields: path.clone(),
+        time: None,
+        ..owner
+    }));
     Ok(managed::encode(entries))
 }
 
@@ -69,8 +74,8 @@ mod tests {
         let taken = json!([entry("taker", "Apply", "autoscaling/v1", "scale", json!({"f:spec": {"f:replicas": {}}}))]);
         let after = from_scale(Some(&before), Some(&taken), &path, "apps/v1").unwrap();
         let expected = json!([
+            managed::new_entry("taker", "Apply", "apps/v1", None, "scale", json!({"f:spec": {"f:replicas": {}}})),
             entry("owner", "Apply", "apps/v1", "", json!({"f:spec": {"f:paused": {}}})),
-            entry("taker", "Apply", "apps/v1", "scale", json!({"f:spec": {"f:replicas": {}}})),
             entry("other", "Update", "apps/v1", "", json!({"f:metadata": {"f:labels": {}}})),
         ]);
         assert_eq!(json!(after), expected);

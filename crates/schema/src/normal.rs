@@ -48,6 +48,14 @@ pub fn normalize_custom(value: &mut Value) {
     }
 }
 
+/// Takes what says nothing out of the metadata of an object of a custom kind, which has the type of everybody's. An empty list of managed
+/// fields does say something.
+pub fn normalize_metadata(object: &mut Value) {
+    let node = crate::definitions().node("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta");
+    let (Some(node), Some(metadata)) = (node, object.get_mut("metadata").and_then(Value::as_object_mut)) else { return };
+    metadata.retain(|key, value| key == "managedFields" || node.field(key).is_none_or(|of| !says_nothing(of, value)));
+}
+
 /// An item of a list or a value of a map, which cannot be nothing.
 fn part(node: Node<'_>, value: &mut Value) {
     if value.is_null() { *value = zero(node) } else { normalize(node, value) }
@@ -139,6 +147,14 @@ mod tests {
         let mut value = json!({"a": [1.0, -2e3, 1.5, 1e30], "b": {"c": 7}});
         normalize_custom(&mut value);
         assert_eq!(value, json!({"a": [1, -2000, 1.5, 1e30], "b": {"c": 7}}));
+    }
+
+    #[test]
+    fn metadata_of_custom_kinds_have_no_empties() {
+        let mut value =
+            json!({"metadata": {"name": "a", "generateName": "", "labels": {}, "finalizers": [], "managedFields": []}, "spec": {}});
+        normalize_metadata(&mut value);
+        assert_eq!(value, json!({"metadata": {"name": "a", "managedFields": []}, "spec": {}}));
     }
 
     #[test]

@@ -19,6 +19,9 @@ use paths::{Dialect, add_paths};
 /// The largest set of definitions that is unpacked, in bytes; the build makes a fraction of it.
 const UNPACKED_LIMIT_BYTES: u64 = 64 << 20;
 
+/// What the documents say beyond the types; it explains its lines.
+const TOLD: &str = include_str!("../tables/openapi");
+
 const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity";
 
 /// All built-in types with their texts, by name. Unpacked anew at each call: keep the result while it is needed.
@@ -33,6 +36,9 @@ pub fn described_definitions() -> Map<String, Value> {
     add_machinery(&mut definitions);
     for resource in catalog().resources() {
         add_kind(&mut definitions, resource);
+    }
+    for (name, definition) in &mut definitions {
+        add_told(name, definition, |key| key != "default");
     }
     definitions
 }
@@ -50,6 +56,15 @@ fn add_machinery(definitions: &mut Map<String, Value>) {
         "properties": {"object": {"$ref": "#/$defs/io.k8s.apimachinery.pkg.runtime.RawExtension"}, "type": {"type": "string"}},
     });
     definitions.insert(paths::WATCH_EVENT.into(), event);
+    // These two are kinds of every group.
+    for name in [paths::DELETE_OPTIONS, paths::WATCH_EVENT] {
+        let kind = name.rsplit('.').next();
+        let versions: BTreeSet<_> = catalog().resources().map(|resource| (&resource.group, &resource.version)).collect();
+        let kinds = versions.into_iter().map(|(group, version)| json!({"group": group, "kind": kind, "version": version}));
+        if let Some(definition) = definitions.get_mut(name) {
+            definition["x-kubernetes-group-version-kind"] = kinds.collect();
+        }
+    }
     for name in [paths::RESOURCES, paths::STATUS] {
         if let Some(definition) = definitions.get_mut(name) {
             definition["x-kubernetes-group-version-kind"] = json!([{"group": "", "kind": name.rsplit('.').next(), "version": "v1"}]);
@@ -106,22 +121,59 @@ fn add_values(definitions: &mut Map<String, Value>) {
     }
 }
 
+/// Adds to a type what [`TOLD`] has for it under the keys that are wanted.
+fn add_told(name: &str, definition: &mut Value, is_wanted: fn(&str) -> bool) {
+    for (_, field, rest) in facts(TOLD).filter(|(of, ..)| *of == name) {
+        let Some((key, text)) = rest.split_once(' ').filter(|(key, _)| is_wanted(key)) else { continue };
+        let place = if field == "." { &mut *definition } else { &mut definition["properties"][field] };
+        place[key] = serde_json::from_str(text).unwrap_or_default();
+    }
+}
+
 fn field_of(type_name: &str, field: &str) -> Option<Node<'static>> {
     crate::definitions().node(type_name)?.field(field)
 }
 
 /// Adds what the fields of a built-in type are when they are not given: clients that merge by the document need it for the keys of lists.
 fn with_defaults(name: &str, mut definition: Value) -> Value {
+    let is_list = name.strip_suffix("List").is_some_and(|item| catalog().resources().any(|resource| resource.definition == item));
     for (field, place) in definition.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
-        let Some(of) = field_of(name, field) else { continue };
-        place["default"] = match (of.default_value(), of.written(), of.kind()) {
-            (Some(default), ..) => default.clone(),
-            (None, Written::Always, Kind::Object) => json!({}),
-            (None, Written::Always, Kind::String | Kind::Integer | Kind::Boolean) => crate::normal::zero(of),
-            _ => continue,
-        };
+        match (field_of(name, field), field.as_str()) {
+            (Some(of), _) => {
+                add_part_defaults(of, place);
+                if let Some(default) = of.default_value().cloned().or_else(|| field_zero(of)) {
+                    place["default"] = default;
+                }
+            }
+            (None, "items") if is_list => place["items"]["default"] = json!({}),
+            (None, "metadata") if is_list => place["default"] = json!({}),
+            (None, _) => {}
+        }
     }
+    add_told(name, &mut definition, |key| key == "default");
     definition
+}
+
+/// What a field is that is always written, where nothing is said of it.
+fn field_zero(of: Node<'_>) -> Option<Value> {
+    match (of.written(), of.kind()) {
+        (Written::Always, Kind::Object) => Some(json!({})),
+        (Written::Always, Kind::String | Kind::Integer | Kind::Boolean) => Some(crate::normal::zero(of)),
+        _ => None,
+    }
+}
+
+/// Adds the same for the items of a list, or the values of a map. Types that are written in a way of their own, such as amounts and bytes, have none.
+fn add_part_defaults(of: Node<'_>, place: &mut Value) {
+    for (key, part) in [("items", of.items()), ("additionalProperties", of.additional())] {
+        let (Some(part), Some(place)) = (part, place.get_mut(key)) else { continue };
+        match part.kind() {
+            Kind::Object if part.has_fields() => place["default"] = json!({}),
+            Kind::String if part.format().is_none() => place["default"] = "".into(),
+            Kind::Integer => place["default"] = 0.into(),
+            _ => add_part_defaults(part, place),
+        }
+    }
 }
 
 /// Says of a kind's type which kind it is, and adds the type of its lists.
@@ -279,6 +331,16 @@ mod tests {
                     assert!(document["components"]["schemas"].get(name).is_some(), "{group}/{version}: {name}");
                 });
             }
+        }
+    }
+
+    #[test]
+    fn all_that_is_told_has_a_place() {
+        let definitions = described_definitions();
+        for (name, field, rest) in facts(TOLD) {
+            let place = if field == "." { &definitions[name] } else { &definitions[name]["properties"][field] };
+            assert!(place.get("type").or(place.get("$ref")).is_some(), "{name} {field}");
+            assert!(rest.split_once(' ').is_some_and(|(_, text)| serde_json::from_str::<Value>(text).is_ok()), "{name} {field}");
         }
     }
 

@@ -258,7 +258,10 @@ async fn read_again(state: Arc<State>, feed: Arc<Feed>, revision: i64, bare: Eve
     let events = bare.clone();
     let read = async move {
         let limits = HistoryLimits { rows: 1, bytes: 1, previous: true };
-        match host::blocking(move || state.read(|reader| reader.history(revision, feed.span(), limits))).await.map_err(|_| Error::Stopped)? {
+        match host::blocking(move || state.read(|reader| reader.history(revision, feed.span(), limits)))
+            .await
+            .map_err(|_| Error::Stopped)?
+        {
             Ok(history) => {
                 let found = history.revisions.into_iter().find(|(found, _)| *found == revision);
                 Ok(found.map_or(events, |(_, whole)| whole.into()))

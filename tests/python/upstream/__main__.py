@@ -10,6 +10,7 @@ import pathlib
 import re
 import sys
 
+import chance
 import courses
 import definitions
 import discovery
@@ -23,7 +24,7 @@ lines = (pathlib.Path(__file__).parent / "known.txt").read_text(encoding="utf-8"
 known = [re.compile(line) for line in lines if line and not line.startswith("#")]
 servers = [Server(path) for path in sys.argv[1:3]]
 counts, met = collections.Counter(), set()
-for area in (discovery, verbs, definitions, stories, courses, fields):
+for area in (discovery, verbs, definitions, stories, courses, fields, chance):
     for name, ask in area.questions(servers):
         verdict = "alike"
         for difference in differences(*map(ask, servers)):

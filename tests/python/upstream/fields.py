@@ -6,6 +6,8 @@ import pathlib
 
 import yaml
 
+import wires
+
 NAMESPACE = "fields"
 SAMPLES = pathlib.Path(__file__).parents[2] / "e2e/conformance/samples.yaml"
 # With the object comes what `kubectl get` would print of it.
@@ -176,8 +178,13 @@ def of_kind(servers, root, resource, has_status, sample):
     yield from ending(one, old)
     for way in schemas.places(schemas.root()):
         part, values = way[0][0], way[-1][1]
+        place = ".".join(str(key) for key, _ in way)
+        if part == "status" and has_status:
+            yield from wires.statuses(servers, place, f"{one}/status", changed({}, way, values[0])["status"])
+        elif part not in ("apiVersion", "kind") and place != "metadata.resourceVersion":
+            yield from wires.objects(servers, place, path, changed(new, way, values[0]))
         for value in values:
-            what = ".".join(str(key) for key, _ in way) + "=" + json.dumps(value)
+            what = f"{place}={json.dumps(value)}"
             if part == "status" and has_status:
                 yield f"status {what}", change(f"{one}/status", {}, way, value)
             elif part not in ("apiVersion", "kind"):

@@ -42,15 +42,20 @@ class Server:
                 tls.load_cert_chain(file.name)
         self.connection = http.client.HTTPSConnection(urllib.parse.urlsplit(cluster["server"]).netloc, context=tls, timeout=60)
 
-    def send(self, method, path, body=None, media=JSON, **headers):
-        """The head of the answer, and its text. A body that is no text is sent as JSON."""
+    def exchange(self, method, path, body=None, media=JSON, **headers):
+        """The head of the answer, and its bytes. A body that is neither text nor bytes is sent as JSON."""
         headers = self.headers | {name.replace("_", "-").title(): value for name, value in headers.items()}
         if body is not None:
             headers["Content-Type"] = media
-            body = (body if isinstance(body, str) else json.dumps(body)).encode()
+            body = body if isinstance(body, bytes) else (body if isinstance(body, str) else json.dumps(body)).encode()
         self.connection.request(method, path, body, headers)
         answer = self.connection.getresponse()
-        return answer, answer.read().decode(errors="replace")
+        return answer, answer.read()
+
+    def send(self, *request, **headers):
+        """The head of the answer, and its text."""
+        head, body = self.exchange(*request, **headers)
+        return head, body.decode(errors="replace")
 
     def get(self, path, **headers):
         """What is at a path, as it is."""

@@ -220,11 +220,6 @@ fn own_node(request: &Request<'_>, node: &str) -> Result<(), Status> {
     if !matches!(request.operation, Operation::Create | Operation::Update) {
         return Ok(());
     }
-    if new.pointer("/spec/configSource").is_some_and(|s| !s.is_null())
-        && new.pointer("/spec/configSource") != old.pointer("/spec/configSource")
-    {
-        return Err(request.forbidden(format!("node {node:?} is not allowed to update configSource to a new non-nil configSource")));
-    }
     let forbidden = changed_labels(old, new).into_iter().filter(|l| is_reserved(l)).collect::<Vec<_>>();
     if !forbidden.is_empty() {
         return Err(request.forbidden(format!("is not allowed to modify labels: {}", forbidden.join(", "))));

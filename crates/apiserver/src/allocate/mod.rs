@@ -65,7 +65,7 @@ pub(crate) async fn repair(server: Arc<Server>) {
 }
 
 fn is_service(target: Target<'_>) -> bool {
-    target.endpoint.group.is_empty() && target.endpoint.plural == "services"
+    target.endpoint.is("", "services")
 }
 
 impl Server {

@@ -36,6 +36,11 @@ pub(super) fn unconfigured(service: &Value) -> Vec<FieldError> {
     let families = spec["ipFamilies"].as_array().into_iter().flatten().enumerate().filter(|(_, family)| *family == "IPv6");
     let refused = |(at, _)| FieldError::invalid(&FieldPath::new("spec.ipFamilies").index(at), "IPv6", "not configured on this cluster");
     let mut errors: Vec<FieldError> = families.map(refused).collect();
+    let addresses = spec["clusterIPs"].as_array().into_iter().flatten().enumerate();
+    for (at, _) in addresses.filter(|(_, address)| address.as_str().is_some_and(|text| text.parse::<std::net::Ipv6Addr>().is_ok())) {
+        let path = FieldPath::new("spec.clusterIPs").index(at);
+        errors.push(FieldError::invalid(&path, spec["clusterIPs"].clone(), "IPv6 is not configured on this cluster"));
+    }
     if spec["ipFamilyPolicy"] == "RequireDualStack" {
         let words = "this cluster is not configured for dual-stack services";
         errors.push(FieldError::invalid(&FieldPath::new("spec.ipFamilyPolicy"), "RequireDualStack", words));

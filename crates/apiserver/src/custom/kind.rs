@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use tricorn_meta::{FieldError, GroupVersionKind, Timestamp};
 use tricorn_registry::Object;
-use tricorn_schema::{Node, Resource, Subresource, custom, kinds, prune};
+use tricorn_schema::{Node, Resource, Subresource, custom, kinds, normalize_metadata, prune};
 
 /// What can be done with custom objects.
 pub(crate) const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
@@ -76,6 +76,7 @@ impl CustomKind {
     }
 
     pub(crate) fn default(&self, value: &mut Value) {
+        normalize_metadata(value);
         custom::default(self.schema.written(), value);
     }
 
@@ -101,18 +102,31 @@ impl CustomKind {
         // What a Scale is made of has to fit into one.
         for path in self.scale.iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas]) {
             let replicas = path.iter().fold(new, |at, field| &at[field]);
+            let path = format!(".{}", path.join("."));
             let words = match replicas.as_i64() {
-                Some(..0) => "should be a non-negative integer",
-                Some(0x8000_0000..) => "should be less than or equal to 2147483647",
+                Some(..0) => "should be a non-negative integer".to_owned(),
+                Some(0x8000_0000..) => "should be less than or equal to 2147483647".to_owned(),
+                None if !replicas.is_null() => format!("{path} accessor error: {}, expected int64", no_number(replicas)),
                 _ => continue,
             };
-            errors.push(FieldError::invalid(&format!(".{}", path.join(".")).as_str().into(), replicas.clone(), words));
+            errors.push(FieldError::invalid(&path.as_str().into(), replicas.as_i64().unwrap_or(0), words));
         }
         errors
     }
 
     pub(crate) fn table(&self, objects: &[&Value], now: Timestamp) -> Value {
         columns::table(&self.columns, objects, now)
+    }
+}
+
+/// What a value is that is no whole number, by the name that its type has in Go.
+fn no_number(value: &Value) -> String {
+    match value {
+        Value::String(text) => format!("{text} is of the type string"),
+        Value::Bool(_) => format!("{value} is of the type bool"),
+        Value::Array(_) => format!("{value} is of the type []interface {{}}"),
+        Value::Object(_) => format!("{value} is of the type map[string]interface {{}}"),
+        _ => format!("{value} is of the type float64"),
     }
 }
 

@@ -59,7 +59,7 @@ impl Endpoint {
         match old {
             _ if !self.is_builtin() => {}
             Some(old) => tricorn_schema::kinds::count_generation(self.stored_group(), &self.kind, value, old, subresource.is_empty()),
-            None if self.group.is_empty() && self.plural == "pods" => {
+            None if self.is("", "pods") => {
                 value["status"]["qosClass"] = tricorn_schema::kinds::qos_class(value).into();
             }
             None => {}

@@ -12,6 +12,7 @@ use crate::server::Server;
 use crate::stamp;
 use axum::body::Body;
 use http::{Request, StatusCode};
+use serde_json::json;
 use tricorn_meta::Status;
 
 /// Whether a resource is such a question.
@@ -40,7 +41,10 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
         "selfsubjectaccessreviews" => access::decide(server, &context.user, &review["spec"]),
         "selfsubjectrulesreviews" => access::rules(server, context, &review["spec"])?,
         "tokenreviews" => identity::token(server, &review["spec"]).await?,
-        _ => identity::own(context),
+        _ => {
+            review = json!({"metadata": {"creationTimestamp": stamp::now().rfc3339()}});
+            identity::own(context)
+        }
     };
     review["status"] = status;
     review["kind"] = endpoint.kind.as_str().into();

@@ -14,7 +14,7 @@ use axum::body::Body;
 use http::{Request, StatusCode};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
-use tricorn_meta::{FieldError, FieldPath, GroupVersionKind, Status};
+use tricorn_meta::{GroupVersionKind, Status};
 use tricorn_patch::{FieldSet, Writer, apply, from_scale, to_scale, track_update};
 use tricorn_registry::Object;
 use tricorn_schema::{Node, definition_name, definitions, kinds, mismatches, prune};
@@ -158,10 +158,8 @@ fn read(
 
 fn apply_to(target: Target<'_>, paths: &ScalePaths, new: &mut Value, after: &Value) -> Result<(), Status> {
     let replicas = after["spec"]["replicas"].as_i64().unwrap_or(0);
-    let mut errors = if target.endpoint.is_builtin() { kinds::validate_scale(after) } else { Vec::new() };
-    if replicas < 0 {
-        errors.push(FieldError::invalid(&FieldPath::new("spec.replicas"), replicas, "must be greater than or equal to 0"));
-    }
+    // Of a custom kind it is the object that is refused.
+    let errors = if target.endpoint.is_builtin() { kinds::validate_scale(after) } else { Vec::new() };
     if !errors.is_empty() {
         return Err(Status::invalid("autoscaling", "Scale", target.name, errors));
     }

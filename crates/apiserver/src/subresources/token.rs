@@ -12,7 +12,7 @@ use crate::server::Server;
 use crate::stamp;
 use http::StatusCode;
 use serde_json::{Value, json};
-use tricorn_meta::{FieldError, FieldPath, Status, Timestamp};
+use tricorn_meta::{FieldError, FieldPath, GroupVersionKind, Status, Timestamp};
 use tricorn_pki::{Claims, KubernetesClaims, Reference};
 
 const DEFAULT_SECONDS: i64 = 3600;
@@ -82,7 +82,7 @@ async fn bind(server: &Server, target: Target<'_>, wanted: &Value, claims: &mut 
         "Pod" => "pods",
         "Secret" => "secrets",
         "Node" => "nodes",
-        _ => return Err(Status::bad_request(format!("cannot bind token for serviceaccount {:?} to object of kind {kind:?}", target.name))),
+        _ => return Err(Status::bad_request(format!("cannot bind token to object of type {}", GroupVersionKind::of(wanted)))),
     };
     let name = wanted["name"].as_str().unwrap_or_default();
     let object = read(server, plural, target.namespace, name).await?;

@@ -200,11 +200,11 @@ pub(super) fn warn_of_orphans(context: &Context, endpoint: &Endpoint, parameters
 }
 
 fn is_pod(endpoint: &Endpoint) -> bool {
-    endpoint.group.is_empty() && endpoint.plural == "pods"
+    endpoint.is("", "pods")
 }
 
 fn is_namespace(endpoint: &Endpoint) -> bool {
-    endpoint.group.is_empty() && endpoint.plural == "namespaces"
+    endpoint.is("", "namespaces")
 }
 
 fn is_definition(endpoint: &Endpoint) -> bool {

@@ -176,7 +176,7 @@ async fn serve_apply(server: &Server, context: &Context, target: Target<'_>, mut
     let named = check_named(target, &applied);
     let sent = GroupVersionKind::of(&applied);
     if sent != endpoint.gvk() {
-        return Err(Status::bad_request(format!("invalid object type: {}/{}, Kind={}", sent.group, sent.version, sent.kind)));
+        return Err(Status::bad_request(format!("invalid object type: {sent}")));
     }
     // Nothing is pruned: a configuration with fields that the kind does not have cannot be applied.
     settle(target, &mut applied)?;

@@ -21,13 +21,14 @@ pub(crate) fn merge_list(
     if order.is_some_and(|order| !follows(items, order, key)) {
         return Err(format!("The order in patch list {name} doesn't match setElementOrder list"));
     }
-    let before = places(&existing, key);
+    let (before, is_new) = (places(&existing, key), existing.is_empty() && order.is_none());
     let merged = match key {
         Some(key) => merge_objects(rules, key, existing, items)?,
         None if of_objects => return Err(format!("cannot merge list {name} without a declared merge key")),
         None => merge_scalars(existing, items, delete),
     };
-    Ok(arrange(merged, order.unwrap_or(items), &before, key))
+    // Arranging would bring elements together that share a key.
+    Ok(if is_new { merged } else { arrange(merged, order.unwrap_or(items), &before, key) })
 }
 
 fn merge_scalars(mut existing: Vec<Value>, items: &[Value], delete: Option<&[Value]>) -> Vec<Value> {

@@ -77,6 +77,12 @@ fn every_directive() {
             json!({"items": [{"name": "server"}, {"name": "b", "v": 1}, {"name": "a", "v": 2}]}),
         ),
         (
+            "a list that was not there is as the patch has it",
+            json!({}),
+            json!({"items": [{"name": "a", "v": 1}, {"name": "b"}, {"name": "a", "v": 2}]}),
+            json!({"items": [{"name": "a", "v": 1}, {"name": "b"}, {"name": "a", "v": 2}]}),
+        ),
+        (
             "an element is deleted",
             json!({"items": [{"name": "a"}, {"name": "b"}]}),
             json!({"items": [{"$patch": "delete", "name": "a"}]}),

@@ -79,6 +79,22 @@ fn what_is_applied_as_null_is_not_there() {
 }
 
 #[test]
+fn who_owns_a_map_keeps_it_when_its_last_key_goes() {
+    let (maps, reset) = (node("", "v1", "configmaps"), FieldSet::default());
+    for (builtin, left) in [(true, Value::Null), (false, json!({}))] {
+        let mut live = None;
+        for (manager, data) in [("keys", Some(json!({"a": "b"}))), ("map", Some(json!({}))), ("keys", None)] {
+            let mut config = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
+            data.into_iter().for_each(|data| config["data"] = data);
+            let writer = Writer { manager, api_version: "v1", time: "2026-01-01T00:00:00Z", subresource: "", builtin, reset: &reset };
+            live = Some(apply(maps, live.as_ref(), &config, &writer, false).unwrap());
+        }
+        let live = live.unwrap();
+        assert_eq!((&live["data"], &live["metadata"]["managedFields"][0]["fieldsV1"]), (&left, &json!({"f:data": {}})));
+    }
+}
+
+#[test]
 fn kubectls_patches() {
     let pods = node("apps", "v1", "deployments");
     let mut live = deployment();

@@ -24,6 +24,15 @@ fn repeated(schema: &Value, items: &[Value]) -> Vec<(usize, Value)> {
 
 /// Sets have each value once, and lists that are maps each key. A list that had something twice before may go on so.
 pub(super) fn single(schema: &Value, items: &[Value], old: Option<&Value>, path: &FieldPath, errors: &mut Vec<FieldError>) {
+    if schema["x-kubernetes-list-type"] == "map"
+        && let Some(index) = items.iter().position(|item| !item.is_object() && !item.is_null())
+    {
+        return errors.push(FieldError::invalid(
+            &path.index(index),
+            items[index].clone(),
+            "must be an object for an array of list-type map",
+        ));
+    }
     let before = old.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     let twice = repeated(schema, items);
     if !twice.is_empty() && repeated(schema, before).is_empty() {

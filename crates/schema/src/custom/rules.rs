@@ -66,20 +66,25 @@ impl Rules {
     }
 
     fn check(&self, schema: &Value, value: &Value, old: Option<&Value>, path: &FieldPath, errors: &mut Vec<FieldError>) {
-        if (value.is_null() && schema["nullable"] == true) || old == Some(value) {
+        if old == Some(value) {
             return;
         }
-        if let Some(wanted) = wrong_type(schema, value) {
+        let is_nothing = value.is_null() && schema["nullable"] == true;
+        let wanted = wrong_type(schema, value).filter(|_| !is_nothing);
+        if let Some(wanted) = wanted {
             let found = type_of(value);
             errors.push(FieldError::type_invalid(path, found, format!("{path} in body must be of type {wanted}: {found:?}")));
-            return;
         }
+        // Null too has to be among them.
         if let Some(allowed) = schema["enum"].as_array()
             && !allowed.contains(value)
         {
             let texts: Vec<String> = allowed.iter().map(|one| one.as_str().map_or_else(|| one.to_string(), str::to_owned)).collect();
             let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
             errors.push(FieldError::not_supported(path, value.clone(), &texts));
+        }
+        if is_nothing || wanted.is_some() {
+            return;
         }
         match value {
             Value::Object(fields) => {
@@ -136,12 +141,13 @@ impl Rules {
 
     fn text(&self, schema: &Value, text: &str, path: &FieldPath, errors: &mut Vec<FieldError>) {
         let length = text.chars().count();
-        let value = Value::from(text);
+        let (value, found) = (Value::from(text), errors.len());
         least(schema, "minLength", length, path, &value, |limit| format!("should be at least {limit} chars long"), errors);
         if let Some(max) = most(schema, "maxLength", length) {
             errors.push(FieldError::too_long(path, max));
         }
-        if let Some(pattern) = schema["pattern"].as_str()
+        if errors.len() == found
+            && let Some(pattern) = schema["pattern"].as_str()
             && self.patterns.get(pattern).is_some_and(|regex| !regex.is_match(text))
         {
             errors.push(FieldError::invalid(path, text, format!("{path} in body should match '{pattern}'")));
@@ -186,10 +192,11 @@ impl Rules {
                 }
             }
         }
-        let all: Vec<FieldError> = part("allOf").iter().flat_map(wrong).collect();
-        if !all.is_empty() {
-            errors.push(FieldError::invalid(path, value.clone(), format!("{told:?} must validate all the schemas (allOf)")));
-            errors.extend(all);
+        let tries: Vec<_> = part("allOf").iter().map(wrong).collect();
+        if tries.iter().any(|found| !found.is_empty()) {
+            let none = if tries.iter().any(Vec::is_empty) { "" } else { ". None validated" };
+            errors.push(FieldError::invalid(path, value.clone(), format!("{told:?} must validate all the schemas (allOf){none}")));
+            errors.extend(tries.into_iter().flatten());
         }
         if schema["not"].is_object() && wrong(&schema["not"]).is_empty() {
             errors.push(FieldError::invalid(path, value.clone(), format!("{told:?} must not validate the schema (not)")));

@@ -6,6 +6,8 @@ mod pods;
 mod table;
 mod workloads;
 
+pub(crate) use pods::CONTAINERS;
+
 use serde_json::{Map, Value, json};
 use tricorn_meta::json::{list, text};
 
@@ -65,7 +67,7 @@ fn after(group: &str, kind: &str, object: &mut Value) {
 }
 
 /// Where kinds that make pods keep their pod spec.
-fn template_paths(group: &str, kind: &str) -> &'static [&'static str] {
+pub(crate) fn template_paths(group: &str, kind: &str) -> &'static [&'static str] {
     match (group, kind) {
         ("apps", "Deployment" | "ReplicaSet" | "StatefulSet" | "DaemonSet") | ("batch", "Job") | ("", "ReplicationController") => {
             &["/spec/template/spec"]

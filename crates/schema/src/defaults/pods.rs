@@ -5,7 +5,8 @@ use serde_json::{Map, Value, json};
 use super::missing;
 use crate::usage::containers_total;
 
-const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+/// The lists of containers in the spec of a pod.
+pub(crate) const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// What holds for every pod spec, in a Pod or in a template.
 pub(super) fn spec(spec: &mut Value) {

@@ -13,7 +13,11 @@ pub(super) fn rules(kind: &str, at: &At<'_>, errors: &mut Errors) {
             if at.get("aggregationRule").is_set() && selectors.is_empty() {
                 selectors.required("at least one clusterRoleSelector required if aggregationRule is non-nil", errors);
             }
-            selectors.items().for_each(|s| super::metadata::selector(&s, errors));
+            for selector in selectors.items() {
+                if super::metadata::readable(&selector, errors).is_none() {
+                    selector.invalid("invalid label selector.", errors);
+                }
+            }
         }
         "RoleBinding" => binding(at, &["Role", "ClusterRole"], true, errors),
         "ClusterRoleBinding" => binding(at, &["ClusterRole"], false, errors),

@@ -185,11 +185,12 @@ fn binding(spec: &At<'_>, errors: &mut Errors) {
     let params = spec.get("paramRef");
     if params.is_set() {
         let (name, selector, action) = (params.get("name"), params.get("selector"), params.get("parameterNotFoundAction"));
+        name.maybe_named(names::path_segment, errors);
+        metadata::selector(&selector, errors);
         match (name.is_empty(), selector.is_set()) {
             (true, false) => params.required("one of name or selector must be specified", errors),
-            (false, true) => name.forbidden("name and selector are mutually exclusive", errors),
-            (false, false) => name.named(names::path_segment, errors),
-            (true, true) => metadata::selector(&selector, errors),
+            (false, true) => [name, selector].iter().for_each(|at| at.forbidden("name and selector are mutually exclusive", errors)),
+            _ => {}
         }
         action.required_one_of(&["Deny", "Allow"], errors);
     }

@@ -37,7 +37,11 @@ pub(super) fn autoscaler(spec: &At<'_>, errors: &mut Errors) {
     // Of what can be scaled, one kind alone is in the group without a name.
     let target = spec.get("scaleTargetRef");
     reference(&target, target.get("kind").text() != "ReplicationController", errors);
-    spec.get("metrics").items().for_each(|m| metric(&m, errors));
+    let metrics = spec.get("metrics");
+    metrics.items().for_each(|m| metric(&m, errors));
+    if low.int() == Some(0) && !metrics.items().any(|m| matches!(m.get("type").text(), "Object" | "External")) {
+        metrics.forbidden("must specify at least one Object or External metric to support scaling to zero replicas", errors);
+    }
     for direction in ["scaleUp", "scaleDown"] {
         let rules = spec.get("behavior").get(direction);
         if rules.is_set() {
@@ -111,14 +115,14 @@ fn metric(metric: &At<'_>, errors: &mut Errors) {
     if let Some(first) = given.clone().next() {
         source(first, &metric.get(first), errors);
     }
-    let Some((_, expected)) = SOURCES.iter().find(|(name, _)| *name == kind.text()) else {
-        return kind.unsupported(&["ContainerResource", "External", "Object", "Pods", "Resource"], errors);
-    };
-    if !metric.get(expected).is_set() {
-        metric.get(expected).required("must populate information for the given metric source", errors);
+    let expected = SOURCES.iter().find(|(name, _)| *name == kind.text()).map(|(_, field)| *field);
+    match expected.map(|field| metric.get(field)) {
+        None => kind.unsupported(&["ContainerResource", "External", "Object", "Pods", "Resource"], errors),
+        Some(source) if !source.is_set() => source.required("must populate information for the given metric source", errors),
+        Some(_) => {}
     }
     if given.clone().count() != 1 {
-        for other in given.by_ref().filter(|field| field != expected) {
+        for other in given.by_ref().filter(|field| Some(*field) != expected) {
             metric.get(other).forbidden("must populate the given metric source only", errors);
         }
     }

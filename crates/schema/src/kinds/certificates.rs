@@ -41,7 +41,7 @@ pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
     let request = spec.get("request");
     let pem = STANDARD.decode(request.text()).unwrap_or_default();
     if !String::from_utf8_lossy(&pem).contains("-----BEGIN CERTIFICATE REQUEST-----") {
-        request.invalid_as(request.text(), "PEM block type must be CERTIFICATE REQUEST", errors);
+        request.invalid("PEM block type must be CERTIFICATE REQUEST", errors);
     }
     let usages = spec.get("usages");
     usages.need(errors);

@@ -165,7 +165,7 @@ impl<'a> At<'a> {
 
     /// Complains that the value is there already.
     pub fn duplicate(&self, errors: &mut Errors) {
-        errors.push(FieldError::duplicate(&self.path, self.value.clone()));
+        errors.push(FieldError::duplicate(&self.path, self.shown()));
     }
 
     /// The text must be one of these; none at all is no exception.
@@ -264,6 +264,13 @@ impl<'a> At<'a> {
     pub fn unchanged(&self, old: &At<'_>, errors: &mut Errors) {
         if self.value != old.value {
             self.invalid("field is immutable", errors);
+        }
+    }
+
+    /// The same for a text that is empty where it is missing.
+    pub fn text_unchanged(&self, old: &At<'_>, errors: &mut Errors) {
+        if self.text() != old.text() {
+            self.invalid_as(self.text(), "field is immutable", errors);
         }
     }
 }

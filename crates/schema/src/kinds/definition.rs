@@ -15,10 +15,11 @@ pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
     let (group, plural) = (spec.get("group"), spec.at("names.plural"));
     metadata::called(at, &format!("{}.{}", plural.text(), group.text()), "must be spec.names.plural+\".\"+spec.group", errors);
     if group.need(errors) {
-        joined(&group, names::dns1123_subdomain(group.text()), "", errors);
-        if !group.text().contains('.') {
+        let wrong = names::dns1123_subdomain(group.text());
+        if wrong.is_empty() && !group.text().contains('.') {
             group.invalid("should be a domain with at least one dot", errors);
         }
+        joined(&group, wrong, "", errors);
     }
     spec.get("scope").required_one_of(&["Cluster", "Namespaced"], errors);
     versions(&spec, errors);
@@ -98,6 +99,10 @@ fn versions(spec: &At<'_>, errors: &mut Errors) {
         shared("subresources", "subresources").iter().for_each(|at| subresources(at, errors));
         shared("additionalPrinterColumns", "additionalPrinterColumns").iter().flat_map(At::items).for_each(|at| column(&at, errors));
         shared("selectableFields", "selectableFields").iter().for_each(|at| fields(at, &schema, errors));
+    }
+    // Upstream's own form has the name of the first one a second time.
+    if let Some(first) = versions.items().next().map(|version| version.get("name")).filter(|name| !name.is_empty()) {
+        joined(&first.told_at(spec.path.child("version")), names::dns1035_label(first.text()), "", errors);
     }
     if twice {
         versions.invalid("must contain unique version names", errors);
@@ -293,7 +298,11 @@ fn conversion(at: &At<'_>, errors: &mut Errors) {
 /// A version in which objects are stored cannot go.
 fn stored(at: &At<'_>, spec: &At<'_>, errors: &mut Errors) {
     let known = spec.get("versions").texts("name");
-    for version in at.at("status.storedVersions").items() {
+    let stored = at.at("status.storedVersions");
+    if stored.is_empty() {
+        stored.invalid("must have at least one stored version", errors);
+    }
+    for version in stored.items() {
         let name = version.text();
         if !known.contains(name) {
             let words = format!(

@@ -6,7 +6,6 @@ use tricorn_meta::{FieldError, names};
 
 use super::addresses::{address, ip, not_special, without_zeros};
 use super::check::{At, Errors};
-use super::metadata;
 
 const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
 
@@ -49,7 +48,6 @@ pub(super) fn endpoints(at: &At<'_>, errors: &mut Errors) {
 const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;
 const PORTS_MAX: usize = 20_000;
-const TOPOLOGY_MAX: usize = 16;
 const HINTS_MAX: usize = 8;
 
 /// The rules for a slice.
@@ -86,9 +84,6 @@ fn endpoint(endpoint: &At<'_>, kind: &str, errors: &mut Errors) {
     if endpoint.get("nodeName").is_set() {
         endpoint.get("nodeName").named(names::dns1123_subdomain, errors);
     }
-    let topology = endpoint.get("deprecatedTopology");
-    topology.at_most_items(TOPOLOGY_MAX, errors);
-    metadata::labels(&topology, errors);
     if endpoint.get("hostname").is_set() {
         endpoint.get("hostname").named(names::dns1123_label, errors);
     }
@@ -125,7 +120,7 @@ fn ports(list: &At<'_>, errors: &mut Errors) {
         let name = port.get("name");
         name.maybe_named(names::dns1123_label, errors);
         name.unique(&mut seen, errors);
-        port.get("protocol").required_one_of(&PROTOCOLS, errors);
+        port.get("protocol").always_one_of(&PROTOCOLS, errors);
         if port.get("appProtocol").is_set() {
             port.get("appProtocol").named(names::qualified_name, errors);
         }

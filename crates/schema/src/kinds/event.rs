@@ -84,21 +84,12 @@ pub(super) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
     if at.get("series").value != before.get("series").value {
         series(at, errors);
     }
-    for key in [
-        "involvedObject",
-        "reason",
-        "message",
-        "source",
-        "firstTimestamp",
-        "lastTimestamp",
-        "count",
-        "type",
-        "eventTime",
-        "action",
-        "related",
-        "reportingInstance",
-    ] {
+    for key in ["involvedObject", "source", "firstTimestamp", "lastTimestamp", "count", "eventTime", "related"] {
         at.get(key).unchanged(&before.get(key), errors);
     }
-    at.get("reportingComponent").told_at(FieldPath::new("reportingController")).unchanged(&before.get("reportingComponent"), errors);
+    for key in ["reason", "message", "type", "action", "reportingInstance"] {
+        at.get(key).text_unchanged(&before.get(key), errors);
+    }
+    let controller = at.get("reportingComponent").told_at(FieldPath::new("reportingController"));
+    controller.text_unchanged(&before.get("reportingComponent"), errors);
 }

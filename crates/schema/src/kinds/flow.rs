@@ -179,8 +179,11 @@ pub(super) fn level(at: &At<'_>, errors: &mut Errors) {
     }
     match kind.text() {
         "Exempt" if limited.is_set() => limited.forbidden("must be nil if the type is not Limited", errors),
-        "Exempt" => shares(&exempt, errors),
         "Limited" if exempt.is_set() => exempt.forbidden("must be nil if the type is Limited", errors),
+        _ => {}
+    }
+    match kind.text() {
+        "Exempt" => shares(&exempt, errors),
         "Limited" if !limited.is_set() => limited.required("must not be empty when type is Limited", errors),
         "Limited" => {
             shares(&limited, errors);

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::{Map, Value, json};
 use tricorn_meta::json::{ensure_object, flag, text};
-use tricorn_meta::{FieldError, LabelSelector, Timestamp, names};
+use tricorn_meta::{FieldError, Timestamp, names};
 
 use super::check::{At, Errors, same};
 use super::network::domain_path;
@@ -63,7 +63,7 @@ fn generated(at: &At<'_>, errors: &mut Errors) {
         }
         let expected: Map<String, Value> = own.into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect();
         let made = json!({"metadata": {"labels": expected}});
-        if LabelSelector::from_json(selector.value).is_ok_and(|s| !s.matches_object(&made)) {
+        if metadata::readable(&selector, &mut Errors::new()).is_some_and(|s| !s.matches_object(&made)) {
             selector.invalid("`selector` not auto-generated", errors);
         }
     }
@@ -88,8 +88,7 @@ pub(super) fn rules(spec: &At<'_>, errors: &mut Errors) {
     if !selector.is_set() {
         selector.required("", errors);
     }
-    metadata::selector(&selector, errors);
-    if LabelSelector::from_json(selector.value).is_ok_and(|s| !s.matches_object(spec.get("template").value)) {
+    if metadata::readable(&selector, errors).is_some_and(|s| !s.matches_object(spec.get("template").value)) {
         let labels = spec.at("template.metadata.labels");
         labels.invalid("`selector` does not match template `labels`", errors);
     }
@@ -226,8 +225,9 @@ fn exit_codes(at: &At<'_>, spec: &At<'_>, errors: &mut Errors) {
     let (operator, container, values) = (at.get("operator"), at.get("containerName"), at.get("values"));
     if operator.is_empty() {
         operator.required("valid values: [\"In\" \"NotIn\"]", errors);
+    } else {
+        operator.one_of(&["In", "NotIn"], errors);
     }
-    operator.one_of(&["In", "NotIn"], errors);
     let lists = ["containers", "initContainers"].map(|list| spec.at("template.spec").get(list));
     let known = lists.iter().flat_map(At::items).any(|c| c.get("name").text() == container.text());
     if container.is_set() && !known {

@@ -1,7 +1,7 @@
 //! The rules of `metadata`, which all kinds share but for what their names may be.
 
 use serde_json::Value;
-use tricorn_meta::{FieldError, names};
+use tricorn_meta::{FieldError, LabelSelector, names};
 
 use super::addresses::canonical_ip;
 use super::check::{At, Errors};
@@ -52,7 +52,7 @@ pub(crate) fn create(group: &str, kind: &str, namespaced: bool, object: &Value, 
         false if !namespace.is_empty() => namespace.forbidden("not allowed on this type", errors),
         false => {}
     }
-    common(group, &metadata, errors);
+    common(is_ours(group, kind), &metadata, errors);
 }
 
 /// The rule for an object whose name follows from what it says: none is made up for it.
@@ -61,7 +61,7 @@ pub(super) fn called(at: &At<'_>, expected: &str, words: &str, errors: &mut Erro
     if !prefix.is_empty() && prefix.text() != expected {
         prefix.invalid(words, errors);
     }
-    if name.text() != expected {
+    if !name.is_empty() && name.text() != expected {
         name.invalid(words, errors);
     }
 }
@@ -70,11 +70,10 @@ pub(super) fn called(at: &At<'_>, expected: &str, words: &str, errors: &mut Erro
 pub(crate) fn embedded(metadata: &At<'_>, errors: &mut Errors) {
     metadata.get("name").maybe_named(names::path_segment, errors);
     metadata.get("namespace").maybe_named(names::dns1123_label, errors);
-    common("embedded", metadata, errors);
+    common(false, metadata, errors);
 }
 
-fn common(group: &str, metadata: &At<'_>, errors: &mut Errors) {
-    let ours = OURS.contains(&group);
+fn common(ours: bool, metadata: &At<'_>, errors: &mut Errors) {
     metadata.get("generation").not_negative(errors);
     labels(&metadata.get("labels"), errors);
     annotations(&metadata.get("annotations"), errors);
@@ -128,7 +127,11 @@ pub(super) fn is_unqualified(finalizer: &str) -> bool {
     !finalizer.contains('/') && !["kubernetes", "orphan", "foregroundDeletion"].contains(&finalizer)
 }
 
-/// The groups in which upstream holds finalizers to that rule.
+/// Whether upstream holds the finalizers of a kind to that rule.
+fn is_ours(group: &str, kind: &str) -> bool {
+    OURS.contains(&group) && (group, kind) != ("", "Event")
+}
+
 const OURS: [&str; 13] = [
     "",
     "apps",
@@ -199,7 +202,7 @@ fn owners(owners: &At<'_>, errors: &mut Errors) {
 }
 
 /// The rules for a change of an object.
-pub(crate) fn update(group: &str, new: &Value, old: &Value, errors: &mut Errors) {
+pub(crate) fn update(group: &str, kind: &str, new: &Value, old: &Value, errors: &mut Errors) {
     let (metadata, before) = (At::root(new).get("metadata"), At::root(old).get("metadata"));
     for key in ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         metadata.get(key).unchanged(&before.get(key), errors);
@@ -220,7 +223,7 @@ pub(crate) fn update(group: &str, new: &Value, old: &Value, errors: &mut Errors)
             errors.push(FieldError::forbidden(&metadata.get("finalizers").path, words));
         }
     }
-    common(group, &metadata, errors);
+    common(is_ours(group, kind), &metadata, errors);
 }
 
 /// Some operators need values, and some have none.
@@ -236,7 +239,7 @@ pub(crate) fn operands(operator: &At<'_>, values: &At<'_>, errors: &mut Errors) 
 
 /// A selector in the object form.
 pub(crate) fn selector(selector: &At<'_>, errors: &mut Errors) {
-    label_map(&selector.get("matchLabels"), errors);
+    labels(&selector.get("matchLabels"), errors);
     for expression in selector.get("matchExpressions").items() {
         expression.get("key").named(names::qualified_name, errors);
         let (operator, values) = (expression.get("operator"), expression.get("values"));
@@ -248,7 +251,9 @@ pub(crate) fn selector(selector: &At<'_>, errors: &mut Errors) {
     }
 }
 
-/// A map of labels to be equal to.
-pub(crate) fn label_map(map: &At<'_>, errors: &mut Errors) {
-    labels(map, errors);
+/// The same rules; and the selector, if it keeps them.
+pub(super) fn readable(at: &At<'_>, errors: &mut Errors) -> Option<LabelSelector> {
+    let found = errors.len();
+    selector(at, errors);
+    LabelSelector::from_json(at.value).ok().filter(|_| errors.len() == found)
 }

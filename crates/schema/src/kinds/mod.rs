@@ -16,6 +16,7 @@ mod definition;
 mod deployment;
 mod devices;
 mod difference;
+mod disabled;
 mod endpoints;
 mod event;
 mod flow;
@@ -69,11 +70,12 @@ pub fn validate_create(group: &str, kind: &str, namespaced: bool, object: &Value
     errors
 }
 
-/// What is wrong with the labels and annotations of a Scale, which are checked and not kept.
+/// What is wrong with a Scale. Its labels and annotations are checked, and not kept.
 pub fn validate_scale(scale: &Value) -> Vec<FieldError> {
     let (metadata, mut errors) = (At::root(scale).get("metadata"), Errors::new());
     metadata::labels(&metadata.get("labels"), &mut errors);
     metadata::annotations(&metadata.get("annotations"), &mut errors);
+    At::root(scale).at("spec.replicas").not_negative(&mut errors);
     errors
 }
 
@@ -85,6 +87,7 @@ pub fn validate_update(group: &str, kind: &str, new: &Value, old: &Value, subres
     }
     let mut before = old.clone();
     crate::defaults::default(group, kind, &mut before);
+    disabled::drop_fields(group, kind, &mut before);
     // Some pods are neither resized nor debugged, whatever is asked for: that is no complaint about what is there.
     let unchanged = subresource.filter(|part| !matches!(*part, "resize" | "ephemeralcontainers"));
     let known: HashSet<String> = update_errors(group, kind, &before, &before, unchanged).iter().map(ToString::to_string).collect();
@@ -96,7 +99,7 @@ pub fn validate_update(group: &str, kind: &str, new: &Value, old: &Value, subres
 
 fn update_errors(group: &str, kind: &str, new: &Value, old: &Value, subresource: Option<&str>) -> Errors {
     let mut errors = Errors::new();
-    metadata::update(group, new, old, &mut errors);
+    metadata::update(group, kind, new, old, &mut errors);
     let (at, before) = (At::root(new), At::root(old));
     match (group, kind, subresource) {
         ("", "Pod", Some("ephemeralcontainers")) => pod::update_ephemeral(&at, &before, &mut errors),

@@ -52,7 +52,7 @@ fn class(spec: &At<'_>, errors: &mut Errors) {
     reference(&parameters, errors);
     let (scope, namespace) = (parameters.get("scope"), parameters.get("namespace"));
     match scope.text() {
-        "" => scope.required("", errors),
+        _ if !scope.is_set() => scope.required("", errors),
         "Namespace" if !namespace.is_set() => namespace.required("`parameters.scope` is set to 'Namespace'", errors),
         "Namespace" => namespace.named(names::dns1123_label, errors),
         "Cluster" if namespace.is_set() => namespace.forbidden("`parameters.scope` is set to 'Cluster'", errors),
@@ -145,7 +145,7 @@ fn path(at: &At<'_>, errors: &mut Errors) {
     let (kind, path) = (at.get("pathType"), at.get("path"));
     let text = path.text();
     match kind.text() {
-        "" => return kind.required("pathType must be specified", errors),
+        _ if !kind.is_set() => return kind.required("pathType must be specified", errors),
         "Exact" | "Prefix" => {
             if !text.starts_with('/') {
                 path.invalid_as(text, "must be an absolute path", errors);
@@ -263,7 +263,7 @@ fn within((part, bits): (std::net::IpAddr, u8), (whole, shared): (std::net::IpAd
 pub(super) fn change(kind: &str, at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
     let (now, then) = (at.get("spec"), before.get("spec"));
     match kind {
-        "IngressClass" => now.get("controller").unchanged(&then.get("controller"), errors),
+        "IngressClass" => now.get("controller").text_unchanged(&then.get("controller"), errors),
         "IPAddress" => now.get("parentRef").unchanged(&then.get("parentRef"), errors),
         "ServiceCIDR" => {
             // A block of the other family may be added, and nothing else.

@@ -100,7 +100,7 @@ pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
         external_name(&spec, errors);
     }
     ports(&spec, errors);
-    metadata::label_map(&spec.get("selector"), errors);
+    metadata::labels(&spec.get("selector"), errors);
     affinity(&spec, errors);
     addresses(&spec, errors);
     for external in spec.get("externalIPs").items() {

@@ -28,8 +28,8 @@ pub(super) fn rules(kind: &str, at: &At<'_>, errors: &mut Errors) {
 
 fn provisioner(at: &At<'_>, errors: &mut Errors) {
     if at.need(errors) {
-        let wrong = names::qualified_name(&at.text().to_lowercase());
-        wrong.into_iter().for_each(|wrong| at.invalid(wrong, errors));
+        let name = at.text().to_lowercase();
+        names::qualified_name(&name).into_iter().for_each(|wrong| at.invalid_as(name.as_str(), wrong, errors));
     }
 }
 
@@ -56,8 +56,10 @@ fn small(at: &At<'_>, errors: &mut Errors) {
 fn class(at: &At<'_>, errors: &mut Errors) {
     provisioner(&at.get("provisioner"), errors);
     pairs(&at.get("parameters"), errors);
-    at.get("reclaimPolicy").one_of(&["Delete", "Retain"], errors);
-    at.get("volumeBindingMode").required_one_of(&["Immediate", "WaitForFirstConsumer"], errors);
+    if !at.get("reclaimPolicy").is_empty() {
+        at.get("reclaimPolicy").one_of(&["Delete", "Retain"], errors);
+    }
+    at.get("volumeBindingMode").always_one_of(&["Immediate", "WaitForFirstConsumer"], errors);
     let mut seen = HashSet::new();
     for term in at.get("allowedTopologies").items() {
         let expressions = term.get("matchLabelExpressions");
@@ -154,8 +156,12 @@ fn attachment(spec: &At<'_>, errors: &mut Errors) {
     match (inline.is_set(), name.is_set()) {
         (false, false) => source.required("must specify exactly one of inlineVolumeSpec and persistentVolumeName", errors),
         (true, true) => source.forbidden("must specify exactly one of inlineVolumeSpec and persistentVolumeName", errors),
-        (false, true) if name.is_empty() => name.required("must specify non empty persistentVolumeName", errors),
-        (false, true) => name.named(names::dns1123_subdomain, errors),
+        (false, true) => {
+            if name.is_empty() {
+                name.required("must specify non empty persistentVolumeName", errors);
+            }
+            name.named(names::dns1123_subdomain, errors);
+        }
         (true, false) => volume::persistent::inline(&inline, errors),
     }
     spec.get("nodeName").named(names::dns1123_subdomain, errors);

@@ -6,7 +6,7 @@ use tricorn_meta::Timestamp;
 use tricorn_meta::json::{ensure_object, get, int, list, remove, set};
 
 use super::check::same;
-use super::{certificates, core, definition, devices, job, node, pod, service, volume, workload};
+use super::{certificates, core, definition, devices, disabled, job, node, pod, service, volume, workload};
 
 /// Kinds whose status is written through the `status` subresource alone, and the status a new object begins with.
 fn first_status(group: &str, kind: &str) -> Option<Value> {
@@ -62,6 +62,7 @@ pub fn has_generation(group: &str, kind: &str) -> bool {
 /// Makes a new object ready to be judged and stored: status, generation, and what the kind itself sets. The name, namespace and UID are
 /// set before; defaults too.
 pub fn prepare_for_create(group: &str, kind: &str, object: &mut Value) {
+    disabled::drop_fields(group, kind, object);
     match (group, kind) {
         ("", "Node") => {}
         ("", "Pod") => pod::prepare_create(object),
@@ -99,6 +100,7 @@ pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value,
         Some("approval") => only_conditions(new, old),
         Some(_) => {}
     }
+    disabled::drop_fields(group, kind, new);
     match (group, kind, subresource) {
         ("", "Secret", None) => core::string_data(new),
         ("", "ServiceAccount", None) => core::secret_names(new),

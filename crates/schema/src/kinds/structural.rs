@@ -57,9 +57,10 @@ fn defaults(schema: &At<'_>, in_metadata: bool, errors: &mut Errors) {
     if default.is_set() {
         if in_metadata {
             default.forbidden("must not be set in top-level metadata", errors);
-        } else if !is_pruned(schema.value, default.value) {
-            default.invalid("must not have unknown fields", errors);
         } else {
+            if !is_pruned(schema.value, default.value) {
+                default.invalid("must not have unknown fields", errors);
+            }
             // What is left open in it is filled in before it is looked at, as it will be in objects.
             let mut value = default.value.clone();
             custom::default(schema.value, &mut value);
@@ -228,12 +229,13 @@ fn part(schema: &At<'_>, typed: bool, any_type: bool, errors: &mut Errors) {
 
 /// Parts of JSON Schema that are no part of a structural one.
 fn unsupported(schema: &At<'_>, errors: &mut Errors) {
-    for key in ["$ref", "$schema", "additionalItems", "definitions", "dependencies", "id", "patternProperties"] {
-        let at = schema.get(key);
-        if at.is_set() && at.value != "" {
-            let name = key.trim_start_matches('$');
-            at.forbidden(&format!("{} is not supported", if key == "$ref" { "$ref" } else { name }), errors);
+    for key in ["$ref", "additionalItems", "definitions", "dependencies", "id", "patternProperties"] {
+        if schema.get(key).is_set() {
+            schema.get(key).forbidden(&format!("{key} is not supported"), errors);
         }
+    }
+    if !schema.get("$schema").is_empty() {
+        schema.invalid_as("", "OpenAPIV3Schema 'schema' is not supported", errors);
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::{Value, json};
 use tricorn_meta::json::{ensure_object, get, remove, set};
-use tricorn_meta::{FieldError, LabelSelector, names};
+use tricorn_meta::{FieldError, names};
 
 use super::check::{At, Errors, at_most_all, int_or_percent, not_negative_int_or_percent, same};
 use super::{metadata, pod, volume};
@@ -19,17 +19,17 @@ pub(super) fn selector(spec: &At<'_>, kind: &str, errors: &mut Errors) {
         // What is not there selects nothing.
         return mismatch(spec, errors);
     }
-    metadata::selector(&selector, errors);
+    let parsed = metadata::readable(&selector, errors);
     if selector.get("matchLabels").is_empty() && selector.get("matchExpressions").is_empty() {
         selector.invalid(format!("empty selector is invalid for {kind}"), errors);
         return;
     }
-    match LabelSelector::from_json(selector.value) {
-        Err(_) if kind == "daemonset" => {}
-        Err(_) if kind == "statefulset" => selector.invalid("", errors),
-        Err(_) => selector.invalid("invalid label selector", errors),
-        Ok(parsed) if !parsed.matches_object(spec.get("template").value) => mismatch(spec, errors),
-        Ok(_) => {}
+    match parsed {
+        None if kind == "daemonset" => {}
+        None if kind == "statefulset" => selector.invalid("", errors),
+        None => selector.invalid("invalid label selector", errors),
+        Some(parsed) if !parsed.matches_object(spec.get("template").value) => mismatch(spec, errors),
+        Some(_) => {}
     }
 }
 
@@ -66,10 +66,7 @@ pub(super) fn replication_controller(at: &At<'_>, errors: &mut Errors) {
     spec.get("minReadySeconds").not_negative(errors);
     spec.get("replicas").not_negative(errors);
     let selector = spec.get("selector");
-    metadata::label_map(&selector, errors);
-    if !selector.need(errors) {
-        return;
-    }
+    selector.need(errors);
     let labels = spec.at("template.metadata.labels");
     let matches = selector.entries().all(|(k, v)| labels.value.get(k) == Some(v.value));
     if !spec.get("template").is_set() {
@@ -96,15 +93,7 @@ pub(super) fn stateful_set(at: &At<'_>, errors: &mut Errors) {
         "" => strategy.required("", errors),
         "OnDelete" if rolling.is_set() => rolling.invalid("only allowed for updateStrategy 'RollingUpdate'", errors),
         "OnDelete" => {}
-        "RollingUpdate" => {
-            rolling.get("partition").not_negative(errors);
-            let unavailable = rolling.get("maxUnavailable");
-            not_negative_int_or_percent(&unavailable, errors);
-            if int_or_percent(unavailable.value).is_some_and(|(n, _)| n == 0) {
-                unavailable.invalid("cannot be 0", errors);
-            }
-            at_most_all(&unavailable, errors);
-        }
+        "RollingUpdate" => rolling.get("partition").not_negative(errors),
         _ => strategy.invalid("must be 'RollingUpdate' or 'OnDelete'", errors),
     }
     for key in ["whenDeleted", "whenScaled"] {
@@ -181,7 +170,7 @@ pub(super) fn daemon_set(at: &At<'_>, errors: &mut Errors) {
                 at_most_all(at, errors);
             }
             let number = |at: &At<'_>| int_or_percent(at.value).map_or(0, |(n, _)| n);
-            match (number(&unavailable) > 0, number(&surge) > 0) {
+            match (number(&unavailable) != 0, number(&surge) != 0) {
                 (true, true) => surge.invalid("may not be set when maxUnavailable is non-zero", errors),
                 (false, false) => unavailable.required("cannot be 0 when maxSurge is 0", errors),
                 _ => {}

@@ -6,7 +6,7 @@ use tricorn_meta::GroupVersionKind;
 use super::group_version_path;
 use crate::catalog::{Resource, Subresource, definition_name};
 
-const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
+pub(super) const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 pub(super) const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 pub(super) const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 pub(super) const RESOURCES: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.APIResourceList";
@@ -30,10 +30,10 @@ const DOCUMENTS: [&str; 2] = ["application/json", "application/yaml"];
 
 /// Query parameters that verbs share.
 const WRITING: &str = "dryRun fieldManager fieldValidation";
-const DELETING: &str = "dryRun gracePeriodSeconds orphanDependents propagationPolicy";
+const DELETING: &str = "dryRun gracePeriodSeconds ignoreStoreReadErrorWithClusterBreakingPotential orphanDependents propagationPolicy";
 const SELECTING: &str = "continue fieldSelector labelSelector limit resourceVersion resourceVersionMatch sendInitialEvents timeoutSeconds";
-const BOOLEANS: &str =
-    "allowWatchBookmarks follow force orphanDependents previous sendInitialEvents stderr stdin stdout timestamps tty watch";
+const BOOLEANS: &str = "allowWatchBookmarks follow force ignoreStoreReadErrorWithClusterBreakingPotential insecureSkipTLSVerifyBackend \
+    orphanDependents previous sendInitialEvents stderr stdin stdout timestamps tty watch";
 const INTEGERS: &str = "gracePeriodSeconds limit limitBytes ports sinceSeconds tailLines timeoutSeconds";
 
 const EVERYWHERE: &str = "ForAllNamespaces";
@@ -196,7 +196,10 @@ impl Place<'_> {
             (_, "exec") => "command container stderr stdin stdout tty".to_owned(),
             (_, "portforward") => "ports".to_owned(),
             (_, "proxy") => "path".to_owned(),
-            (_, "log") => "container follow limitBytes pretty previous sinceSeconds tailLines timestamps".to_owned(),
+            (_, "log") => {
+                "container follow insecureSkipTLSVerifyBackend limitBytes pretty previous sinceSeconds stream tailLines timestamps"
+                    .to_owned()
+            }
             ("create" | "update", _) => format!("{WRITING} pretty"),
             ("patch", _) => format!("{WRITING} force pretty"),
             ("delete", _) => format!("{DELETING} pretty"),

@@ -52,8 +52,8 @@ impl Followed {
     async fn with_a_crown_that_is_held(&self) {
         self.world.create(DEFINITIONS, &definition("crowns", "Crown")).await;
         self.established("crowns.sea.example").await;
-        self.world.create(CROWNS, &json!({"metadata": {"name": "a", "finalizers": ["sea.example/held"]}})).await;
-        self.world.create(CROWNS, &json!({"metadata": {"name": "b"}})).await;
+        self.world.create(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "a", "finalizers": ["sea.example/held"]}})).await;
+        self.world.create(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "b"}})).await;
         assert_eq!(self.world.delete(&format!("{DEFINITIONS}/crowns.sea.example")).await.0, 200);
     }
 
@@ -100,7 +100,7 @@ async fn a_new_leader_goes_on_with_a_cleanup() {
 async fn nothing_new_comes_of_a_kind_that_ends() {
     let followed = Followed::start(true).await;
     followed.with_a_crown_that_is_held().await;
-    let (code, refusal) = followed.world.post(CROWNS, &json!({"metadata": {"name": "c"}})).await;
+    let (code, refusal) = followed.world.post(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "c"}})).await;
     let why = "crowns.sea.example \"c\" is forbidden: create not allowed while custom resource definition is terminating";
     assert_eq!((code, refusal["message"].as_str()), (403, Some(why)));
     let (_, definition) = followed.world.get(&format!("{DEFINITIONS}/crowns.sea.example"), "").await;

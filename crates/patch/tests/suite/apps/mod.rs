@@ -97,7 +97,7 @@ pub fn fields(object: &Value, manager: &str, operation: &str) -> Value {
     entries.into_iter().find(|e| e["manager"] == manager && e["operation"] == operation).map(|e| e["fieldsV1"].clone()).unwrap_or_default()
 }
 
-/// Every path of FieldsV1 that leads nowhere in `value`.
+/// Every path of FieldsV1 that leads nowhere in `value`. A structure, list or map that has been emptied is not there, and keeps its owners as upstream has it.
 pub fn leaks(fields: &Value, value: &Value, path: &str, out: &mut Vec<String>) {
     for (step, below) in fields.as_object().unwrap() {
         if step == "." {
@@ -113,7 +113,9 @@ pub fn leaks(fields: &Value, value: &Value, path: &str, out: &mut Vec<String>) {
                 value.as_array().and_then(|l| l.iter().find(is).cloned())
             }
         };
+        let has_parts = matches!(rest, "strategy" | "rolling" | "containers" | "ports" | "resources" | "limits");
         match found {
+            None if has_parts && *below == json!({}) => {}
             None => out.push(format!("{path}/{step}")),
             Some(found) => leaks(below, &found, &format!("{path}/{step}"), out),
         }

@@ -8,7 +8,7 @@ use tricorn_meta::{FieldError, Quantity, Timestamp, names};
 
 use super::{EFFECTS, binding_conditions, bounded, name_of, pool, text_of, unique};
 use crate::kinds::check::{At, Errors};
-use crate::kinds::pod::{resources, scheduling};
+use crate::kinds::pod::scheduling;
 use crate::kinds::volume;
 
 const DEVICES_MAX: usize = 128;
@@ -61,12 +61,9 @@ pub(super) fn spec(spec: &At<'_>, errors: &mut Errors) {
     unique(&sets, name_of, errors);
 }
 
-/// Whether a device has taints, uses counters, or says several things in one attribute.
+/// Whether a device has taints or uses counters.
 fn is_rich(device: &At<'_>) -> bool {
-    let has_list = |attribute: &At<'_>| LISTS.iter().any(|key| attribute.get(key).is_set());
-    !device.get("taints").is_empty()
-        || !device.get("consumesCounters").is_empty()
-        || device.get("attributes").entries().any(|(_, attribute)| has_list(&attribute))
+    !device.get("taints").is_empty() || !device.get("consumesCounters").is_empty()
 }
 
 /// Counters by their names.
@@ -76,8 +73,8 @@ fn amounts(counters: &At<'_>, errors: &mut Errors) {
     }
     counters.at_most_items(COUNTERS_MAX, errors);
     if counters.len() <= COUNTERS_MAX {
-        for (name, _) in counters.entries() {
-            names::dns1123_label(name).into_iter().for_each(|wrong| counters.invalid_as(name, wrong, errors));
+        for (name, counter) in counters.entries() {
+            names::dns1123_label(name).into_iter().for_each(|wrong| counter.invalid_as(name, wrong, errors));
         }
     }
 }
@@ -152,7 +149,6 @@ fn own_place(device: &At<'_>, has_say: bool, errors: &mut Errors) {
 }
 
 const PROPERTIES_MAX: usize = 32;
-const VALUES_MAX: usize = 48;
 const TAINTS_MAX: usize = 16;
 const CONSUMPTIONS_MAX: usize = 2;
 
@@ -163,17 +159,12 @@ fn device(at: &At<'_>, has_place: bool, errors: &mut Errors) {
     if all > PROPERTIES_MAX {
         at.invalid_as(all, format!("the total number of attributes and capacities must not exceed {PROPERTIES_MAX}"), errors);
     }
-    let values = |attribute: &At<'_>| LISTS.iter().map(|key| attribute.get(key).len()).sum::<usize>().max(1);
-    let all: usize = attributes.entries().map(|(_, attribute)| values(&attribute)).sum();
-    if all > VALUES_MAX {
-        at.invalid_as(all, format!("the total number of attribute values must not exceed {VALUES_MAX}"), errors);
-    }
     for (name, one) in attributes.entries() {
-        property(name, &attributes, errors);
+        property(name, &one, errors);
         attribute(&one, errors);
     }
     for (name, one) in capacity.entries() {
-        property(name, &capacity, errors);
+        property(name, &one, errors);
         let (asked, value) = (one.get("requestPolicy"), Quantity::from_json(one.get("value").value));
         if !at.get("allowMultipleAllocations").flag() && asked.is_set() {
             asked.forbidden("allowMultipleAllocations must be true", errors);
@@ -190,32 +181,12 @@ fn device(at: &At<'_>, has_place: bool, errors: &mut Errors) {
     unique(&consumptions, |consumption| text_of(&consumption.get("counterSet")), errors);
     own_place(at, has_place, errors);
     binding_conditions(at, errors);
-    at.get("nodeAllocatableResourceMappings").entries().for_each(|(name, one)| mapping(name, &one, &capacity, errors));
 }
 
 fn taint(at: &At<'_>, errors: &mut Errors) {
     at.get("key").named(names::qualified_name, errors);
     at.get("value").maybe_named(names::label_value, errors);
     at.get("effect").required_one_of(&EFFECTS, errors);
-}
-
-/// How much of a node's own resource goes with a device.
-fn mapping(name: &str, at: &At<'_>, capacity: &At<'_>, errors: &mut Errors) {
-    let (multiplier, key) = (at.get("allocationMultiplier"), at.get("capacityKey"));
-    if !resources::is_native(name) {
-        at.invalid_as(name, "must be a node allocatable resource name", errors);
-    }
-    if !multiplier.is_set() && !key.is_set() {
-        at.invalid_as("", "at least one of allocationMultiplier or capacityKey must be set", errors);
-    }
-    if Quantity::from_json(multiplier.value).is_some_and(|factor| factor <= Quantity::ZERO) {
-        multiplier.invalid("must be positive", errors);
-    }
-    if key.is_set() && key.is_empty() {
-        key.invalid("capacityKey must not be an empty string", errors);
-    } else if key.is_set() && !capacity.get(key.text()).is_set() {
-        key.not_found(errors);
-    }
 }
 
 const IDENTIFIER: &str = "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName', regex used for validation is '[A-Za-z_][A-Za-z0-9_]*')";
@@ -247,25 +218,14 @@ pub(super) fn property(name: &str, at: &At<'_>, errors: &mut Errors) {
 }
 
 const VALUE_MAX_BYTES: usize = 64;
-/// The fields of an attribute that hold several values.
-const LISTS: [&str; 4] = ["bools", "ints", "strings", "versions"];
 
 fn attribute(at: &At<'_>, errors: &mut Errors) {
-    let version = |at: &At<'_>, errors: &mut Errors| {
-        if !is_version(at.text()) {
-            at.invalid("must be a string compatible with semver.org spec 2.0.0", errors);
-        }
-        at.at_most_bytes(VALUE_MAX_BYTES, errors);
-    };
+    let version = at.get("version");
     at.get("string").at_most_bytes(VALUE_MAX_BYTES, errors);
-    if at.get("version").is_set() {
-        version(&at.get("version"), errors);
+    if version.is_set() && !is_version(version.text()) {
+        version.invalid("must be a string compatible with semver.org spec 2.0.0", errors);
     }
-    for list in LISTS.iter().map(|key| at.get(key)).filter(|list| list.is_set() && list.is_empty()) {
-        list.invalid("must not be empty if specified", errors);
-    }
-    at.get("strings").items().for_each(|text| text.at_most_bytes(VALUE_MAX_BYTES, errors));
-    at.get("versions").items().for_each(|one| version(&one, errors));
+    version.at_most_bytes(VALUE_MAX_BYTES, errors);
     match at.map().into_iter().flatten().filter(|(_, value)| !value.is_null()).count() {
         0 => at.invalid_as("", "exactly one value must be specified", errors),
         1 => {}

@@ -72,7 +72,8 @@ pub(super) fn ephemeral<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut HashSet
         "lifecycle",
     ];
     for key in not_here {
-        if !at.get(key).is_empty() {
+        // Every container has resources, if only none.
+        if at.get(key).is_set() && !(key == "resources" && at.get(key).is_empty()) {
             at.get(key).forbidden("cannot be set for an Ephemeral Container", errors);
         }
     }

@@ -51,7 +51,6 @@ fn propagation(list: &At<'_>, mount: &At<'_>, privileged: bool, errors: &mut Err
     }
     let recursive = mount.get("recursiveReadOnly").told_at(list.path.child("recursiveReadOnly"));
     match recursive.text() {
-        "" | "Disabled" => {}
         "Enabled" | "IfPossible" => {
             if !mount.get("readOnly").flag() {
                 recursive.forbidden("may only be specified when readOnly is true", errors);
@@ -60,7 +59,7 @@ fn propagation(list: &At<'_>, mount: &At<'_>, privileged: bool, errors: &mut Err
                 recursive.forbidden("may only be specified when mountPropagation is None or not specified", errors);
             }
         }
-        _ => recursive.unsupported(&["Disabled", "Enabled", "IfPossible"], errors),
+        _ => recursive.one_of(&["Disabled", "Enabled", "IfPossible"], errors),
     }
 }
 

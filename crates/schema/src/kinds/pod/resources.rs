@@ -44,7 +44,7 @@ fn is_huge(name: &str) -> bool {
 }
 
 /// Of the cluster's own naming, as opposed to somebody's devices.
-pub(crate) fn is_native(name: &str) -> bool {
+fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
@@ -178,7 +178,7 @@ fn claimed(list: &At<'_>, claims: &BTreeSet<&str>, errors: &mut Errors) {
 }
 
 /// What a pod asks for as a whole: no container may be promised more.
-pub(super) fn of_pod(spec: &At<'_>, errors: &mut Errors) {
+pub(super) fn of_pod(spec: &At<'_>, claims: &BTreeSet<&str>, errors: &mut Errors) {
     let at = spec.get("resources");
     if !at.is_set() {
         return;
@@ -190,6 +190,7 @@ pub(super) fn of_pod(spec: &At<'_>, errors: &mut Errors) {
         at.get("claims").forbidden("claims may not be set for Resources at pod-level", errors);
     }
     requirements(&at, Whose::Pod, errors);
+    claimed(&at.get("claims"), claims, errors);
     for (name, pod) in at.get("requests").entries() {
         let (Some(pod_amount), sum) = (Quantity::from_json(pod.value), together(spec, "requests", name)) else { continue };
         if sum > pod_amount {

@@ -36,7 +36,7 @@ pub(super) fn whole(spec: &At<'_>, pod: Option<&str>, errors: &mut Errors) {
         is_pod: pod.is_some(),
     };
     containers(spec, &around, errors);
-    resources::of_pod(spec, errors);
+    resources::of_pod(spec, &around.claims, errors);
     host_network(spec, &around, errors);
     spec.get("restartPolicy").required_one_of(&["Always", "OnFailure", "Never"], errors);
     spec.get("dnsPolicy").required_one_of(&["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"], errors);
@@ -57,7 +57,9 @@ pub(super) fn whole(spec: &At<'_>, pod: Option<&str>, errors: &mut Errors) {
         spec.get("runtimeClassName").named(names::dns1123_subdomain, errors);
     }
     spec.get("activeDeadlineSeconds").within(1, i64::from(i32::MAX), errors);
-    spec.get("preemptionPolicy").one_of(&["PreemptLowerPriority", "Never"], errors);
+    if spec.get("preemptionPolicy").is_set() {
+        spec.get("preemptionPolicy").required_one_of(&["PreemptLowerPriority", "Never"], errors);
+    }
     resources::overhead(&spec.get("overhead"), errors);
     windows::os(spec, errors);
     env::files(spec, errors);

@@ -389,8 +389,11 @@ fn slices_of_devices() {
             device(json!({"attributes": {"x": {"version": "1.2"}}})),
             "spec.devices[0].attributes[x].version: Invalid value: \"1.2\": must be a string compatible with semver.org spec 2.0.0",
         ),
-        (device(json!({"attributes": {"a-b": {"int": 1}}})), "spec.devices[0].attributes: Invalid value: \"a-b\": a valid C identifier"),
-        (device(json!({"attributes": {"/b": {"int": 1}}})), "spec.devices[0].attributes: Invalid value: \"\": the domain must not be"),
+        (
+            device(json!({"attributes": {"a-b": {"int": 1}}})),
+            "spec.devices[0].attributes[a-b]: Invalid value: \"a-b\": a valid C identifier",
+        ),
+        (device(json!({"attributes": {"/b": {"int": 1}}})), "spec.devices[0].attributes[/b]: Invalid value: \"\": the domain must not be"),
         (device(json!({"taints": [{"key": "a"}]})), "spec.devices[0].taints[0].effect: Required value"),
         (device(json!({"nodeName": "n"})), "spec.devices[0]: Invalid value: null: `nodeName`, `nodeSelector` and `allNodes` can"),
         (

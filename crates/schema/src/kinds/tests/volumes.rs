@@ -120,7 +120,7 @@ fn of_clusters() {
         (spec(json!({"csi": null})), "spec: Required value: must specify a volume type"),
         (spec(json!({"csi": {"volumeHandle": null}})), "spec.csi.volumeHandle: Required value"),
         (spec(json!({"csi": {"nodePublishSecretRef": {"name": "s"}}})), "spec.csi.nodePublishSecretRef.namespace: Required value"),
-        (spec(json!({"nfs": {"server": "s", "path": "/p"}})), "spec.nfs: Forbidden: may not specify more than 1 volume type"),
+        (spec(json!({"nfs": {"server": "s", "path": "/p"}})), "spec.csi: Forbidden: may not specify more than 1 volume type"),
         (spec(json!({"csi": null, "local": {"path": "/a"}})), "spec.nodeAffinity: Required value: Local volume requires node affinity"),
         (
             spec(json!({"csi": null, "hostPath": {"path": "/"}, "persistentVolumeReclaimPolicy": "Recycle"})),
@@ -191,7 +191,7 @@ fn claims() {
     for (said, expected) in [
         (json!({"dataSource": known}), [&known, &known]),
         (json!({"dataSourceRef": other}), [&other, &other]),
-        (json!({"dataSourceRef": far}), [&Value::Null, &far]),
+        (json!({"dataSourceRef": far}), [&Value::Null, &Value::Null]),
         (json!({"dataSource": other}), [&Value::Null, &Value::Null]),
     ] {
         let made = claims.made(&spec(said));

@@ -26,12 +26,12 @@ pub(in crate::kinds) fn prepare(claim: &mut Value, old: &Value) {
     }
 }
 
-/// What only one of the two fields says, the other does too, unless it cannot.
+/// What only one of the two fields says, the other does too.
 fn say_twice(spec: &mut Value) {
     let said = |key: &str| spec.get(key).filter(|source| !source.is_null()).cloned();
     match (said("dataSource"), said("dataSourceRef")) {
         (Some(source), None) => set(spec, "dataSourceRef", source),
-        (None, Some(mut source)) if text(&source, "namespace").is_empty() => {
+        (None, Some(mut source)) => {
             remove(&mut source, "namespace");
             set(spec, "dataSource", source);
         }

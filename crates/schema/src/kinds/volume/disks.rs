@@ -22,7 +22,7 @@ pub(super) fn source(kind: &str, at: &At<'_>, errors: &mut Errors) {
                 at.get("path").invalid_as(at.get("path").text(), "must be an absolute path", errors);
             }
         }
-        "iscsi" => iscsi(at, errors),
+        "iscsi" => iscsi(at, " starting with iqn, eui, or naa", errors),
         "glusterfs" => need(&["endpoints", "path"], errors),
         "flocker" => flocker(at, errors),
         "rbd" => need(&["monitors", "image"], errors),
@@ -70,29 +70,30 @@ pub(super) fn too_long(volume: &str, iscsi: &At<'_>) -> bool {
     volume.len() + 1 + iscsi.get("targetPortal").text().len() > 64
 }
 
-fn iscsi(at: &At<'_>, errors: &mut Errors) {
+/// `hint` is for who has begun a name wrongly. Upstream gives it in pods, and not in PersistentVolumes.
+pub(super) fn iscsi(at: &At<'_>, hint: &str, errors: &mut Errors) {
     at.get("targetPortal").need(errors);
     let (name, initiator) = (at.get("iqn"), at.get("initiatorName"));
     if name.need(errors) {
-        iscsi_name(&name, errors);
+        iscsi_name(&name, hint, errors);
     }
     at.get("lun").within(0, 255, errors);
     if (at.get("chapAuthDiscovery").flag() || at.get("chapAuthSession").flag()) && !at.get("secretRef").is_set() {
         at.get("secretRef").required("", errors);
     }
     if initiator.is_set() {
-        iscsi_name(&initiator.told_at(at.path.child("initiatorname")), errors);
+        iscsi_name(&initiator.told_at(at.path.child("initiatorname")), hint, errors);
     }
 }
 
-fn iscsi_name(at: &At<'_>, errors: &mut Errors) {
+fn iscsi_name(at: &At<'_>, hint: &str, errors: &mut Errors) {
     let text = at.text();
     let id = |text: &str, length: usize| text.len() == length && text.bytes().all(|b| b.is_ascii_alphanumeric());
     let good = match text.get(..3) {
         Some("iqn") => text[3..].strip_prefix('.').is_some_and(is_iqn),
         Some("eui") => text[3..].strip_prefix('.').is_some_and(|rest| id(rest, 16)),
         Some("naa") => text[3..].strip_prefix('.').is_some_and(|rest| id(rest, 32)),
-        _ => return at.invalid("must be valid format starting with iqn, eui, or naa", errors),
+        _ => return at.invalid(format!("must be valid format{hint}"), errors),
     };
     if !good {
         at.invalid("must be valid format", errors);
@@ -169,7 +170,7 @@ fn azure_disk(at: &At<'_>, errors: &mut Errors) {
     at.get("cachingMode").one_of(&["None", "ReadOnly", "ReadWrite"], errors);
     kind.one_of(&["Dedicated", "Managed", "Shared"], errors);
     match kind.text() {
-        "" => {}
+        _ if !kind.is_set() => {}
         "Managed" if !uri.text().starts_with("/subscriptions/") => uri.unsupported(&[MANAGED], errors),
         "Managed" => {}
         _ if !uri.text().starts_with("https://") => uri.unsupported(&[BLOB], errors),

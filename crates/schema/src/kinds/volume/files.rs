@@ -2,11 +2,11 @@
 
 use std::collections::HashSet;
 
-use tricorn_meta::{FieldError, names};
+use tricorn_meta::FieldError;
 
 use super::local_path;
 use crate::kinds::check::{At, Errors};
-use crate::kinds::{metadata, pod};
+use crate::kinds::pod;
 
 pub(super) fn source(kind: &str, at: &At<'_>, errors: &mut Errors) {
     match kind {
@@ -56,7 +56,7 @@ fn downward(at: &At<'_>, errors: &mut Errors) {
     }
 }
 
-const SOURCES: [&str; 6] = ["secret", "configMap", "downwardAPI", "serviceAccountToken", "clusterTrustBundle", "podCertificate"];
+const SOURCES: [&str; 4] = ["secret", "configMap", "downwardAPI", "serviceAccountToken"];
 
 fn projected(at: &At<'_>, errors: &mut Errors) {
     let mut paths = HashSet::new();
@@ -79,11 +79,6 @@ fn projected(at: &At<'_>, errors: &mut Errors) {
         }
         if source.get("serviceAccountToken").is_set() {
             token(at, &source.get("serviceAccountToken"), errors);
-        }
-        let bundle = source.get("clusterTrustBundle");
-        if bundle.is_set() {
-            trust(&bundle, errors);
-            once(at, &bundle.get("path"), bundle.get("path").text(), &mut paths, errors);
         }
         if SOURCES.iter().filter(|key| source.get(key).is_set()).count() > 1 {
             source.forbidden("may not specify more than 1 volume type per source", errors);
@@ -117,32 +112,4 @@ fn token(volume: &At<'_>, token: &At<'_>, errors: &mut Errors) {
     if path.need(errors) {
         local_path(&path, errors);
     }
-}
-
-fn trust(at: &At<'_>, errors: &mut Errors) {
-    let (name, signer, selector) = (at.get("name"), at.get("signerName"), at.get("labelSelector"));
-    match (name.is_set(), signer.is_set()) {
-        (true, true) => at.invalid("only one of name and signerName may be used", errors),
-        (true, false) => {
-            if name.is_empty() {
-                name.required("must be a valid object name", errors);
-            }
-            let bare = name.text().rsplit(':').next().unwrap_or_default();
-            for wrong in names::dns1123_subdomain(bare) {
-                name.invalid(format!("not a valid clustertrustbundlename: {wrong}"), errors);
-            }
-            if selector.is_set() {
-                selector.invalid("labelSelector must be unset if name is specified", errors);
-            }
-        }
-        (false, true) => {
-            if signer.is_empty() {
-                signer.required("must be a valid signer name", errors);
-            }
-            metadata::selector(&selector, errors);
-        }
-        (false, false) => at.required("either name or signerName must be specified", errors),
-    }
-    at.get("path").need(errors);
-    local_path(&at.get("path"), errors);
 }

@@ -9,18 +9,9 @@ use crate::kinds::check::{At, Errors, same};
 use crate::kinds::difference::changes;
 use crate::kinds::pod::scheduling;
 
-/// Fields of a spec that say something else than where the volume is.
-const NOT_SOURCES: [&str; 9] = [
-    "accessModes",
-    "capacity",
-    "claimRef",
-    "mountOptions",
-    "nodeAffinity",
-    "persistentVolumeReclaimPolicy",
-    "storageClassName",
-    "volumeMode",
-    "volumeAttributesClassName",
-];
+/// Where a volume may be. Of several it is the first of these that counts.
+const SOURCES: &str = "hostPath gcePersistentDisk awsElasticBlockStore glusterfs flocker nfs rbd quobyte cephfs iscsi cinder fc flexVolume azureFile \
+    vsphereVolume photonPersistentDisk portworxVolume azureDisk scaleIO local storageos csi";
 
 const PHASE: &str = "status.phase";
 /// Since when a volume is in its phase.
@@ -40,8 +31,8 @@ pub(in crate::kinds) fn date_phase(volume: &mut Value, before: &Value, now: Time
     }
 }
 
-fn sources<'a>(spec: &At<'a>) -> impl Iterator<Item = &'a String> + use<'a> {
-    spec.map().into_iter().flatten().filter(|(k, v)| !v.is_null() && !NOT_SOURCES.contains(&k.as_str())).map(|(k, _)| k)
+fn sources(spec: &At<'_>) -> impl Iterator<Item = &'static str> {
+    SOURCES.split(' ').filter(|key| spec.value.get(key).is_some_and(|source| !source.is_null()))
 }
 
 /// The rules for a volume.
@@ -54,16 +45,18 @@ pub(in crate::kinds) fn rules(at: &At<'_>, errors: &mut Errors) {
 pub(in crate::kinds) fn inline(at: &At<'_>, errors: &mut Errors) {
     const HERE: &str = "in the context of inline volumes";
     for key in ["claimRef", "capacity", "nodeAffinity", "storageClassName"] {
-        if !same(at.get(key).value, &Value::Null) {
+        if at.get(key).is_set() {
             at.get(key).forbidden(&format!("may not be specified {HERE}"), errors);
         }
     }
     if !at.get("csi").is_set() {
         at.get("csi").required(&format!("has to be specified {HERE}"), errors);
     }
-    for (key, only) in [("persistentVolumeReclaimPolicy", "Retain"), ("volumeMode", "Filesystem")] {
+    for (key, only, words) in
+        [("persistentVolumeReclaimPolicy", "Retain", "may only be"), ("volumeMode", "Filesystem", "may not specify volumeMode other than")]
+    {
         if !at.get(key).is_empty() && at.get(key).text() != only {
-            at.get(key).forbidden(&format!("may only be {only} {HERE}"), errors);
+            at.get(key).forbidden(&format!("{words} {only} {HERE}"), errors);
         }
     }
     spec(at, "", errors);
@@ -140,6 +133,7 @@ fn source(spec: &At<'_>, key: &str, name: &str, errors: &mut Errors) {
             }
             return;
         }
+        "iscsi" => disks::iscsi(&at, "", errors),
         _ => disks::source(key, &at, errors),
     }
     match key {
@@ -178,7 +172,7 @@ fn csi(at: &At<'_>, errors: &mut Errors) {
 /// What of a volume may not change: where it is, and how it is used.
 pub(in crate::kinds) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
     let (now, then) = (at.get("spec"), before.get("spec"));
-    let settled = |key: &String| {
+    let settled = |key: &str| {
         let (new, old) = (now.get(key), then.get(key));
         let expanding = key == "csi" && !old.get("controllerExpandSecretRef").is_set() && filled(old.value);
         if !expanding {

@@ -39,9 +39,10 @@ const KNOWN: [&str; 31] = [
     "uuid5",
 ];
 
-/// Says which formats of a schema, and of those in it, are not known.
+/// Says which formats of texts in a schema, and of those in it, are not known.
 pub(super) fn unknown(schema: &Value, said: &mut Said) {
-    if let Some(format) = schema.get("format").and_then(Value::as_str).filter(|format| !format.is_empty() && !KNOWN.contains(format)) {
+    let format = schema.get("format").and_then(Value::as_str).filter(|_| schema["type"] == "string");
+    if let Some(format) = format.filter(|format| !format.is_empty() && !KNOWN.contains(format)) {
         said.push(format!("unrecognized format {format:?}"));
     }
     let named = schema.get("properties").and_then(Value::as_object).into_iter().flat_map(|properties| properties.values());
@@ -58,8 +59,8 @@ mod tests {
     #[test]
     fn formats_that_nobody_knows_are_told_of() {
         let schema = json!({"properties": {
-            "a": {"type": "string", "format": "date-time"}, "format": {"type": "integer", "format": "int64"},
-            "l": {"items": {"format": "recipe"}, "default": {"format": "none"}},
+            "a": {"type": "string", "format": "date-time"}, "format": {"type": "integer", "format": "uint8"},
+            "l": {"items": {"type": "string", "format": "recipe"}, "default": {"format": "none"}},
         }});
         let mut said = Said::new();
         unknown(&schema, &mut said);

@@ -137,7 +137,8 @@ fn workload(kind: &str, at: &At<'_>, before: Option<&At<'_>>, said: &mut Said) {
                 .to_owned(),
         );
     }
-    let changed = before.is_none_or(|before| !same(spec.value, before.get("spec").value) || kind == "PodTemplate");
+    let wanted = if kind == "PodTemplate" { "template" } else { "spec" };
+    let changed = before.is_none_or(|before| !same(at.get(wanted).value, before.get(wanted).value));
     if !changed || (kind == "Pod" && before.is_some()) {
         return;
     }
@@ -185,9 +186,6 @@ fn job(spec: &At<'_>, said: &mut Said) {
 }
 
 fn node(spec: &At<'_>, said: &mut Said) {
-    if spec.get("configSource").is_set() {
-        tell(&spec.get("configSource").path, "the feature is removed", said);
-    }
     if !spec.get("externalID").is_empty() {
         tell(&spec.get("externalID").path, "this field is deprecated, and is unused by Kubernetes", said);
     }

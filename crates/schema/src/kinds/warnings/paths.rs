@@ -38,8 +38,7 @@ fn projected(name: &str, projected: &At<'_>, said: &mut Said) {
             said.push(format!("volume {name:?} (Projected) has no sources provided"));
             continue;
         }
-        let [map, secret, downward, token, trust] =
-            ["configMap", "secret", "downwardAPI", "serviceAccountToken", "clusterTrustBundle"].map(|key| source.get(key));
+        let [map, secret, downward, token] = ["configMap", "secret", "downwardAPI", "serviceAccountToken"].map(|key| source.get(key));
         let (title, paths) = if map.is_set() {
             (titled("ConfigMap", map.get("name").text(), "name"), files(&map))
         } else if secret.is_set() {
@@ -48,9 +47,6 @@ fn projected(name: &str, projected: &At<'_>, said: &mut Said) {
             ("DownwardAPI".to_owned(), files(&downward))
         } else if token.is_set() {
             ("ServiceAccountToken".to_owned(), vec![token.get("path").text()])
-        } else if trust.is_set() {
-            let named = if trust.get("name").is_set() { trust.get("name") } else { trust.get("signerName") };
-            (titled("ClusterTrustBundle", named.text(), "name"), vec![trust.get("path").text()])
         } else {
             continue;
         };
