@@ -11,7 +11,7 @@ use tricorn_bench::{EtcdCluster, KubeApiserver};
 use tricorn_e2e::{LoneServer, Members, binary, python, run, run_within, until, upstream, within};
 
 const SOON: Duration = Duration::from_secs(120);
-/// Some ten thousand requests, one after the other.
+/// Some eighty thousand requests, one after the other.
 const ALL_QUESTIONS: Duration = Duration::from_secs(1500);
 /// What is on in the release that we follow, and off in the one that is to be had; and CBOR, which we speak.
 const GATES: &str = "CBORServingAndStorage ContainerRestartRules DRAConsumableCapacity DRADeviceBindingConditions DRADeviceTaints DRAExtendedResource \

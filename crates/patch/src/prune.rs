@@ -50,6 +50,7 @@ pub(crate) fn keep(of: Type<'_>, value: &mut Value, mut set: FieldSet) {
 pub(crate) enum Emptied {
     /// It stays as a null, so that its own path is still there.
     BecomesNull,
+    /// It stays, empty.
     Stays,
     Goes,
 }

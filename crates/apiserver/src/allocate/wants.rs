@@ -36,8 +36,8 @@ pub(super) fn unconfigured(service: &Value) -> Vec<FieldError> {
     let families = spec["ipFamilies"].as_array().into_iter().flatten().enumerate().filter(|(_, family)| *family == "IPv6");
     let refused = |(at, _)| FieldError::invalid(&FieldPath::new("spec.ipFamilies").index(at), "IPv6", "not configured on this cluster");
     let mut errors: Vec<FieldError> = families.map(refused).collect();
-    let addresses = spec["clusterIPs"].as_array().into_iter().flatten().enumerate();
-    for (at, _) in addresses.filter(|(_, address)| address.as_str().is_some_and(|text| text.parse::<std::net::Ipv6Addr>().is_ok())) {
+    let mut addresses = spec["clusterIPs"].as_array().into_iter().flatten();
+    if let Some(at) = addresses.position(|address| address.as_str().is_some_and(|text| text.parse::<std::net::Ipv6Addr>().is_ok())) {
         let path = FieldPath::new("spec.clusterIPs").index(at);
         errors.push(FieldError::invalid(&path, spec["clusterIPs"].clone(), "IPv6 is not configured on this cluster"));
     }

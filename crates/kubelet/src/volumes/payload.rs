@@ -130,8 +130,9 @@ impl Maker<'_> {
             self.downward(source.items.iter().flatten(), mode, out)
         } else if let Some(source) = &projection.service_account_token {
             self.token(source, mode, out).await
-        } else if projection.cluster_trust_bundle.is_some() {
-            Err("projection of clusterTrustBundle is not implemented".into())
+        } else if *projection == VolumeProjection::default() {
+            // The API server has dropped what it was, and has warned of that.
+            Ok(())
         } else {
             Err("this kind of projection is not implemented".into())
         }
