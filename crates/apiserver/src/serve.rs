@@ -146,6 +146,9 @@ async fn connection(
         }
         Err(_) => return,
     };
+    // We send no tickets, and so nothing that would tell of the handshake's end: a client with Nagle's algorithm, as kube-rs is, would keep its first
+    // request back until the kernel does, 40 ms later.
+    let _ = stream.get_ref().0.set_quickack(true);
     let user = match client(&stream) {
         Ok(user) => user,
         Err(error) => {

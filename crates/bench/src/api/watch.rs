@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 
 use super::ApiArgs;
 use super::objects::{Numbers, Objects};
@@ -13,14 +13,14 @@ use crate::measure::Measurement;
 
 /// Clients that write at once: enough to keep the servers busy, few enough that the watches are the load.
 const WRITERS: usize = 8;
+/// One after the other, the first of ten thousand watches would be at the end of its time before the last is open.
+const OPENED_AT_ONCE: usize = 64;
 
 /// Runs the load: one operation is one event that has arrived at one watch.
 pub(super) async fn run(clients: &[Objects], args: &ApiArgs) -> Result<Measurement> {
     let version = clients.first().context("there is no client")?.version().await?;
-    let mut watches = Vec::with_capacity(args.watchers);
-    for objects in clients.iter().cycle().take(args.watchers) {
-        watches.push(objects.watch(&version).await?.boxed());
-    }
+    let opening: Vec<_> = clients.iter().cycle().take(args.watchers).map(|objects| objects.watch(&version)).collect();
+    let watches = stream::iter(opening).buffered(OPENED_AT_ONCE).map_ok(StreamExt::boxed).try_collect().await?;
     let epoch = Instant::now();
     let numbers = Arc::new(Numbers::up_to(args.watched_writes));
     let writers = clients.iter().cycle().take(WRITERS).map(|objects| write(objects.clone(), numbers.clone(), args.total.max(1), epoch));
