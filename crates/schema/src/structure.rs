@@ -60,7 +60,9 @@ fn prune_object(node: Node<'_>, map: &mut Map<String, Value>, path: &mut String,
             }
             return keeps;
         };
-        if value.is_null() && !of.nullable() && of.kind() != Kind::Any {
+        // Null is a value of the built-in types that hold any JSON; in a map it is where a default is still to go.
+        let may_be_null = || of.nullable() || (of.kind() == Kind::Any && of.type_name().is_some());
+        if value.is_null() && !may_be_null() && node.additional().is_none_or(|of| of.default_value().is_none()) {
             // A map of a built-in type keeps the key: `name:` in YAML is an empty text to it.
             *value = crate::normal::zero(of);
             return node.written() != Written::Set && node.additional().is_some();
@@ -89,6 +91,18 @@ mod tests {
         let found = catalog().resource("apps", "v1", "deployments").and_then(|r| r.schema());
         let Some(node) = found else { panic!("deployments") };
         node
+    }
+
+    #[test]
+    fn a_null_of_a_custom_kind_stays_where_it_may_be_or_has_a_default_to_come() {
+        let (any, map) =
+            (json!({"x-kubernetes-preserve-unknown-fields": true}), |of| json!({"type": "object", "additionalProperties": of}));
+        let fields = json!({"any": any, "deep": any, "may": {"type": "string", "nullable": true},
+            "map": map(json!({"type": "string"})), "filled": map(json!({"type": "string", "default": "a"}))});
+        let definitions = crate::Definitions::from_schema("K", &json!({"type": "object", "properties": fields}));
+        let mut value = json!({"any": null, "deep": {"a": null}, "may": null, "map": {"a": null}, "filled": {"a": null}});
+        definitions.node("K").into_iter().for_each(|node| drop(prune(node, &mut value)));
+        assert_eq!(value, json!({"deep": {"a": null}, "may": null, "map": {}, "filled": {"a": null}}));
     }
 
     #[test]

@@ -137,8 +137,8 @@ def steps(kind, name, dice):
 
 
 def untimed(answer):
-    """Who has written when decides the order of owners, and of conflicts."""
-    body = answer["body"]
+    """Who has written when decides the order of owners, and of conflicts; and upstream may warn of what it made of an older state that it had cached."""
+    body, answer["warnings"] = answer["body"], set()
     if answer["code"] == 409:
         answer["body"] = {"message": {f"{cause['field']}: {cause['message']}" for cause in body["details"]["causes"]}}
     elif answer["code"] < 400:

@@ -170,6 +170,7 @@ PROPERTIES = {
         "items": {"type": "object", "required": ["a"], "properties": {"a": TEXT, "b": TEXT | {"default": "b"}}},
     },
     "map": {"type": "object", "additionalProperties": TEXT, "minProperties": 1, "maxProperties": 1},
+    "filled": {"type": "object", "additionalProperties": TEXT | {"default": "y", "pattern": "y"}},
     "one": {"type": "object", "properties": {"a": TEXT, "b": TEXT}, "oneOf": [{"required": ["a"]}, {"required": ["b"]}]},
     "some": TEXT | {"anyOf": [{"pattern": "^y"}, {"minLength": 3}], "allOf": [{"maxLength": 1}], "not": {"enum": [""]}},
 }

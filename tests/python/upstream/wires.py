@@ -49,8 +49,10 @@ def unowned(answer):
 def objects(servers, what, path, new):
     """What a new object is answered with is made once more."""
     if path.endswith("/services"):
-        # The address that upstream gives in a dry run cannot be asked for.
+        # The address and the ports that upstream gives in a dry run cannot be asked for.
         new["spec"].setdefault("clusterIP", "10.43.200.200")
+        for number, port in enumerate(new["spec"].get("ports", []) if new["spec"].get("type") in ("NodePort", "LoadBalancer") else []):
+            port.setdefault("nodePort", 30123 + number)
     path += "?dryRun=All"
     for media in (PROTOBUF, CBOR):
         yield from both_ways(
@@ -63,11 +65,14 @@ def objects(servers, what, path, new):
 
 def statuses(servers, what, path, status):
     """What a change of a status is answered with is written over the reader's own object."""
-    def read(server, body):
+    def read(server, body, tries=5):
         own = server.get(path)["metadata"]
         for tag, field in [(UID, "uid"), (VERSION, "resourceVersion")]:
             body = body[:4] + replaced(body[4:], [RAW, METADATA, tag], lambda _, field=field: own[field].encode())
         answer = server.ask("PUT", f"{path}?dryRun=All", body, PROTOBUF)
+        if answer["code"] == 409 and tries > 0:
+            # A controller of ours was faster.
+            return read(server, body, tries - 1)
         return answer | {"body": answer["body"]["status"]} if answer["code"] < 400 else answer
 
     patch = [{"op": "add", "path": "/status", "value": status}]

@@ -1,6 +1,6 @@
 //! Lists that are sets or maps: what an item is known by.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use serde_json::Value;
 use tricorn_meta::{FieldError, FieldPath};
@@ -15,11 +15,11 @@ fn identity(schema: &Value, item: &Value) -> Option<Value> {
     }
 }
 
-/// The places of items that were there before, each with what it is known by.
+/// The places of items that are there for the second time, each with what it is known by.
 fn repeated(schema: &Value, items: &[Value]) -> Vec<(usize, Value)> {
-    let mut seen = HashSet::new();
+    let mut seen: HashMap<String, usize> = HashMap::new();
     let known = items.iter().enumerate().filter_map(|(index, item)| Some((index, identity(schema, item)?)));
-    known.filter(|(_, identity)| !seen.insert(identity.to_string())).collect()
+    known.filter(|(_, identity)| *seen.entry(identity.to_string()).and_modify(|times| *times += 1).or_insert(1) == 2).collect()
 }
 
 /// Sets have each value once, and lists that are maps each key. A list that had something twice before may go on so.

@@ -97,7 +97,7 @@ impl Rules {
                     if let Some(property) = schema["properties"].get(name) {
                         self.check(property, field, old, &path.child(name), errors);
                     } else if let Some(additional) = schema.get("additionalProperties").filter(|additional| additional.is_object()) {
-                        self.check(additional, field, old, &path.key(name), errors);
+                        self.check(additional, field, old, &path.child(name), errors);
                     }
                 }
                 least(
@@ -286,7 +286,9 @@ fn numbers(schema: &Value, number: f64, path: &FieldPath, value: &Value, errors:
     }
     if let Some(factor) = schema["multipleOf"].as_f64().filter(|factor| *factor > 0.0) {
         let quotient = number / factor;
-        if (quotient - quotient.round()).abs() > f64::EPSILON * quotient.abs().max(1.0) {
+        // Large whole numbers have more digits than a quotient.
+        let rest = value.as_i64().zip(schema["multipleOf"].as_i64()).map(|(number, factor)| number % factor);
+        if rest.map_or((quotient - quotient.round()).abs() > f64::EPSILON * quotient.abs().max(1.0), |rest| rest != 0) {
             refuse(format!("a multiple of {factor}"));
         }
     }

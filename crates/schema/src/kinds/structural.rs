@@ -68,8 +68,9 @@ fn defaults(schema: &At<'_>, in_metadata: bool, errors: &mut Errors) {
         }
     }
     schema.get("properties").entries().for_each(|(_, property)| defaults(&property, in_metadata, errors));
-    for inner in ["additionalProperties", "items"].map(|key| schema.get(key)).into_iter().filter(|inner| inner.value.is_object()) {
-        defaults(&inner, in_metadata, errors);
+    // Upstream does not look at those of a map's values, so definitions that are in use may have wrong ones there.
+    if schema.get("items").value.is_object() {
+        defaults(&schema.get("items"), in_metadata, errors);
     }
 }
 

@@ -97,7 +97,15 @@ pub fn fields(object: &Value, manager: &str, operation: &str) -> Value {
     entries.into_iter().find(|e| e["manager"] == manager && e["operation"] == operation).map(|e| e["fieldsV1"].clone()).unwrap_or_default()
 }
 
-/// Every path of FieldsV1 that leads nowhere in `value`. A structure, list or map that has been emptied is not there, and keeps its owners as upstream has it.
+/// Whether all that is owned at a step are structures, lists and maps, and no value or item. Those that an apply has emptied are not there, and keep
+/// their owners, as upstream has it.
+fn is_hollow(step: &str, below: &Value) -> bool {
+    let has_parts = matches!(step, "f:strategy" | "f:rolling" | "f:containers" | "f:ports" | "f:resources" | "f:limits");
+    let below = below.as_object().unwrap();
+    (has_parts || !below.is_empty()) && below.iter().all(|(step, below)| if step == "." { has_parts } else { is_hollow(step, below) })
+}
+
+/// Every path of FieldsV1 that leads nowhere in `value`, but for those.
 pub fn leaks(fields: &Value, value: &Value, path: &str, out: &mut Vec<String>) {
     for (step, below) in fields.as_object().unwrap() {
         if step == "." {
@@ -113,9 +121,8 @@ pub fn leaks(fields: &Value, value: &Value, path: &str, out: &mut Vec<String>) {
                 value.as_array().and_then(|l| l.iter().find(is).cloned())
             }
         };
-        let has_parts = matches!(rest, "strategy" | "rolling" | "containers" | "ports" | "resources" | "limits");
         match found {
-            None if has_parts && *below == json!({}) => {}
+            None if is_hollow(step, below) => {}
             None => out.push(format!("{path}/{step}")),
             Some(found) => leaks(below, &found, &format!("{path}/{step}"), out),
         }

@@ -23,6 +23,17 @@ fn each_rule_is_told_in_its_words() {
         (json!({"maxLength": 1}), json!("ab"), "spec: Too long: may not be more than 1 "),
         (json!({"minLength": 1}), json!(""), "spec: Invalid value: \"\": spec in body should be at least 1 chars long"),
         (json!({"maxItems": 1}), json!([1, 2]), "spec: Too many: 2: must have at most 1 item"),
+        (
+            json!({"additionalProperties": {"minimum": 1}}),
+            json!({"a": 0}),
+            "spec.a: Invalid value: 0: spec.a in body should be greater than or equal to 1",
+        ),
+        (
+            json!({"multipleOf": 2}),
+            json!((1_i64 << 53) + 1),
+            "spec: Invalid value: 9007199254740993: spec in body should be a multiple of 2",
+        ),
+        (json!({"x-kubernetes-list-type": "set"}), json!([1, 1, 1]), "spec[1]: Duplicate value: 1"),
         (json!({"minItems": 1}), json!([]), "spec: Invalid value: 0: spec in body should have at least 1 items"),
         (json!({"minimum": 1}), json!(0), "spec: Invalid value: 0: spec in body should be greater than or equal to 1"),
         (json!({"minimum": 1, "exclusiveMinimum": true}), json!(1), "spec: Invalid value: 1: spec in body should be greater than 1"),
