@@ -73,7 +73,7 @@ async fn validation(subject: &Subject<'_>) {
 
     let mut other = subject.object(1);
     other["kind"] = json!("Another");
-    case.code("an object of another kind", &api.post(&all, &other).await, 400);
+    case.code("an object of another kind", &api.post(&all, &other).await, if subject.kind.is_custom() { 422 } else { 400 });
     let mut other = subject.object(1);
     other["apiVersion"] = json!("another.example.com/v1");
     case.code("an object of another group", &api.post(&all, &other).await, 400);
