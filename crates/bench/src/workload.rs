@@ -36,6 +36,8 @@ pub enum Workload {
     Mixed,
     /// Read 10,000 keys at once, or as many as there are
     RangeLarge,
+    /// The same, but never by the same range, so that no earlier answer is of use
+    RangeLargeAnew,
     /// Renew leases, each on a stream of its own
     LeaseKeepAlive,
     /// Deliver every write to many watches
@@ -44,8 +46,17 @@ pub enum Workload {
 
 impl Workload {
     /// All of them, in the order in which they make sense.
-    pub const ALL: [Self; 8] =
-        [Self::Put, Self::Range, Self::RangeSerializable, Self::Txn, Self::Mixed, Self::RangeLarge, Self::LeaseKeepAlive, Self::Watch];
+    pub const ALL: [Self; 9] = [
+        Self::Put,
+        Self::Range,
+        Self::RangeSerializable,
+        Self::Txn,
+        Self::Mixed,
+        Self::RangeLarge,
+        Self::RangeLargeAnew,
+        Self::LeaseKeepAlive,
+        Self::Watch,
+    ];
 
     /// The name in reports.
     pub fn name(self) -> &'static str {
@@ -56,9 +67,14 @@ impl Workload {
             Self::Txn => "txn",
             Self::Mixed => "mixed",
             Self::RangeLarge => "range-large",
+            Self::RangeLargeAnew => "range-large-anew",
             Self::LeaseKeepAlive => "lease-keep-alive",
             Self::Watch => "watch",
         }
+    }
+
+    fn is_large(self) -> bool {
+        matches!(self, Self::RangeLarge | Self::RangeLargeAnew)
     }
 }
 
@@ -158,13 +174,13 @@ pub(crate) fn value(bytes: usize) -> Bytes {
 
 /// Runs one load with many clients and sums up what they have done.
 pub(crate) async fn run(workload: Workload, channels: &[Channel], pids: &[u32], shape: Shape) -> Result<Measurement> {
-    if matches!(workload, Workload::Range | Workload::RangeSerializable | Workload::Mixed | Workload::RangeLarge) {
+    if matches!(workload, Workload::Range | Workload::RangeSerializable | Workload::Mixed) || workload.is_large() {
         fill(channels, shape).await?;
     }
     let budget = Arc::new(Budget::new(shape.until));
     let run = Run::begin(pids);
     let mut clients = JoinSet::new();
-    let count = if workload == Workload::RangeLarge { shape.clients.min(LARGE_AT_ONCE) } else { shape.clients };
+    let count = if workload.is_large() { shape.clients.min(LARGE_AT_ONCE) } else { shape.clients };
     for (number, channel) in channels.iter().cycle().take(count).enumerate() {
         if workload == Workload::LeaseKeepAlive {
             clients.spawn(keep_alive(channel.clone(), budget.clone()));
@@ -271,9 +287,10 @@ impl Own {
                 0 => drop(self.kv.put(PutRequest { key, value, ..PutRequest::default() }).await?),
                 turn => self.get(key, turn == 1).await?,
             },
-            Workload::RangeLarge => {
-                let request =
-                    RangeRequest { key: "bench/".into(), range_end: "bench0".into(), limit: LARGE_KEYS, ..RangeRequest::default() };
+            Workload::RangeLarge | Workload::RangeLargeAnew => {
+                // Either lies before all keys.
+                let key = if workload == Workload::RangeLarge { "bench/".into() } else { self::key("bench/", below(u64::MAX)) };
+                let request = RangeRequest { key, range_end: "bench0".into(), limit: LARGE_KEYS, ..RangeRequest::default() };
                 if self.kv.range(request).await?.into_inner().kvs.is_empty() {
                     return Err(Status::not_found("keys that were written before are not there"));
                 }

@@ -7,6 +7,7 @@
 //! This crate must never know a clock, a socket, a file, a source of randomness or a runtime: time and ids arrive in the
 //! command, so that every member computes the same result from the same log.
 
+mod answers;
 mod auth;
 mod check;
 mod compact;
@@ -30,6 +31,7 @@ mod tests;
 mod txn;
 mod write;
 
+pub use answers::Answers;
 pub use auth::{Access, AuthState, Rights, RightsCache, TokenChange};
 pub use check::{Limits, check_command, check_range, is_read_only, is_serializable};
 pub use counts::Counts;

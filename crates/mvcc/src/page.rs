@@ -1,23 +1,50 @@
 //! Ranges that are wanted on the wire: their rows are encoded as they are met, without being taken apart and put together in between.
 
 use crate::encoded::{BYTES, Encoded, Heads};
-use crate::read::{ANSWER_BYTES, Plan, Reader};
+use crate::read::{ANSWER_BYTES, Plan, Reader, header};
 use crate::record::Record;
 use crate::{Error, Result};
 use bytes::Bytes;
+use std::mem::take;
 use tricorn_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 /// The head of a RangeResponse's field.
 const KVS: u8 = (2 << 3) | BYTES;
 
 /// Bytes of a piece after which another one is begun: small enough to come from memory that has just been given back.
-const PIECE: usize = 64 << 10;
+pub(crate) const PIECE_BYTES: usize = 64 << 10;
 
-/// Encoded keys, in pieces that follow each other: one that holds all would be copied again and again while it grows.
+/// Encoded keys that follow each other.
+#[derive(Clone)]
+pub(crate) struct Piece {
+    /// The first of them.
+    pub first: Bytes,
+    keys: usize,
+    pub bytes: Bytes,
+}
+
+impl Piece {
+    /// The keys of all these.
+    pub fn keys_of(pieces: &[Self]) -> usize {
+        pieces.iter().map(|piece| piece.keys).sum()
+    }
+
+    /// The memory that it takes, about.
+    pub fn weight(&self) -> usize {
+        size_of::<Self>() + self.first.len() + self.bytes.len()
+    }
+}
+
+/// An answer's keys, in pieces: one that holds all would be copied again and again while it grows.
 #[derive(Default)]
-struct Pieces {
-    done: Vec<Bytes>,
+pub(crate) struct Pieces {
+    piece_bytes: usize,
+    done: Vec<Piece>,
+    // The piece that is being written.
+    first: Bytes,
+    keys: usize,
     piece: Vec<u8>,
+    /// Of all together.
     bytes: usize,
 }
 
@@ -29,28 +56,66 @@ impl Reader<'_> {
         if !plan.is_by_key() {
             return Ok((self.range(request)?, Vec::new()));
         }
-        let mut out = Pieces::default();
-        let response = self.find(&plan, |key, record| out.put(key, &record, request.keys_only))?;
-        Ok((response, out.finish()))
+        let answers = self.answers.filter(|_| plan.is_plain() && self.resolve(request.revision) == Ok(self.revision));
+        let again = answers.map(|answers| self.answer_again(answers, request, plan.limit)).transpose()?.flatten();
+        let (response, pieces) = if let Some(pieces) = again {
+            let count = i64::try_from(Piece::keys_of(&pieces)).unwrap_or(i64::MAX);
+            (RangeResponse { header: header(self.revision), kvs: Vec::new(), more: false, count }, pieces)
+        } else {
+            let mut out = Pieces::new(self.piece_bytes);
+            (self.find(&plan, |key, record| out.put(key, &record, request.keys_only))?, out.finish())
+        };
+        if let Some(answers) = answers.filter(|_| !response.more) {
+            answers.keep(request, self.revision, &pieces);
+        }
+        Ok((response, pieces.into_iter().map(|piece| piece.bytes).collect()))
     }
 }
 
 impl Pieces {
-    fn put(&mut self, key: &[u8], record: &Record<'_>, keys_only: bool) -> Result<()> {
-        if self.piece.len() >= PIECE {
-            self.done.push(std::mem::take(&mut self.piece).into());
+    pub fn new(piece_bytes: usize) -> Self {
+        Self { piece_bytes, ..Self::default() }
+    }
+
+    pub fn put(&mut self, key: &[u8], record: &Record<'_>, keys_only: bool) -> Result<()> {
+        if self.piece.len() >= self.piece_bytes {
+            self.close();
         }
+        if self.keys == 0 {
+            self.first = Bytes::copy_from_slice(key);
+        }
+        self.keys += 1;
         let before = self.piece.len();
         put_kv(&mut self.piece, key, record, keys_only);
-        self.bytes += self.piece.len() - before;
+        self.grown(self.piece.len() - before)
+    }
+
+    /// Goes on with pieces that are there already.
+    pub fn extend(&mut self, pieces: &[Piece]) -> Result<()> {
+        self.close();
+        self.done.extend_from_slice(pieces);
+        self.grown(pieces.iter().map(|piece| piece.bytes.len()).sum())
+    }
+
+    pub fn finish(mut self) -> Vec<Piece> {
+        self.close();
+        self.done
+    }
+
+    fn grown(&mut self, bytes: usize) -> Result<()> {
+        self.bytes += bytes;
         if self.bytes > ANSWER_BYTES { Err(Error::AnswerTooLarge { bytes: self.bytes, most: ANSWER_BYTES }) } else { Ok(()) }
     }
 
-    fn finish(mut self) -> Vec<Bytes> {
-        if !self.piece.is_empty() {
-            self.done.push(self.piece.into());
+    fn close(&mut self) {
+        if self.keys == 0 {
+            return;
         }
-        self.done
+        // It may be kept for long.
+        if self.piece.capacity() > self.piece.len() + self.piece.len() / 4 {
+            self.piece.shrink_to_fit();
+        }
+        self.done.push(Piece { first: take(&mut self.first), keys: take(&mut self.keys), bytes: take(&mut self.piece).into() });
     }
 }
 
@@ -60,7 +125,7 @@ fn put_kv(out: &mut Vec<u8>, key: &[u8], record: &Record<'_>, keys_only: bool) {
     let length = kv.length();
     if out.capacity() == 0 {
         // Whatever comes last goes a little beyond it.
-        out.reserve(PIECE + length + PIECE / 16);
+        out.reserve(PIECE_BYTES + length + PIECE_BYTES / 16);
     }
     // No key is empty, and neither is what it is in.
     out.extend_from_slice(Heads::of(&[(KVS, length as u64)]).bytes());
@@ -72,7 +137,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::record::Revision;
-    use crate::tests::{Nothing, delete, put, run};
+    use crate::tests::{Nothing, delete, joined, put, run};
     use crate::{Machine, Pending};
     use proptest::collection::vec;
     use proptest::prelude::*;
@@ -82,13 +147,13 @@ mod tests {
     fn pieces_follow_each_other() {
         let value = [7; 1000];
         let record = Record { create: 1, modified: Revision { main: 2, sub: 0 }, version: 1, lease: 0, value: &value };
-        let (mut pieces, mut whole) = (Pieces::default(), Vec::new());
+        let (mut pieces, mut whole) = (Pieces::new(PIECE_BYTES), Vec::new());
         for n in 0..500_u32 {
             pieces.put(&n.to_be_bytes(), &record, false).unwrap();
             put_kv(&mut whole, &n.to_be_bytes(), &record, false);
         }
-        let pieces = pieces.finish();
-        assert!(pieces.len() > 5 && pieces.iter().all(|piece| piece.len() < PIECE + 2000));
+        let pieces: Vec<_> = pieces.finish().into_iter().map(|piece| piece.bytes).collect();
+        assert!(pieces.len() > 5 && pieces.iter().all(|piece| piece.len() < PIECE_BYTES + 2000));
         assert_eq!(pieces.concat(), whole);
     }
 
@@ -143,12 +208,7 @@ mod tests {
             }
             let reader = Reader::open(&rows).unwrap();
             for request in requests {
-                let joined = reader.range_encoded(&request).map(|(rest, kvs)| {
-                    let mut message = rest.encode_to_vec();
-                    kvs.iter().for_each(|piece| message.extend_from_slice(piece));
-                    RangeResponse::decode(message.as_slice()).unwrap()
-                });
-                prop_assert_eq!(joined, reader.range(&request));
+                prop_assert_eq!(joined(reader, &request), reader.range(&request));
             }
         }
     }

@@ -1,7 +1,9 @@
 //! Reads: the latest records are one scan; an older revision is that scan merged with what has been superseded since.
 
+use crate::answers::Answers;
 use crate::counts::{Counts, Then};
 use crate::ordered::HELD_BYTES;
+use crate::page::PIECE_BYTES;
 use crate::record::{Record, Revision, behind_old, old_key, old_prefix, read_i64, shared_key_value, split_old_key};
 use crate::span::Span;
 use crate::table::{Table, View};
@@ -52,7 +54,10 @@ pub struct Reader<'v> {
     pub(crate) compacted: i64,
     /// Bytes of rows that are held while they are sorted.
     pub(crate) held: usize,
+    /// Bytes of a piece of an encoded range.
+    pub(crate) piece_bytes: usize,
     pub(crate) counts: Option<&'v Counts>,
+    pub(crate) answers: Option<&'v Answers>,
 }
 
 pub(crate) fn counter(view: &dyn View, name: &[u8], unset: i64) -> Result<i64> {
@@ -69,7 +74,7 @@ pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
 
 impl<'v> Reader<'v> {
     pub(crate) fn new(view: &'v dyn View, revision: i64, compacted: i64) -> Self {
-        Self { view, revision, compacted, held: HELD_BYTES, counts: None }
+        Self { view, revision, compacted, held: HELD_BYTES, piece_bytes: PIECE_BYTES, counts: None, answers: None }
     }
 
     /// Reads the counters that belong to `view`.
@@ -293,7 +298,7 @@ pub(crate) struct Plan<'a> {
     order: SortOrder,
     target: SortTarget,
     /// Keys in the answer at most.
-    limit: usize,
+    pub limit: usize,
     /// Matching keys, in their own order, that those are chosen from.
     reach: usize,
 }
@@ -323,6 +328,11 @@ impl<'a> Plan<'a> {
     /// No other order than that of the keys is wanted.
     pub fn is_by_key(&self) -> bool {
         self.order == SortOrder::None
+    }
+
+    /// Every key is wanted, with its value.
+    pub fn is_plain(&self) -> bool {
+        !(self.request.keys_only || self.request.count_only || is_filtered(self.request))
     }
 
     /// Whether no filter leaves the record out.

@@ -1,9 +1,10 @@
 //! What the tests beside the code begin with: no rows, and commands about keys of one byte.
 #![allow(clippy::unwrap_used)]
 
-use crate::{Cursor, Machine, Pending, Place, Result, Table, View};
+use crate::{Cursor, Machine, Pending, Place, Reader, Result, Table, View};
 use bytes::Bytes;
-use tricorn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use prost::Message;
+use tricorn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
 use tricorn_proto::peer::Command;
 use tricorn_proto::peer::command::Op;
 
@@ -41,4 +42,10 @@ pub(crate) fn put(key: u8, value: Vec<u8>) -> Op {
 
 pub(crate) fn delete(key: u8) -> Op {
     Op::DeleteRange(DeleteRangeRequest { key: vec![key].into(), ..DeleteRangeRequest::default() })
+}
+
+/// A range as its client reads it from the wire.
+pub(crate) fn joined(reader: Reader<'_>, request: &RangeRequest) -> Result<RangeResponse> {
+    let (rest, kvs) = reader.range_encoded(request)?;
+    Ok(RangeResponse::decode([rest.encode_to_vec(), kvs.concat()].concat().as_slice()).unwrap())
 }

@@ -24,7 +24,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tricorn_mvcc::{Access, AuthState, Counts, LeaseChange, Machine, Pending, Place, Reader, RightsCache, Table, TokenChange, View};
+use tricorn_mvcc::{
+    Access, Answers, AuthState, Counts, LeaseChange, Machine, Pending, Place, Reader, RightsCache, Table, TokenChange, View,
+};
 use tricorn_proto::etcdserverpb::{AlarmMember, RangeRequest, RangeResponse};
 use tricorn_proto::peer;
 use tricorn_proto::peer::answer::Reply;
@@ -66,6 +68,7 @@ pub(crate) struct State {
     auth: AtomicU64,
     rights: Mutex<RightsCache>,
     counts: Counts,
+    answers: Answers,
     /// What watches over space, as the state machine has it.
     room: ArcSwap<Room>,
     /// See [`State::size`].
@@ -159,6 +162,7 @@ impl State {
             auth: AtomicU64::new(packed(machine.auth())),
             rights: Mutex::default(),
             counts: Counts::default(),
+            answers: Answers::default(),
             room: ArcSwap::from_pointee(Room::of(&machine)),
             size: AtomicU64::new(u64::MAX),
             counters,
@@ -208,7 +212,7 @@ impl State {
     ) -> Result<T> {
         let engine = self.engine();
         let view = engine.view().map_err(|error| Error::disk("read the state", &error))?;
-        let reader = Reader::open(view.as_ref())?.counting(&self.counts);
+        let reader = Reader::open(view.as_ref())?.counting(&self.counts).reusing(&self.answers);
         let auth = if caller.is_some() { reader.auth_state()? } else { AuthState::default() };
         let access = if auth.enabled { Access::of(caller, auth, view.as_ref(), &mut self.rights.lock())? } else { Access::unlimited() };
         Ok(ask(&reader, &access)?)
