@@ -18,7 +18,7 @@ use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
 pub struct RocksOptions {
     /// Bytes of blocks kept in memory, shared by all engines of one disk.
     pub cache_bytes: usize,
-    /// Bytes written before the state goes to disk by itself.
+    /// Bytes written before the state goes to disk by itself, give or take an eighth.
     pub write_buffer_bytes: usize,
 }
 
@@ -53,6 +53,16 @@ const UNCACHE: &str = "uncache_aggressiveness=10000";
 /// Bytes of a table that go to the disk at once. A sync of the log waits for all that the disk has been given.
 const BURST_BYTES: u64 = 256 << 10;
 
+/// Bytes a second at which tables are written, so that the log gets its turns in between. While that is too little all the time, RocksDB goes up
+/// to twenty times as much.
+const CALM_RATE: i64 = 96 << 20;
+/// Microseconds in which that is measured out.
+const RATE_PERIOD: i64 = 2000;
+/// Bytes of a file. A sync of the log also waits while a file is removed, where the file system tells the disk of it (`discard`): the longer the
+/// larger the file is.
+const FILE_BYTES: u64 = 8 << 20;
+/// Steps in which memory is taken for what is not on disk yet.
+const BUFFER_STEP: usize = 256 << 10;
 /// So many rows are walked past sooner than a place is searched in every file.
 const NEAR_ROWS: usize = 4;
 
@@ -118,11 +128,15 @@ impl RocksDisk {
     /// A disk in `root`; nothing is made before the first engine or file is.
     #[must_use]
     pub fn new(root: impl Into<PathBuf>, options: RocksOptions) -> Self {
+        // All members write the same. If they all went to disk with it at the same time, there would be no quorum of quick ones.
+        let (mean, eighth) = (options.write_buffer_bytes, options.write_buffer_bytes / 8);
+        let options = RocksOptions { write_buffer_bytes: rand::random_range(mean - eighth..=mean + eighth), ..options };
         Self { root: root.into(), options, cache: Cache::new_lru_cache(options.cache_bytes), past_seconds: PAST_SECONDS }
     }
 
     fn database(&self) -> io::Result<Options> {
-        let mut options = Options::default();
+        // Room that was set aside for a file and is not needed would be given back as that of a removed one is.
+        let mut options = Options::default().get_options_from_string("allow_fallocate=false").map_err(failed)?;
         // Merging tables is never urgent, and takes a core for seconds: whoever waits for an answer goes first.
         let mut env = Env::new().map_err(failed)?;
         env.lower_thread_pool_cpu_priority();
@@ -135,6 +149,7 @@ impl RocksDisk {
         options.set_max_open_files(512);
         options.set_bytes_per_sync(BURST_BYTES);
         options.set_writable_file_max_buffer_size(BURST_BYTES);
+        options.set_auto_tuned_ratelimiter(CALM_RATE * 20, RATE_PERIOD, 10);
         options.set_atomic_flush(true);
         options.set_db_write_buffer_size(self.options.write_buffer_bytes);
         // One thread writes: it need not agree with others on where.
@@ -148,6 +163,8 @@ impl RocksDisk {
         blocks.set_block_cache(&self.cache);
         blocks.set_cache_index_and_filter_blocks(true);
         if table == Table::CURRENT {
+            // Files of gigabytes of keys are larger, so that all of them can stay open.
+            options.set_target_file_size_multiplier(2);
             // It is what ranges go through: fewer blocks to look up, and below fewer files to merge.
             blocks.set_block_size(32 << 10);
             // Each new key is looked for first, and is not among what is still in memory either.
@@ -163,6 +180,10 @@ impl RocksDisk {
         options.set_block_based_table_factory(&blocks);
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_write_buffer_size(self.options.write_buffer_bytes / 2);
+        // Writes that come faster than the calm rate for a moment do not wait for it.
+        options.set_max_write_buffer_number(3);
+        options.set_arena_block_size(BUFFER_STEP);
+        options.set_target_file_size_base(FILE_BYTES);
         options.set_level_compaction_dynamic_level_bytes(true);
         // Files are merged less often, and more at a time: a read that has to look into a few more of them asks their filters first.
         options.set_level_zero_file_num_compaction_trigger(if table == Table::CURRENT { 4 } else { 8 });
@@ -172,6 +193,8 @@ impl RocksDisk {
             // It is written once, seldom read, and soon forgotten. In levels, what is new would be merged again and again into all of it.
             options.set_compaction_style(DBCompactionStyle::Universal);
             options.set_universal_compaction_options(&like_with_like());
+            // What is merged is cut into files only if there is a level for it.
+            options.set_num_levels(PAST_RUNS * 2);
             options.set_periodic_compaction_seconds(self.past_seconds);
             options.set_level_zero_file_num_compaction_trigger(PAST_RUNS);
             options.set_level_zero_slowdown_writes_trigger(PAST_RUNS * 4);
@@ -180,6 +203,7 @@ impl RocksDisk {
         if table == Table::CURRENT || table == Table::OLD {
             options.set_enable_blob_files(true);
             options.set_min_blob_size(APART_BYTES);
+            options.set_blob_file_size(FILE_BYTES);
             options.set_blob_compression_type(DBCompressionType::Lz4);
             // What is old is forgotten in the order in which it was written, so its files empty themselves.
             options.set_enable_blob_gc(table == Table::CURRENT);
@@ -410,6 +434,7 @@ mod tests {
         let families = Table::ALL.map(|table| {
             let mut options = disk.family(table).unwrap();
             options.set_compaction_style(DBCompactionStyle::Level);
+            options.set_num_levels(7);
             ColumnFamilyDescriptor::new(table.name(), options)
         });
         let db = DB::open_cf_descriptors(&disk.database().unwrap(), dir.path().join("state"), families).unwrap();
@@ -470,6 +495,24 @@ mod tests {
             engine.write(rows.into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect(), true).unwrap();
         }
         until_small(engine.as_ref()).await;
+    }
+
+    #[tokio::test]
+    async fn history_that_is_merged_makes_no_large_file() {
+        const ROWS: u32 = 1500;
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+        (0..PAST_RUNS.cast_unsigned()).for_each(|round| engine.write(past(round * ROWS..(round + 1) * ROWS), true).unwrap());
+        let sizes = || -> Vec<u64> {
+            let tables = listed(&dir.path().join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("sst".as_ref()));
+            tables.filter_map(|path| Some(path.metadata().ok()?.len())).collect()
+        };
+        let begun = Instant::now();
+        while sizes().len() >= PAST_RUNS.cast_unsigned() as usize {
+            assert!(begun.elapsed() < Duration::from_secs(30), "{:?} are not merged", sizes());
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        assert!(sizes().iter().all(|size| *size < FILE_BYTES + (1 << 20)), "{:?}", sizes());
     }
 
     #[test]
