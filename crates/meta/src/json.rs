@@ -72,10 +72,32 @@ pub fn remove(value: &mut Value, path: &str) -> Option<Value> {
     parent.as_object_mut()?.remove(key)
 }
 
+/// A value as Go prints it with `%v`, which is how some of upstream's texts show it.
+#[must_use]
+pub fn printed(value: &Value) -> String {
+    match value {
+        Value::Null => "<nil>".to_owned(),
+        Value::String(text) => text.clone(),
+        Value::Array(items) => format!("[{}]", items.iter().map(printed).collect::<Vec<_>>().join(" ")),
+        Value::Object(fields) => {
+            let mut fields: Vec<_> = fields.iter().map(|(name, value)| format!("{name}:{}", printed(value))).collect();
+            fields.sort();
+            format!("map[{}]", fields.join(" "))
+        }
+        other => other.to_string(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_value_is_printed_as_go_does() {
+        let value = json!({"spec": {"replicas": "x", "list": [1, null, {"b": true, "a": ""}]}});
+        assert_eq!(printed(&value), "map[spec:map[list:[1 <nil> map[a: b:true]] replicas:x]]");
+    }
 
     #[test]
     fn paths_lead_in_and_out() {

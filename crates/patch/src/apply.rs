@@ -63,7 +63,8 @@ pub fn apply<'a>(
         // What pruning has emptied is empty again where the configuration asks for that.
         object = merge(of, &prune(of, object, &last, &owned, emptied), applied);
     }
-    let only_owns = same(&live_object, &object);
+    // Who has said nothing that was not there gets no first time for that.
+    let wants_time = entries.iter().any(|e| e.is_of(writer, true) && e.time.is_none()) && !same(&live_object, &object);
     let changes = changed(of, &live_object, &object, writer);
     let mut unchanged = changes.is_empty();
     let others = |api_version: &str| {
@@ -78,7 +79,7 @@ pub fn apply<'a>(
         tricorn_schema::prune(node, &mut object);
         unchanged = unchanged || changed(of, &live_object, &object, writer).is_empty();
     }
-    finish(&mut entries, unchanged, only_owns, writer);
+    finish(&mut entries, !unchanged || wants_time, writer);
     managed::store(&mut object, managed::encode(entries));
     if writer.name() == KUBECTL {
         renew_last_applied(&mut object, applied);
@@ -227,12 +228,11 @@ fn applied_by_client(node: Node<'_>, live: &Value, writer: &Writer<'_>) -> Optio
     Some(set)
 }
 
-/// Strips what is never owned from the writer's entry, and sets its time if the object changes: owning more or less of it does not count.
-/// `only_owns`: the writer has said nothing that was not there, and gets no first time for that either.
-fn finish(entries: &mut Vec<Entry>, unchanged: bool, only_owns: bool, writer: &Writer<'_>) {
+/// Strips what is never owned from the writer's entry, and sets its time if it `has_written`: owning more or less of the object does not count.
+fn finish(entries: &mut Vec<Entry>, has_written: bool, writer: &Writer<'_>) {
     if let Some(own) = entries.iter_mut().find(|e| e.is_of(writer, true)) {
         own.fields.subtract(&never_owned());
-        if !unchanged || (own.time.is_none() && !only_owns) {
+        if has_written {
             own.time = Some(writer.time.to_owned());
         }
     }

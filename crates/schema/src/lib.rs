@@ -20,6 +20,6 @@ pub mod usage;
 
 pub use catalog::{Catalog, Resource, Subresource, catalog, definition_name, definitions};
 pub use mismatch::{Mismatch, mismatches};
-pub use node::{Definitions, Kind, ListType, MapType, Node, PatchStrategies, Written};
+pub use node::{Definitions, Kind, ListType, MapType, Node, PatchStrategies, Rooted, Written};
 pub use normal::{blank, normalize, normalize_builtin, normalize_custom, normalize_metadata};
 pub use structure::prune;

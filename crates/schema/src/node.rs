@@ -163,12 +163,16 @@ impl Definitions {
 
     /// Reads one schema, such as a custom resource's `openAPIV3Schema`, as the only definition, called `name`.
     pub fn from_schema(name: &str, schema: &Value) -> Self {
-        let mut definitions = Self::default();
-        let mut place = definitions.read(schema, name);
+        Self::default().with(name, schema).definitions
+    }
+
+    /// Reads one more schema, called `name`, which may refer to these.
+    pub fn with(mut self, name: &str, schema: &Value) -> Rooted {
+        let mut place = self.read(schema, name);
         place.name = Some(name.into());
-        let id = definitions.push(place);
-        definitions.names.insert(name.to_owned(), id);
-        definitions
+        let root = self.push(place);
+        self.names.insert(name.to_owned(), root);
+        Rooted { definitions: self, root }
     }
 
     /// The root of a type.
@@ -339,6 +343,20 @@ fn read_strategies(text: &str) -> PatchStrategies {
         }
     }
     strategies
+}
+
+/// One type, with those that it refers to.
+#[derive(Debug)]
+pub struct Rooted {
+    definitions: Definitions,
+    root: usize,
+}
+
+impl Rooted {
+    /// Its root.
+    pub fn node(&self) -> Node<'_> {
+        Node { definitions: &self.definitions, id: self.root }
+    }
 }
 
 /// A place in the schema graph. Cheap to copy.

@@ -57,10 +57,10 @@ fn add_machinery(definitions: &mut Map<String, Value>) {
     });
     definitions.insert(paths::WATCH_EVENT.into(), event);
     // These two are kinds of every group.
+    let versions: BTreeSet<_> = catalog().resources().map(|resource| (&resource.group, &resource.version)).collect();
     for name in [paths::DELETE_OPTIONS, paths::WATCH_EVENT] {
         let kind = name.rsplit('.').next();
-        let versions: BTreeSet<_> = catalog().resources().map(|resource| (&resource.group, &resource.version)).collect();
-        let kinds = versions.into_iter().map(|(group, version)| json!({"group": group, "kind": kind, "version": version}));
+        let kinds = versions.iter().map(|(group, version)| json!({"group": group, "kind": kind, "version": version}));
         if let Some(definition) = definitions.get_mut(name) {
             definition["x-kubernetes-group-version-kind"] = kinds.collect();
         }

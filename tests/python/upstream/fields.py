@@ -179,15 +179,14 @@ def of_kind(servers, root, resource, has_status, sample):
     for way in schemas.places(schemas.root()):
         part, values = way[0][0], way[-1][1]
         place = ".".join(str(key) for key, _ in way)
+        cases = [(f"{place}={json.dumps(value)}", value) for value in values]
         if part == "status" and has_status:
             yield from wires.statuses(servers, place, f"{one}/status", changed({}, way, values[0])["status"])
-        elif part not in ("apiVersion", "kind") and place != "metadata.resourceVersion":
-            yield from wires.objects(servers, place, path, changed(new, way, values[0]))
-        for value in values:
-            what = f"{place}={json.dumps(value)}"
-            if part == "status" and has_status:
-                yield f"status {what}", change(f"{one}/status", {}, way, value)
-            elif part not in ("apiVersion", "kind"):
+            yield from ((f"status {what}", change(f"{one}/status", {}, way, value)) for what, value in cases)
+        elif part not in ("apiVersion", "kind"):
+            if place != "metadata.resourceVersion":
+                yield from wires.objects(servers, place, path, changed(new, way, values[0]))
+            for what, value in cases:
                 yield f"create {what}", create(path, changed(new, way, value))
                 if part != "metadata" and (value is values[0] or len(way) <= 2):
                     yield f"update {what}", change(one, live, way, value)

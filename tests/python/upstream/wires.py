@@ -31,11 +31,14 @@ def replaced(message, tags, change):
     return message
 
 
-def both_ways(servers, what, written, read):
-    """The two questions, if both servers have taken the object."""
-    upstream = servers[-1]
-    answers = {server: written(server) for server in servers}
-    if all(head.status < 400 for head, _ in answers.values()):
+def both_ways(servers, media, what, written, read):
+    """The two questions, if both servers have taken the object. If only one has, the other must refuse it in JSON too: that is compared elsewhere."""
+    upstream, what = servers[-1], f"{media} {what}"
+    answers = {server: written(server, media) for server in servers}
+    taken = [head.status < 400 for head, _ in answers.values()]
+    if any(taken) and not all(taken):
+        yield f"refused {what}", lambda server: {"code": 200, "body": {"as in JSON": written(server, "application/json")[0].status == answers[server][0].status}}
+    if all(taken):
         yield f"written {what}", lambda server: read(upstream, answers[server][1])
         yield f"read {what}", lambda server: read(server, answers[upstream][1])
 
@@ -57,8 +60,9 @@ def objects(servers, what, path, new):
     for media in (PROTOBUF, CBOR):
         yield from both_ways(
             servers,
-            f"{media} {what}",
-            lambda server, media=media: server.exchange("POST", path, new, accept=media),
+            media,
+            what,
+            lambda server, media: server.exchange("POST", path, new, accept=media),
             lambda server, body, media=media: unowned(server.ask("POST", path, body, media)),
         )
 
@@ -77,5 +81,5 @@ def statuses(servers, what, path, status):
 
     patch = [{"op": "add", "path": "/status", "value": status}]
     yield from both_ways(
-        servers, f"{PROTOBUF} {what}", lambda server: server.exchange("PATCH", f"{path}?dryRun=All", patch, "application/json-patch+json", accept=PROTOBUF), read
+        servers, PROTOBUF, what, lambda server, media: server.exchange("PATCH", f"{path}?dryRun=All", patch, "application/json-patch+json", accept=media), read
     )

@@ -6,6 +6,7 @@ use crate::endpoint::{Endpoint, ScalePaths, preference};
 use crate::stamp;
 use serde_json::Value;
 use std::sync::Arc;
+use tricorn_meta::json::printed;
 use tricorn_meta::{FieldError, GroupVersionKind, Timestamp};
 use tricorn_registry::Object;
 use tricorn_schema::{Node, Resource, Subresource, custom, kinds, normalize_metadata, prune};
@@ -121,13 +122,14 @@ impl CustomKind {
 
 /// What a value is that is no whole number, by the name that its type has in Go.
 fn no_number(value: &Value) -> String {
-    match value {
-        Value::String(text) => format!("{text} is of the type string"),
-        Value::Bool(_) => format!("{value} is of the type bool"),
-        Value::Array(_) => format!("{value} is of the type []interface {{}}"),
-        Value::Object(_) => format!("{value} is of the type map[string]interface {{}}"),
-        _ => format!("{value} is of the type float64"),
-    }
+    let name = match value {
+        Value::String(_) => "string",
+        Value::Bool(_) => "bool",
+        Value::Array(_) => "[]interface {}",
+        Value::Object(_) => "map[string]interface {}",
+        _ => "float64",
+    };
+    format!("{} is of the type {name}", printed(value))
 }
 
 /// The endpoints of a CustomResourceDefinition: one a served version.

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use std::sync::{Arc, LazyLock, OnceLock};
 use tricorn_meta::gvk;
 use tricorn_schema::custom::{self, Rules};
-use tricorn_schema::{Definitions, Node, Resource, openapi};
+use tricorn_schema::{Definitions, Node, Resource, Rooted, openapi};
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
@@ -14,6 +14,9 @@ static METADATA_TYPES: LazyLock<Map<String, Value>> = LazyLock::new(|| {
     let wanted = |name: &String| name.starts_with("io.k8s.apimachinery.pkg.apis.meta.v1.");
     openapi::described_definitions().into_iter().filter(|(name, _)| wanted(name)).collect()
 });
+
+/// The same, read.
+static METADATA: LazyLock<Definitions> = LazyLock::new(|| Definitions::from_openapi(&json!({"definitions": *METADATA_TYPES})));
 
 /// What is said of a field of metadata.
 pub(super) fn said_of_metadata(field: &str) -> &'static str {
@@ -27,7 +30,7 @@ pub(super) struct Schema {
     place: usize,
     pub resource: Resource,
     has_defaults: OnceLock<bool>,
-    types: OnceLock<Definitions>,
+    types: OnceLock<Rooted>,
     rules: OnceLock<Rules>,
     hash: OnceLock<String>,
 }
@@ -62,16 +65,7 @@ impl Schema {
 
     /// The type of objects, for pruning and merging.
     pub fn node(&self) -> Node<'_> {
-        let name = &self.resource.definition;
-        let types = self.types.get_or_init(|| {
-            let mut types = METADATA_TYPES.clone();
-            types.insert(name.clone(), custom::closed(self.definition()));
-            Definitions::from_openapi(&json!({"definitions": types}))
-        });
-        match types.node(name) {
-            Some(node) => node,
-            None => unreachable!("the types are made with this one"),
-        }
+        self.types.get_or_init(|| METADATA.clone().with(&self.resource.definition, &custom::closed(self.definition()))).node()
     }
 
     /// The whole type, as OpenAPI has it.

@@ -12,6 +12,7 @@ use crate::server::Server;
 use crate::stamp;
 use http::StatusCode;
 use serde_json::Value;
+use tricorn_meta::json::printed;
 use tricorn_meta::{FieldError, FieldPath, GroupVersionKind, Status};
 use tricorn_patch::{json_patch, merge_patch, strategic_merge};
 use tricorn_registry::Object;
@@ -129,21 +130,6 @@ fn strange_fields(steps: &Value) -> impl Iterator<Item = String> {
     })
 }
 
-/// A value as Go prints it.
-fn printed(value: &Value) -> String {
-    match value {
-        Value::Null => "<nil>".to_owned(),
-        Value::String(text) => text.clone(),
-        Value::Array(items) => format!("[{}]", items.iter().map(printed).collect::<Vec<_>>().join(" ")),
-        Value::Object(fields) => {
-            let mut fields: Vec<_> = fields.iter().map(|(name, value)| format!("{name}:{}", printed(value))).collect();
-            fields.sort();
-            format!("map[{}]", fields.join(" "))
-        }
-        other => other.to_string(),
-    }
-}
-
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
     let parameters = WriteParameters::parse(context)?;
     let target = Target::new(endpoint, context);
@@ -217,16 +203,4 @@ async fn serve_apply(server: &Server, context: &Context, target: Target<'_>, mut
         target.name,
         "the object is created and deleted by others at the same time; please try again",
     ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn a_patch_is_shown_as_it_was_read() {
-        let patch = json!({"spec": {"replicas": "x", "list": [1, null, {"b": true, "a": ""}]}});
-        assert_eq!(printed(&patch), "map[spec:map[list:[1 <nil> map[a: b:true]] replicas:x]]");
-    }
 }
