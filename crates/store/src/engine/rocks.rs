@@ -61,8 +61,9 @@ const RATE_PERIOD: i64 = 2000;
 /// Bytes of a file. A sync of the log also waits while a file is removed, where the file system tells the disk of it (`discard`): the longer the
 /// larger the file is.
 const FILE_BYTES: u64 = 8 << 20;
-/// Steps in which memory is taken for what is not on disk yet.
+/// Steps in which memory is taken for what is not on disk yet: small, so that buffers of nearly the same size are full at different times.
 const BUFFER_STEP: usize = 256 << 10;
+
 /// So many rows are walked past sooner than a place is searched in every file.
 const NEAR_ROWS: usize = 4;
 
