@@ -50,14 +50,10 @@ const MASS_DELETION: usize = 8192;
 /// member that is written to, however little it holds. The number says how long RocksDB looks for them: to the end.
 const UNCACHE: &str = "uncache_aggressiveness=10000";
 
-/// Bytes of a table that go to the disk at once. A sync of the log waits for all that the disk has been given.
+/// Bytes of a table that go to the disk at once. A sync of the log waits for all that the disk has been given. A limit on their rate would help
+/// it more, but a thread that gives way to all others is late for each of its turns, and merging falls behind until writes stop.
 const BURST_BYTES: u64 = 256 << 10;
 
-/// Bytes a second at which tables are written, so that the log gets its turns in between. While that is too little all the time, RocksDB goes up
-/// to twenty times as much.
-const CALM_RATE: i64 = 96 << 20;
-/// Microseconds in which that is measured out.
-const RATE_PERIOD: i64 = 2000;
 /// Bytes of a file. A sync of the log also waits while a file is removed, where the file system tells the disk of it (`discard`): the longer the
 /// larger the file is.
 const FILE_BYTES: u64 = 8 << 20;
@@ -150,7 +146,6 @@ impl RocksDisk {
         options.set_max_open_files(512);
         options.set_bytes_per_sync(BURST_BYTES);
         options.set_writable_file_max_buffer_size(BURST_BYTES);
-        options.set_auto_tuned_ratelimiter(CALM_RATE * 20, RATE_PERIOD, 10);
         options.set_atomic_flush(true);
         options.set_db_write_buffer_size(self.options.write_buffer_bytes);
         // One thread writes: it need not agree with others on where.
@@ -181,8 +176,6 @@ impl RocksDisk {
         options.set_block_based_table_factory(&blocks);
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_write_buffer_size(self.options.write_buffer_bytes / 2);
-        // Writes that come faster than the calm rate for a moment do not wait for it.
-        options.set_max_write_buffer_number(3);
         options.set_arena_block_size(BUFFER_STEP);
         options.set_target_file_size_base(FILE_BYTES);
         options.set_level_compaction_dynamic_level_bytes(true);
