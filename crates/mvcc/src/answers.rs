@@ -5,9 +5,8 @@ use crate::Result;
 use crate::page::{Piece, Pieces};
 use crate::read::Reader;
 use crate::record::{LogRow, Revision, log_key};
-use crate::span::Span;
+use crate::span::{Ends, Span};
 use crate::table::Table;
-use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -27,46 +26,49 @@ pub struct Answers(Mutex<VecDeque<Arc<Answer>>>);
 
 /// All keys of a range at a revision.
 struct Answer {
-    key: Bytes,
-    range_end: Bytes,
+    ends: Ends,
     revision: i64,
     /// None of a range that has been asked for only once: most never are again.
     pieces: Vec<Piece>,
+    keys: usize,
     bytes: usize,
 }
 
 impl Answer {
-    fn is_of(&self, request: &RangeRequest) -> bool {
-        self.key == request.key && self.range_end == request.range_end
+    fn new(request: &RangeRequest, revision: i64, pieces: Vec<Piece>) -> Arc<Self> {
+        let bytes = Ends::weight(request) + pieces.iter().map(Piece::weight).sum::<usize>();
+        Arc::new(Self { ends: Ends::of(request), revision, keys: pieces.iter().map(|piece| piece.keys).sum(), pieces, bytes })
     }
 }
 
 impl Answers {
     fn of(&self, request: &RangeRequest) -> Option<Arc<Answer>> {
-        self.0.lock().iter().find(|answer| answer.is_of(request)).cloned()
+        self.0.lock().iter().find(|answer| answer.ends.are_of(request)).cloned()
     }
 
     /// Takes note of all that a range has at a revision.
-    pub(crate) fn keep(&self, request: &RangeRequest, revision: i64, pieces: &[Piece]) {
-        if pieces.len() < FEWEST_PIECES {
-            return;
+    pub(crate) fn note(&self, request: &RangeRequest, revision: i64, pieces: &[Piece]) {
+        if pieces.len() >= FEWEST_PIECES {
+            let pieces = if self.of(request).is_some() { pieces.to_vec() } else { Vec::new() };
+            self.keep(Answer::new(request, revision, pieces));
         }
-        let ends = request.key.len() + request.range_end.len();
-        let bytes = ends + pieces.iter().map(Piece::weight).sum::<usize>();
-        if bytes > KEPT_BYTES {
-            return;
-        }
-        // They are parts of a larger buffer, which must not live as long as this.
-        let [key, range_end] = [&request.key, &request.range_end].map(|end| Bytes::copy_from_slice(end));
+    }
+
+    fn keep(&self, answer: Arc<Answer>) {
+        // Megabytes are freed when nobody waits for the lock any more.
+        let mut gone = Vec::new();
         let mut kept = self.0.lock();
-        let before = kept.iter().position(|answer| answer.is_of(request)).and_then(|at| kept.remove(at));
-        kept.push_front(match before {
-            Some(newer) if newer.revision > revision => newer,
-            Some(_) => Arc::new(Answer { key, range_end, revision, pieces: pieces.to_vec(), bytes }),
-            None => Arc::new(Answer { key, range_end, revision, pieces: Vec::new(), bytes: ends }),
-        });
+        if let Some(at) = kept.iter().position(|known| known.ends == answer.ends) {
+            if kept[at].revision > answer.revision {
+                return;
+            }
+            gone.extend(kept.remove(at));
+        }
+        if answer.bytes <= KEPT_BYTES {
+            kept.push_front(answer);
+        }
         while kept.len() > KEPT || kept.iter().map(|answer| answer.bytes).sum::<usize>() > KEPT_BYTES {
-            kept.pop_back();
+            gone.extend(kept.pop_back());
         }
     }
 }
@@ -78,11 +80,22 @@ impl<'v> Reader<'v> {
         Self { answers: Some(answers), ..self }
     }
 
-    /// All that a range has at the newest revision, if an earlier answer is of use for that and it has no more than `limit` keys.
-    pub(crate) fn answer_again(&self, answers: &Answers, request: &RangeRequest, limit: usize) -> Result<Option<Vec<Piece>>> {
-        let span = Span::new(&request.key, &request.range_end);
-        let Some(earlier) = answers.of(request).filter(|earlier| Piece::keys_of(&earlier.pieces) <= limit) else { return Ok(None) };
-        let Some(stale) = self.stale_pieces(span, &earlier)? else { return Ok(None) };
+    /// All that a range has at the newest revision and how many keys those are, if an earlier answer is of use for that and they are no more
+    /// than `limit`.
+    pub(crate) fn answer_again(&self, answers: &Answers, request: &RangeRequest, limit: usize) -> Result<Option<(Vec<Piece>, usize)>> {
+        let Some(earlier) = answers.of(request).filter(|earlier| (1..=limit).contains(&earlier.keys)) else { return Ok(None) };
+        let Some(answer) = self.renewed(request, earlier)? else { return Ok(None) };
+        // Also when it has outgrown the limit: the next who asks sees that at once.
+        answers.keep(answer.clone());
+        Ok((answer.keys <= limit).then(|| (answer.pieces.clone(), answer.keys)))
+    }
+
+    /// What an earlier answer is now, if that is known sooner than the range is read.
+    fn renewed(&self, request: &RangeRequest, earlier: Arc<Answer>) -> Result<Option<Arc<Answer>>> {
+        if earlier.revision == self.revision {
+            return Ok(Some(earlier));
+        }
+        let Some(stale) = self.stale_pieces(Span::new(&request.key, &request.range_end), &earlier)? else { return Ok(None) };
         let (mut pieces, mut at) = (Pieces::new(self.piece_bytes), 0);
         for run in stale.chunk_by(PartialEq::eq) {
             let (first, behind) = (at, at + run.len());
@@ -97,15 +110,14 @@ impl<'v> Reader<'v> {
                 pieces.put(key, &record, false).map(ControlFlow::Continue)
             })?;
         }
-        let pieces = pieces.finish();
-        Ok((Piece::keys_of(&pieces) <= limit).then_some(pieces))
+        Ok(Some(Answer::new(request, self.revision, pieces.finish())))
     }
 
     /// Which pieces of an earlier answer have changed. None where the log cannot say, or would take longer to than the range takes to be read.
     fn stale_pieces(&self, span: Span<'_>, earlier: &Answer) -> Result<Option<Vec<bool>>> {
-        let most = Piece::keys_of(&earlier.pieces) / 2;
+        let most = earlier.keys / 2;
         let is_near = usize::try_from(self.revision - earlier.revision).is_ok_and(|revisions| revisions <= most);
-        if earlier.pieces.is_empty() || !is_near || earlier.revision < self.compacted {
+        if !is_near || earlier.revision < self.compacted {
             return Ok(None);
         }
         let mut stale = vec![false; earlier.pieces.len()];
@@ -132,6 +144,7 @@ mod tests {
     use super::*;
     use crate::tests::{Nothing, delete, joined, put, run};
     use crate::{Machine, Pending};
+    use bytes::Bytes;
     use proptest::collection::vec;
     use proptest::prelude::*;
     use tricorn_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
@@ -165,13 +178,24 @@ mod tests {
     }
 
     #[test]
+    fn a_range_that_has_outgrown_its_limit_is_not_put_together_again() {
+        let ((mut rows, mut machine), answers) = (filled(8 << 10), Answers::default());
+        let request = RangeRequest { limit: 100, ..range(1, 0) };
+        for key in [1, 1, 101] {
+            run(&mut machine, &mut rows, put(key, Vec::new()));
+            ask(&rows, &answers, &request);
+        }
+        assert_eq!(answers.of(&request).unwrap().keys, 101);
+    }
+
+    #[test]
     fn what_is_kept_has_a_bound() {
         let ((rows, _), answers) = (filled(32 << 10), Answers::default());
         for key in (1..=90).rev().flat_map(|key| [key, key]) {
             ask(&rows, &answers, &range(key, 0));
             let kept = answers.0.lock();
             let bytes: usize = kept.iter().flat_map(|answer| &answer.pieces).map(|piece| piece.bytes.len()).sum();
-            assert!(kept.len() <= KEPT && bytes <= KEPT_BYTES && kept[0].key[0] == key, "{key}: {} with {bytes} bytes", kept.len());
+            assert!(kept.len() <= KEPT && bytes <= KEPT_BYTES && kept[0].ends.key[0] == key, "{key}: {} with {bytes} bytes", kept.len());
         }
     }
 

@@ -4,8 +4,7 @@
 use crate::Result;
 use crate::read::Reader;
 use crate::record::Record;
-use crate::span::Span;
-use bytes::Bytes;
+use crate::span::{Ends, Span};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -23,31 +22,30 @@ pub struct Counts(Mutex<VecDeque<Counted>>);
 #[derive(Debug, Clone, PartialEq)]
 struct Counted {
     revision: i64,
-    key: Bytes,
-    range_end: Bytes,
+    ends: Ends,
     keys: i64,
 }
 
 impl Counts {
     /// The shortest range that ends as this one does and begins no later. It need not be the page before: clients take members in turns.
     fn around(&self, request: &RangeRequest, revision: i64) -> Option<Counted> {
-        let holds = |known: &&Counted| known.revision == revision && known.range_end == request.range_end && known.key <= request.key;
-        self.0.lock().iter().filter(holds).max_by_key(|known| &known.key).cloned()
+        let holds =
+            |known: &&Counted| known.revision == revision && known.ends.range_end == request.range_end && known.ends.key <= request.key;
+        self.0.lock().iter().filter(holds).max_by_key(|known| &known.ends.key).cloned()
     }
 
     /// Keeps a count in the place of the one that it went by, so that a long list does not push out those of others.
     fn keep(&self, request: &RangeRequest, revision: i64, keys: i64, before: Option<&Counted>) {
-        if request.range_end.is_empty() || request.key.len() + request.range_end.len() > ENDS_BYTES {
+        if request.range_end.is_empty() || Ends::weight(request) > ENDS_BYTES {
             return;
         }
-        // They are parts of a larger buffer, which must not live as long as this.
-        let [key, range_end] = [&request.key, &request.range_end].map(|end| Bytes::copy_from_slice(end));
+        let counted = Counted { revision, ends: Ends::of(request), keys };
         let mut kept = self.0.lock();
         if let Some(before) = before {
             kept.retain(|known| known != before);
         }
         kept.truncate(KEPT - 1);
-        kept.push_front(Counted { revision, key, range_end, keys });
+        kept.push_front(counted);
     }
 }
 
@@ -88,7 +86,7 @@ impl<'v> Reader<'v> {
         })?;
         if let Some(around) = &around {
             keys = around.keys;
-            self.visit(Span::Until(&around.key, &request.key), at, &mut |_, _| {
+            self.visit(Span::Until(&around.ends.key, &request.key), at, &mut |_, _| {
                 keys -= 1;
                 Ok(ControlFlow::Continue(()))
             })?;

@@ -19,16 +19,11 @@ pub(crate) const PIECE_BYTES: usize = 64 << 10;
 pub(crate) struct Piece {
     /// The first of them.
     pub first: Bytes,
-    keys: usize,
+    pub keys: usize,
     pub bytes: Bytes,
 }
 
 impl Piece {
-    /// The keys of all these.
-    pub fn keys_of(pieces: &[Self]) -> usize {
-        pieces.iter().map(|piece| piece.keys).sum()
-    }
-
     /// The memory that it takes, about.
     pub fn weight(&self) -> usize {
         size_of::<Self>() + self.first.len() + self.bytes.len()
@@ -58,16 +53,17 @@ impl Reader<'_> {
         }
         let answers = self.answers.filter(|_| plan.is_plain() && self.resolve(request.revision) == Ok(self.revision));
         let again = answers.map(|answers| self.answer_again(answers, request, plan.limit)).transpose()?.flatten();
-        let (response, pieces) = if let Some(pieces) = again {
-            let count = i64::try_from(Piece::keys_of(&pieces)).unwrap_or(i64::MAX);
+        let (response, pieces) = if let Some((pieces, keys)) = again {
+            let count = i64::try_from(keys).unwrap_or(i64::MAX);
             (RangeResponse { header: header(self.revision), kvs: Vec::new(), more: false, count }, pieces)
         } else {
             let mut out = Pieces::new(self.piece_bytes);
-            (self.find(&plan, |key, record| out.put(key, &record, request.keys_only))?, out.finish())
+            let (response, pieces) = (self.find(&plan, |key, record| out.put(key, &record, request.keys_only))?, out.finish());
+            if let Some(answers) = answers.filter(|_| !response.more) {
+                answers.note(request, self.revision, &pieces);
+            }
+            (response, pieces)
         };
-        if let Some(answers) = answers.filter(|_| !response.more) {
-            answers.keep(request, self.revision, &pieces);
-        }
         Ok((response, pieces.into_iter().map(|piece| piece.bytes).collect()))
     }
 }

@@ -1,5 +1,31 @@
 //! Ranges of keys as etcd writes them.
 
+use bytes::Bytes;
+use tricorn_proto::etcdserverpb::RangeRequest;
+
+/// The two ends of a Range, for those who remember it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Ends {
+    pub key: Bytes,
+    pub range_end: Bytes,
+}
+
+impl Ends {
+    /// Copies: those of the request are parts of a larger buffer, which must not live as long.
+    pub fn of(request: &RangeRequest) -> Self {
+        Self { key: Bytes::copy_from_slice(&request.key), range_end: Bytes::copy_from_slice(&request.range_end) }
+    }
+
+    pub fn are_of(&self, request: &RangeRequest) -> bool {
+        self.key == request.key && self.range_end == request.range_end
+    }
+
+    /// The bytes that those of a request would take.
+    pub fn weight(request: &RangeRequest) -> usize {
+        request.key.len() + request.range_end.len()
+    }
+}
+
 /// The keys that `key` and `range_end` of a request mean.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Span<'a> {
