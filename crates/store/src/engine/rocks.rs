@@ -46,6 +46,10 @@ const PAST_SECONDS: u64 = 24 * 60 * 60;
 /// A file with so many deletions in a row is merged at once: until then, every range there goes through them and through what they hide.
 const MASS_DELETION: usize = 8192;
 
+/// A range that has to pass so many deleted rows at once in what is not on disk yet has that written out, which brings their merging nearer.
+/// Those who take locks or keep queues leave two with each key, and would pass tens of thousands with each question.
+const PASSED_ROWS: &str = "memtable_op_scan_flush_trigger=2048";
+
 /// The blocks of a file that has been merged into others leave the cache with it. Left to age out, they would fill all of the cache on any
 /// member that is written to, however little it holds. The number says how long RocksDB looks for them: to the end.
 const UNCACHE: &str = "uncache_aggressiveness=10000";
@@ -159,6 +163,7 @@ impl RocksDisk {
         blocks.set_block_cache(&self.cache);
         blocks.set_cache_index_and_filter_blocks(true);
         if table == Table::CURRENT {
+            options = options.get_options_from_string(PASSED_ROWS).map_err(failed)?;
             // Files of gigabytes of keys are larger, so that all of them can stay open.
             options.set_target_file_size_multiplier(2);
             // It is what ranges go through: fewer blocks to look up, and below fewer files to merge.
@@ -413,12 +418,22 @@ mod tests {
         rows.map(|n| Change { table: Table::OLD, key: n.to_be_bytes().to_vec().into(), value: None }).collect()
     }
 
-    async fn until_small(engine: &dyn Engine) {
+    /// Waits until the files have been merged so that their sizes are as wanted.
+    async fn until_files(dir: &Path, wanted: impl Fn(&[u64]) -> bool) -> Vec<u64> {
         let begun = Instant::now();
-        while engine.size() > 2_000_000 {
-            assert!(begun.elapsed() < Duration::from_secs(30), "{} bytes are left", engine.size());
+        loop {
+            let tables = listed(&dir.join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("sst".as_ref()));
+            let sizes: Vec<_> = tables.filter_map(|path| Some(path.metadata().ok()?.len())).collect();
+            if wanted(&sizes) {
+                return sizes;
+            }
+            assert!(begun.elapsed() < Duration::from_secs(30), "files of {sizes:?} bytes are left");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+    }
+
+    fn are_small(sizes: &[u64]) -> bool {
+        sizes.iter().sum::<u64>() <= 2_000_000
     }
 
     #[test]
@@ -478,7 +493,7 @@ mod tests {
         let engine = disk.open("state", Purpose::State).unwrap();
         engine.write(past(0..4000), true).unwrap();
         engine.write(gone(0..3900), true).unwrap();
-        until_small(engine.as_ref()).await;
+        until_files(dir.path(), are_small).await;
     }
 
     #[tokio::test]
@@ -488,7 +503,19 @@ mod tests {
         for rows in [past(0..10_000), gone(0..10_000)] {
             engine.write(rows.into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect(), true).unwrap();
         }
-        until_small(engine.as_ref()).await;
+        until_files(dir.path(), are_small).await;
+    }
+
+    #[tokio::test]
+    async fn keys_that_came_and_went_do_not_stay_in_the_way_of_ranges() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+        for row in past(0..1500).into_iter().chain(gone(0..1500)) {
+            engine.write(vec![Change { table: Table::CURRENT, ..row }], false).unwrap();
+        }
+        assert_eq!(engine.view().unwrap().scan(Table::CURRENT, &[0], None).unwrap().row(), None);
+        engine.write(past(0..1), false).unwrap();
+        until_files(dir.path(), |sizes| !sizes.is_empty()).await;
     }
 
     #[tokio::test]
@@ -496,17 +523,10 @@ mod tests {
         const ROWS: u32 = 1500;
         let dir = tempfile::tempdir().unwrap();
         let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
-        (0..PAST_RUNS.cast_unsigned()).for_each(|round| engine.write(past(round * ROWS..(round + 1) * ROWS), true).unwrap());
-        let sizes = || -> Vec<u64> {
-            let tables = listed(&dir.path().join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("sst".as_ref()));
-            tables.filter_map(|path| Some(path.metadata().ok()?.len())).collect()
-        };
-        let begun = Instant::now();
-        while sizes().len() >= PAST_RUNS.cast_unsigned() as usize {
-            assert!(begun.elapsed() < Duration::from_secs(30), "{:?} are not merged", sizes());
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        assert!(sizes().iter().all(|size| *size < FILE_BYTES + (1 << 20)), "{:?}", sizes());
+        let runs = PAST_RUNS.cast_unsigned();
+        (0..runs).for_each(|run| engine.write(past(run * ROWS..(run + 1) * ROWS), true).unwrap());
+        let sizes = until_files(dir.path(), |sizes| sizes.len() < runs as usize).await;
+        assert!(sizes.iter().all(|size| *size < FILE_BYTES + (1 << 20)), "{sizes:?}");
     }
 
     #[test]
