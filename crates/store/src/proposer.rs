@@ -5,7 +5,7 @@
 //! and no command would be answered sooner. Those who have just been answered may be waited for: see [`Gathering`].
 
 use crate::error::{Error, Result};
-use crate::gathering::Gathering;
+use crate::gathering::{Asks, GROUP, Gathering};
 use crate::leadership::Leadership;
 use crate::node::{Attempt, Node, queued};
 use bytes::Bytes;
@@ -25,8 +25,6 @@ use tricorn_proto::peer::command::Op;
 pub(crate) const QUEUE: usize = 16_384;
 /// Groups under way at once, with one leader.
 const AT_ONCE: usize = 1;
-/// Asks taken into one group.
-const GROUP: usize = 1024;
 /// Bytes of commands after which no more are taken into a group.
 const GROUP_BYTES: usize = 1 << 20;
 
@@ -130,10 +128,9 @@ async fn drive(
     tokio::pin!(stopped);
     loop {
         // The clock is looked at once: either the group leaves now, or a timer will wake it.
-        let (now, count) = (Instant::now(), commands(&asks));
-        let patience = gathering.until(now, count).filter(|_| !asks.is_empty() && asks.len() < GROUP);
+        let now = Instant::now();
+        let patience = if asks.is_empty() { None } else { gathering.holds(now, counted(&asks)) };
         if !asks.is_empty() && patience.is_none() {
-            gathering.leaves(now, count);
             let leader = leadership.borrow_and_update().leader;
             for group in groups(&mut asks) {
                 match leader {
@@ -154,7 +151,7 @@ async fn drive(
                 while asks.len() < GROUP && let Ok(ask) = queue.try_recv() {
                     asks.push(ask);
                 }
-                gathering.answered(Instant::now(), commands(&asks));
+                gathering.answered(Instant::now(), counted(&asks));
             },
             changed = leadership.changed(), if full => {
                 if changed.is_err() {
@@ -174,9 +171,9 @@ async fn drive(
     }
 }
 
-/// How many commands have been asked for.
-fn commands(asks: &[Ask]) -> usize {
-    asks.iter().map(|ask| ask.load.len()).sum()
+fn counted(asks: &[Ask]) -> Asks {
+    let forwarded = asks.iter().filter(|ask| ask.forwarded).count();
+    [asks.len() - forwarded, forwarded]
 }
 
 /// Cuts what has come into groups of a bounded size; leaves out those who do not wait any more.
