@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// What the gap grows by with each stream that the same events go to. An answer costs some 20 microseconds whatever is in it, so that streams
-/// which are busy all the time take no more than a twentieth of a core.
-const GAP_PER_STREAM: Duration = Duration::from_micros(500);
+/// which are busy all the time take no more than a tenth of a core.
+const GAP_PER_STREAM: Duration = Duration::from_micros(200);
 /// No event waits longer than this for others.
 const LONGEST_GAP: Duration = Duration::from_millis(64);
 
@@ -95,7 +95,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn many_streams_go_slower_to_a_limit() {
-        for (streams, longest) in [(0, 8), (10, 8), (50, 32), (1_000_000, 64), (usize::MAX, 64)] {
+        for (streams, longest) in [(0, 8), (10, 8), (50, 16), (100, 32), (1_000_000, 64), (usize::MAX, 64)] {
             let mut pacing = Pacing::new(MS * 5);
             pacing.sent(streams);
             pacing.rest().await;
