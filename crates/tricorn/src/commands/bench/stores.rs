@@ -17,6 +17,8 @@ use super::report::Args;
 pub const MEMBERS: usize = 3;
 /// What both can do with half of the machine: at this many operations a second their times can be compared.
 const SAME_RATE: u64 = 500;
+/// The same for puts and gets, of which etcd takes about twice as many: here the processors count for more, and the disk for less.
+const BUSY_RATE: u64 = 2000;
 /// While a store keeps house: so much is there, and so much is written.
 const EVEN: EvenLoad = EvenLoad { rate: 300, keys: 50_000, value_bytes: 512 };
 
@@ -71,7 +73,8 @@ fn loads(duration: u64) -> Vec<Load> {
     let timed = vec![Workload::Put, Workload::Range, Workload::Watch];
     // Large values come last: what they leave to be cleared up would be measured with whatever comes next.
     let mut loads = vec![usual, Load { workloads: timed, rate: Some(SAME_RATE), duration, ..some.clone() }];
-    loads.extend([1, 1000].map(|clients| Load { clients, ..some.clone() }));
+    loads.push(Load { rate: Some(BUSY_RATE), duration, ..some.clone() });
+    loads.extend([1, 256, 1000].map(|clients| Load { clients, ..some.clone() }));
     loads.extend([1 << 10, 10 << 10].map(|value_size| Load { value_size, ..some.clone() }));
     loads
 }
