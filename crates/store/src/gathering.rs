@@ -17,7 +17,7 @@ pub(crate) const GROUP: usize = 1024;
 const LONGEST_ROUND: Duration = Duration::from_millis(10);
 /// Such times that it waits in all, at most.
 const ROUNDS: u32 = 2;
-/// Nor longer than so many times what the first half of those it waits for took to come back: the rest is likely to have been strangers.
+/// Beyond half a round it waits only for so many times what the first half took to come back: the rest is likely to have been strangers.
 const HALVES: u32 = 3;
 /// Groups that do not wait after waiting has been in vain, at most; and how their number grows each time that it is again.
 const HASTY: u32 = 256;
@@ -91,7 +91,7 @@ impl Gathering {
         self.quiet = now + self.gap;
     }
 
-    /// Until when these, who are not none, wait for more. Where there is nothing to wait for they set off now.
+    /// Until when these wait for more. None where there is nothing to wait for: they count as having set off now.
     pub fn holds(&mut self, now: Instant, asks: Asks) -> Option<Instant> {
         let (mut until, may_wait) = (None, now < self.quiet && asks.iter().sum::<usize>() < GROUP);
         for (crowd, asks) in self.crowds.iter_mut().zip(asks).filter(|(crowd, asks)| may_wait && *asks < crowd.wanted) {

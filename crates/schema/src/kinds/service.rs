@@ -40,7 +40,9 @@ pub(super) fn prepare_update(new: &mut Value, old: &Value) {
     }
     if then != "ExternalName" {
         for key in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
-            let empty = spec.get(key).is_none_or(|v| v.is_null() || v == "" || v.as_array().is_some_and(Vec::is_empty));
+            // A policy that is an empty text has been said, and is wrong.
+            let is_blank = |v: &Value| (v == "" && key == "clusterIP") || v.as_array().is_some_and(Vec::is_empty);
+            let empty = spec.get(key).is_none_or(|v| v.is_null() || is_blank(v));
             if let Some(value) = get(old, "spec").and_then(|s| s.get(key)).filter(|_| empty) {
                 spec.insert(key.to_owned(), value.clone());
             }
