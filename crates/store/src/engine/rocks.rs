@@ -46,10 +46,6 @@ const PAST_SECONDS: u64 = 24 * 60 * 60;
 /// A file with so many deletions in a row is merged at once: until then, every range there goes through them and through what they hide.
 const MASS_DELETION: usize = 8192;
 
-/// A range that has to pass so many deleted rows at once in what is not on disk yet has that written out, which brings their merging nearer.
-/// Those who take locks or keep queues leave two with each key, and would pass tens of thousands with each question.
-const PASSED_ROWS: &str = "memtable_op_scan_flush_trigger=2048";
-
 /// The blocks of a file that has been merged into others leave the cache with it. Left to age out, they would fill all of the cache on any
 /// member that is written to, however little it holds. The number says how long RocksDB looks for them: to the end.
 const UNCACHE: &str = "uncache_aggressiveness=10000";
@@ -163,7 +159,6 @@ impl RocksDisk {
         blocks.set_block_cache(&self.cache);
         blocks.set_cache_index_and_filter_blocks(true);
         if table == Table::CURRENT {
-            options = options.get_options_from_string(PASSED_ROWS).map_err(failed)?;
             // Files of gigabytes of keys are larger, so that all of them can stay open.
             options.set_target_file_size_multiplier(2);
             // It is what ranges go through: fewer blocks to look up, and below fewer files to merge.
@@ -504,18 +499,6 @@ mod tests {
             engine.write(rows.into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect(), true).unwrap();
         }
         until_files(dir.path(), are_small).await;
-    }
-
-    #[tokio::test]
-    async fn keys_that_came_and_went_do_not_stay_in_the_way_of_ranges() {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
-        for row in past(0..1500).into_iter().chain(gone(0..1500)) {
-            engine.write(vec![Change { table: Table::CURRENT, ..row }], false).unwrap();
-        }
-        assert_eq!(engine.view().unwrap().scan(Table::CURRENT, &[0], None).unwrap().row(), None);
-        engine.write(past(0..1), false).unwrap();
-        until_files(dir.path(), |sizes| !sizes.is_empty()).await;
     }
 
     #[tokio::test]
