@@ -413,22 +413,21 @@ mod tests {
         rows.map(|n| Change { table: Table::OLD, key: n.to_be_bytes().to_vec().into(), value: None }).collect()
     }
 
-    /// Waits until the files have been merged so that their sizes are as wanted.
-    async fn until_files(dir: &Path, wanted: impl Fn(&[u64]) -> bool) -> Vec<u64> {
+    /// Waits until merging has made some sizes what is wanted.
+    async fn until_merged<T: std::fmt::Debug>(sizes: impl Fn() -> T, wanted: impl Fn(&T) -> bool) -> T {
         let begun = Instant::now();
         loop {
-            let tables = listed(&dir.join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("sst".as_ref()));
-            let sizes: Vec<_> = tables.filter_map(|path| Some(path.metadata().ok()?.len())).collect();
+            let sizes = sizes();
             if wanted(&sizes) {
                 return sizes;
             }
-            assert!(begun.elapsed() < Duration::from_secs(30), "files of {sizes:?} bytes are left");
+            assert!(begun.elapsed() < Duration::from_secs(30), "{sizes:?} bytes are left");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    fn are_small(sizes: &[u64]) -> bool {
-        sizes.iter().sum::<u64>() <= 2_000_000
+    async fn until_small(engine: &dyn Engine) {
+        until_merged(|| engine.size(), |size| *size <= 2_000_000).await;
     }
 
     #[test]
@@ -488,7 +487,7 @@ mod tests {
         let engine = disk.open("state", Purpose::State).unwrap();
         engine.write(past(0..4000), true).unwrap();
         engine.write(gone(0..3900), true).unwrap();
-        until_files(dir.path(), are_small).await;
+        until_small(engine.as_ref()).await;
     }
 
     #[tokio::test]
@@ -498,7 +497,7 @@ mod tests {
         for rows in [past(0..10_000), gone(0..10_000)] {
             engine.write(rows.into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect(), true).unwrap();
         }
-        until_files(dir.path(), are_small).await;
+        until_small(engine.as_ref()).await;
     }
 
     #[tokio::test]
@@ -508,7 +507,11 @@ mod tests {
         let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
         let runs = PAST_RUNS.cast_unsigned();
         (0..runs).for_each(|run| engine.write(past(run * ROWS..(run + 1) * ROWS), true).unwrap());
-        let sizes = until_files(dir.path(), |sizes| sizes.len() < runs as usize).await;
+        let sizes = || -> Vec<u64> {
+            let tables = listed(&dir.path().join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("sst".as_ref()));
+            tables.filter_map(|path| Some(path.metadata().ok()?.len())).collect()
+        };
+        let sizes = until_merged(sizes, |sizes| sizes.len() < runs as usize).await;
         assert!(sizes.iter().all(|size| *size < FILE_BYTES + (1 << 20)), "{sizes:?}");
     }
 
