@@ -29,6 +29,12 @@ pub(crate) struct WriteParameters {
 const MAX_MANAGER_BYTES: usize = 128;
 
 impl WriteParameters {
+    /// Of what the server writes itself.
+    pub(crate) fn internal() -> Self {
+        let field_manager = "kube-apiserver".to_owned();
+        Self { dry_run: false, field_validation: FieldValidation::Ignore, field_manager, named_manager: true, force: false }
+    }
+
     pub(crate) fn parse(context: &Context) -> Result<Self, Status> {
         let query = &context.query;
         let kind = match context.info.verb.as_str() {

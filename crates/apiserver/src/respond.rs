@@ -103,7 +103,7 @@ pub(crate) fn unstored(context: &Context, endpoint: &Endpoint, code: StatusCode,
     let form = object_form(context, offer(endpoint), false)?;
     match form.view {
         View::Table(meta, include) => {
-            let shown = table::unstored(document, (meta, include), version_of(document), stamp::now());
+            let shown = table::unstored(endpoint, document, (meta, include), version_of(document), stamp::now());
             written(context, code, form, &shown)
         }
         View::Metadata(meta) => written(context, code, form, &partial(document, meta)),

@@ -1,5 +1,6 @@
 //! Objects as a Table of meta.k8s.io: what `kubectl get` prints.
 
+use crate::custom::columns;
 use crate::endpoint::Endpoint;
 use crate::info::Query;
 use crate::media::Meta;
@@ -44,10 +45,14 @@ pub(crate) fn of(endpoint: &Endpoint, objects: &[&Value], sort: Sort, metadata: 
     filled(endpoint.table(objects, now), objects, sort, metadata, |object| endpoint.shown(object))
 }
 
-/// A document of a built-in kind that no endpoint stores as a Table.
-pub(crate) fn unstored(document: &Value, sort: Sort, metadata: Value, now: Timestamp) -> Value {
+/// A document of a built-in kind that no endpoint stores, and that is about an object of this one, as a Table.
+pub(crate) fn unstored(endpoint: &Endpoint, document: &Value, sort: Sort, metadata: Value, now: Timestamp) -> Value {
     let kind = GroupVersionKind::of(document);
-    let table = tricorn_schema::columns::table(&kind.group, &kind.kind, &[document], now);
+    let table = if kind.kind == "Scale" && !endpoint.is_builtin() {
+        columns::table(&columns::of_scale(), &[document], now)
+    } else {
+        tricorn_schema::columns::table(&kind.group, &kind.kind, &[document], now)
+    };
     filled(table, &[document], sort, metadata, Value::clone)
 }
 

@@ -37,15 +37,25 @@ fn prune_at(node: Node<'_>, value: &mut Value, path: &mut String, unknown: &mut 
         Value::Object(map) if node.kind() == Kind::Object => {
             prune_object(node, map, path, unknown);
         }
-        Value::Array(items) => {
-            let Some(of) = node.items() else { return };
+        Value::Array(items) if node.items().is_some() || !node.preserve_unknown() => {
             for (index, item) in items.iter_mut().enumerate() {
                 path.push_str(&format!("[{index}]"));
-                prune_at(of, item, path, unknown);
+                match node.items() {
+                    Some(of) => prune_at(of, item, path, unknown),
+                    None => empty(item, path, unknown),
+                }
                 path.truncate(length);
             }
         }
+        _ if !node.preserve_unknown() => empty(value, path, unknown),
         _ => {}
+    }
+}
+
+/// Of an object where none belongs no field is known. What is left is for somebody else to refuse.
+fn empty(value: &mut Value, path: &str, unknown: &mut Unknown) {
+    if let Value::Object(map) = value {
+        std::mem::take(map).keys().for_each(|key| unknown.tell(path, key));
     }
 }
 
@@ -103,6 +113,15 @@ mod tests {
         let mut value = json!({"any": null, "deep": {"a": null}, "may": null, "map": {"a": null}, "filled": {"a": null}});
         definitions.node("K").into_iter().for_each(|node| drop(prune(node, &mut value)));
         assert_eq!(value, json!({"deep": {"a": null}, "may": null, "map": {}, "filled": {"a": null}}));
+    }
+
+    #[test]
+    fn nothing_is_known_inside_of_a_value_of_the_wrong_type() {
+        let fields = json!({"n": {"type": "integer"}, "l": {"type": "string"}, "any": {"x-kubernetes-preserve-unknown-fields": true}});
+        let definitions = crate::Definitions::from_schema("K", &json!({"type": "object", "properties": fields}));
+        let mut value = json!({"n": {"a": 1}, "l": [1, {"b": 1}], "any": [{"c": 1}]});
+        assert_eq!(definitions.node("K").map(|node| prune(node, &mut value)).unwrap_or_default(), ["n.a", "l[1].b"]);
+        assert_eq!(value, json!({"n": {}, "l": [1, {}], "any": [{"c": 1}]}));
     }
 
     #[test]

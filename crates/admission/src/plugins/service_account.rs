@@ -166,12 +166,16 @@ fn list<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
 
 async fn find(request: &Request<'_>, objects: &dyn Objects, name: &str) -> Result<std::sync::Arc<Value>, Status> {
     let namespace = request.namespace;
+    let refused = |why: String| request.forbidden(format!("error looking up service account {namespace}/{name}: {why}"));
+    let wrong = tricorn_meta::names::path_segment(name);
+    if !wrong.is_empty() {
+        return Err(refused(format!("invalid resource name {name:?}: [{}]", wrong.join(" "))));
+    }
     let found = match objects.get("", "serviceaccounts", namespace, name).await? {
         Some(account) => Some(account),
         None => objects.get_fresh("", "serviceaccounts", namespace, name).await?,
     };
-    found
-        .ok_or_else(|| request.forbidden(format!("error looking up service account {namespace}/{name}: serviceaccount {name:?} not found")))
+    found.ok_or_else(|| refused(format!("serviceaccount {name:?} not found")))
 }
 
 /// A mirror pod shows a static pod, which may depend on nothing in the API.

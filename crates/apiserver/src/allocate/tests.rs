@@ -2,7 +2,7 @@
 use super::*;
 use crate::context::Context;
 use crate::endpoint::Endpoint;
-use crate::options::{FieldValidation, WriteParameters};
+use crate::options::WriteParameters;
 use crate::testing::{World, within};
 use release::repair_once;
 use std::sync::Arc;
@@ -32,16 +32,6 @@ fn context() -> Context {
     Context::internal(UserInfo::new("admin", ["system:masters"]))
 }
 
-fn parameters() -> WriteParameters {
-    WriteParameters {
-        dry_run: false,
-        field_validation: FieldValidation::Ignore,
-        field_manager: "test".to_owned(),
-        named_manager: true,
-        force: false,
-    }
-}
-
 fn target(endpoint: &Endpoint) -> Target<'_> {
     Target { endpoint, subresource: "", namespace: "default", name: "a" }
 }
@@ -66,7 +56,7 @@ async fn a_write_of_which_nobody_knows_keeps_what_it_took_until_the_repair() {
     let world = World::start().await;
     let server = &world.server;
     let endpoint = server.endpoint("", "v1", "services").unwrap();
-    let (context, parameters) = (context(), parameters());
+    let (context, parameters) = (context(), WriteParameters::internal());
     let write = Write::new(&context, target(&endpoint), &parameters);
     let mut held = Held::default();
     let mut service = node_port("a", 30001);
@@ -139,7 +129,7 @@ async fn a_retry_meets_its_own_allocations() {
     let world = World::start().await;
     let server = &world.server;
     let endpoint = server.endpoint("", "v1", "services").unwrap();
-    let (context, parameters) = (context(), parameters());
+    let (context, parameters) = (context(), WriteParameters::internal());
     let write = Write::new(&context, target(&endpoint), &parameters);
     let cases: [Race; 4] = [
         (|_| json!([{"port": 80, "protocol": "TCP", "nodePort": 30010}]), &["30010"]),
@@ -181,7 +171,7 @@ async fn a_retry_keeps_the_address_that_it_took() {
     let world = World::start().await;
     let server = &world.server;
     let endpoint = server.endpoint("", "v1", "services").unwrap();
-    let (context, parameters) = (context(), parameters());
+    let (context, parameters) = (context(), WriteParameters::internal());
     let write = Write::new(&context, target(&endpoint), &parameters);
     let external = json!({"spec": {"type": "ExternalName", "externalName": "x"}});
     for (first, second) in [("10.43.0.9", "10.43.0.9"), ("10.43.0.9", ""), ("", "")] {
@@ -239,7 +229,7 @@ async fn what_the_next_write_takes_is_not_given_back_by_the_last_one() {
     let world = World::start().await;
     let server = &world.server;
     let endpoint = server.endpoint("", "v1", "services").unwrap();
-    let (context, parameters) = (context(), parameters());
+    let (context, parameters) = (context(), WriteParameters::internal());
     let write = Write::new(&context, target(&endpoint), &parameters);
     let read = || server.registry.read(&endpoint.stored, "default", "a");
     // Somebody has changed the Service and left its port alone.

@@ -1,7 +1,8 @@
 //! The servers behind the Service `kubernetes`: each announces itself under a lease of the store, and all write down who has.
 
-use super::{context, parameters};
+use super::context;
 use crate::context::Context;
+use crate::options::WriteParameters;
 use crate::pipeline::{Target, Write};
 use crate::server::Server;
 use serde_json::{Value, json};
@@ -111,7 +112,7 @@ async fn bring_about(
 ) -> Result<(), Status> {
     let endpoint = server.endpoint(group, version, plural).ok_or_else(|| Status::internal(format_args!("{plural} are not served")))?;
     let target = Target { endpoint: &endpoint, subresource: "", namespace: "default", name: "kubernetes" };
-    let parameters = parameters();
+    let parameters = WriteParameters::internal();
     let write = Write::new(context, target, &parameters);
     let make = |old: &Object| {
         let mut next = old.value().clone();

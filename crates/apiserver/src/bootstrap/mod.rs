@@ -8,7 +8,7 @@ mod obsolete;
 
 use crate::allocate;
 use crate::context::Context;
-use crate::options::{FieldValidation, WriteParameters};
+use crate::options::WriteParameters;
 use crate::pipeline::{Target, Write};
 use crate::server::Server;
 use serde_json::Value;
@@ -65,16 +65,6 @@ fn context() -> Context {
     Context::internal(UserInfo::new("system:apiserver", ["system:masters", "system:authenticated"]))
 }
 
-fn parameters() -> WriteParameters {
-    WriteParameters {
-        dry_run: false,
-        field_validation: FieldValidation::Ignore,
-        field_manager: "kube-apiserver".to_owned(),
-        named_manager: true,
-        force: false,
-    }
-}
-
 /// Makes an object, or brings the one that is there up to date.
 async fn make(server: &Server, context: &Context, wanted: &Value) -> Result<(), Status> {
     let kind = GroupVersionKind::of(wanted);
@@ -85,7 +75,7 @@ async fn make(server: &Server, context: &Context, wanted: &Value) -> Result<(), 
     let text = |field: &str| crate::stamp::text(wanted, field).to_owned();
     let (namespace, name) = (text("namespace"), text("name"));
     let target = Target { endpoint: &endpoint, subresource: "", namespace: &namespace, name: &name };
-    let parameters = parameters();
+    let parameters = WriteParameters::internal();
     let write = Write::new(context, target, &parameters);
     match server.registry.read(&endpoint.stored, &namespace, &name).await {
         Ok(existing) => {

@@ -18,8 +18,12 @@ pub(crate) async fn dispatch(server: &Arc<Server>, context: &Context, request: R
         return if is_schema { Box::pin(openapi::serve(server, context)).await } else { path(server, context) };
     }
     let info = &context.info;
-    let endpoint = server.endpoint(&info.group, &info.version, &info.resource).filter(|endpoint| is_route(endpoint, info));
-    let Some(endpoint) = endpoint else { return discovery::nowhere(&info.group) };
+    let endpoint = server.endpoint(&info.group, &info.version, &info.resource);
+    let lacks_namespace = info.is_namespaced && info.namespace.is_empty() && !info.name.is_empty();
+    if lacks_namespace && endpoint.as_ref().is_some_and(|endpoint| endpoint.namespaced && endpoint.is_builtin()) {
+        return Err(Status::bad_request("Namespace parameter required."));
+    }
+    let Some(endpoint) = endpoint.filter(|endpoint| is_route(endpoint, info)) else { return discovery::nowhere(&info.group) };
     check_method(&endpoint, info, request.method())?;
     endpoint.deprecation().into_iter().for_each(|text| context.warn(text));
     if !info.subresource.is_empty() {

@@ -20,11 +20,24 @@ pub(crate) struct Column {
 pub(crate) fn read(columns: &Value) -> Vec<Column> {
     match columns.as_array() {
         Some(columns) if !columns.is_empty() => columns.iter().map_while(column).collect(),
-        _ => {
-            let (path, text) = (".metadata.creationTimestamp", said_of_metadata("creationTimestamp"));
-            column(&json!({"name": "Age", "type": "date", "jsonPath": path, "description": text})).into_iter().collect()
-        }
+        _ => age_column().into_iter().collect(),
     }
+}
+
+/// The columns of a custom object's Scale.
+pub(crate) fn of_scale() -> Vec<Column> {
+    let count = |name, path, which| {
+        column(&json!({"name": name, "type": "integer", "jsonPath": path, "description": format!("Number of {which} replicas")}))
+    };
+    [count("Desired", ".spec.replicas", "desired"), count("Available", ".status.replicas", "actual"), age_column()]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+fn age_column() -> Option<Column> {
+    let (path, text) = (".metadata.creationTimestamp", said_of_metadata("creationTimestamp"));
+    column(&json!({"name": "Age", "type": "date", "jsonPath": path, "description": text}))
 }
 
 fn column(column: &Value) -> Option<Column> {

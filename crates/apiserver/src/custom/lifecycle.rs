@@ -4,7 +4,7 @@ use super::kind::{endpoints, stored_endpoint};
 use super::names::{Judged, Judgement, holds, judge};
 use crate::context::Context;
 use crate::endpoint::Endpoint;
-use crate::options::DeleteParameters;
+use crate::options::{DeleteParameters, WriteParameters};
 use crate::pipeline::Target;
 use crate::server::Server;
 use crate::stamp;
@@ -126,13 +126,22 @@ async fn rewrite(server: &Server, crd: &Arc<Object>, next: &Value) -> Result<(),
     if *next == crd.value()["status"] {
         return Ok(());
     }
+    let Some(endpoint) = &server.any_version("apiextensions.k8s.io", "customresourcedefinitions") else { return Ok(()) };
+    let target = Target { endpoint, subresource: "status", namespace: "", name: crd.name() };
+    let parameters = &WriteParameters::internal();
     // What has changed meanwhile is judged anew when that is heard of.
     let change = |current: Arc<Object>| async move {
         if current.revision() != crd.revision() {
             return Ok(Step::Keep);
         }
         let mut whole = current.value().clone();
+        // The list of conditions is there before its first one, and nobody's.
+        let mut before = whole.clone();
+        if before["status"]["conditions"].is_null() {
+            before["status"]["conditions"] = json!([]);
+        }
         whole["status"] = next.clone();
+        server.track(target, Some(&before), &mut whole, parameters);
         Ok(Step::Put(whole))
     };
     match server.registry.update(&definitions(), "", crd.name(), WriteOptions::default(), change).await {

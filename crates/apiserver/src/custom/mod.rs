@@ -1,6 +1,6 @@
 //! Custom resources: CustomResourceDefinitions become endpoints, and say so in their status.
 
-mod columns;
+pub(crate) mod columns;
 mod jsonpath;
 mod kind;
 mod lifecycle;

@@ -19,9 +19,13 @@ use tricorn_registry::{Object, Step};
 /// Binds the pod that the path names, or else the binding. `endpoint` is that of pods.
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
     let parameters = WriteParameters::parse(context)?;
-    let binding = body::posted(&context.headers, bytes, ("", "v1", "Binding"))?;
+    let mut binding = body::posted(&context.headers, bytes, ("", "v1", "Binding"))?;
     let mut target = Target { subresource: "binding", ..Target::new(endpoint, context) };
     check_namespace(target, &binding)?;
+    if target.name.is_empty() {
+        // The older form is a new object of its own: its uid is not the writer's to give, and says nothing of the pod.
+        stamp::metadata(&mut binding).and_then(|metadata| metadata.shift_remove("uid"));
+    }
     let name = stamp::text(&binding, "name");
     if target.name.is_empty() {
         target.name = name;

@@ -95,20 +95,11 @@ pub(crate) fn canonical_cidr(text: &str) -> Vec<String> {
     }
 }
 
-/// Several addresses (or blocks of them) of one object: at most one a family, none twice.
-pub(crate) fn one_a_family(list: &At<'_>, what: &str, shown: impl Fn(&At<'_>) -> Value, text: fn(&Value) -> &str, errors: &mut Errors) {
-    if list.len() < 2 {
-        return;
-    }
+/// Several addresses (or blocks of them) of one object: at most one a family.
+pub(crate) fn one_a_family(list: &At<'_>, what: &str, text: fn(&Value) -> &str, errors: &mut Errors) {
     let six = list.items().filter(|item| text(item.value).contains(':')).count();
-    if list.len() > 2 || six != 1 {
+    if list.len() > 2 || (list.len() == 2 && six != 1) {
         list.invalid(format!("may specify no more than one {what} for each IP family"), errors);
-    }
-    let mut seen = HashSet::new();
-    for item in list.items() {
-        if !seen.insert(text(item.value)) {
-            errors.push(FieldError::duplicate(&item.path, shown(&item)));
-        }
     }
 }
 

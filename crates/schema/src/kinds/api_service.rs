@@ -10,7 +10,9 @@ pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
     let spec = at.get("spec");
     let (group, version) = (spec.get("group"), spec.get("version"));
     let expected = format!("{}.{}", version.text(), group.text());
-    metadata::called(at, &expected, &format!("must be `spec.version+\".\"+spec.group`: {expected:?}"), errors);
+    // Of one that could be in no path enough has been said.
+    let will_do = |name: &str| name == expected || !names::path_segment(name).is_empty();
+    metadata::called(at, will_do, &format!("must be `spec.version+\".\"+spec.group`: {expected:?}"), errors);
     if group.is_empty() && version.text() != "v1" {
         group.required("only v1 may have an empty group and it better be legacy kube", errors);
     }

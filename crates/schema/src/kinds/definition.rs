@@ -8,12 +8,20 @@ use tricorn_meta::{FieldError, names};
 
 use super::check::{At, Errors};
 use super::{metadata, structural, webhook};
+use crate::custom::has_defaults;
+
+/// The rules for a new definition.
+pub(super) fn create(at: &At<'_>, errors: &mut Errors) {
+    let expected = format!("{}.{}", at.at("spec.names.plural").text(), at.at("spec.group").text());
+    metadata::called(at, |name| name == expected, "must be spec.names.plural+\".\"+spec.group", errors);
+    rules(at, errors);
+    approved(at, errors);
+}
 
 /// The rules for a definition.
 pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
     let spec = at.get("spec");
-    let (group, plural) = (spec.get("group"), spec.at("names.plural"));
-    metadata::called(at, &format!("{}.{}", plural.text(), group.text()), "must be spec.names.plural+\".\"+spec.group", errors);
+    let group = spec.get("group");
     if group.need(errors) {
         let wrong = names::dns1123_subdomain(group.text());
         if wrong.is_empty() && !group.text().contains('.') {
@@ -26,6 +34,9 @@ pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
     let preserve = spec.get("preserveUnknownFields");
     if preserve.flag() {
         preserve.invalid("cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead", errors);
+        if spec.get("versions").items().any(|version| has_defaults(version.at("schema.openAPIV3Schema").value)) {
+            preserve.invalid("must be false in order to use defaults in the schema", errors);
+        }
     }
     spec.get("names").needs(&["plural", "singular", "kind", "listKind"], errors);
     words(&spec.get("names"), errors);
@@ -45,8 +56,8 @@ pub fn is_guarded(group: &str) -> bool {
     ["k8s.io", "kubernetes.io"].iter().any(|own| group == *own || group.ends_with(&format!(".{own}")))
 }
 
-/// The rules for a new definition.
-pub(super) fn create(at: &At<'_>, errors: &mut Errors) {
+/// A group of Kubernetes' own is used with its leave, or says that it has none.
+fn approved(at: &At<'_>, errors: &mut Errors) {
     const NOTE: &str = "api-approved.kubernetes.io";
     const SEE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
     if !is_guarded(at.at("spec.group").text()) {
@@ -297,14 +308,20 @@ fn conversion(at: &At<'_>, errors: &mut Errors) {
 
 /// A version in which objects are stored cannot go.
 fn stored(at: &At<'_>, spec: &At<'_>, errors: &mut Errors) {
-    let known = spec.get("versions").texts("name");
     let stored = at.at("status.storedVersions");
     if stored.is_empty() {
         stored.invalid("must have at least one stored version", errors);
     }
+    let mut left: HashSet<&str> = stored.items().map(|version| version.text()).collect();
+    for version in spec.get("versions").items().filter(|_| !stored.is_empty()) {
+        let name = version.get("name").text();
+        if !left.remove(name) && version.get("storage").flag() {
+            stored.invalid(format!("must have the storage version {name}"), errors);
+        }
+    }
     for version in stored.items() {
         let name = version.text();
-        if !known.contains(name) {
+        if left.contains(name) {
             let words = format!(
                 "missing from spec.versions; {name} was previously a storage version, and must remain in spec.versions until a \
                  storage migration ensures no data remains persisted in {name} and removes {name} from status.storedVersions"
@@ -326,5 +343,5 @@ pub(super) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
     now.get("group").unchanged(&then.get("group"), errors);
     now.at("names.plural").unchanged(&then.at("names.plural"), errors);
     // Leave that was given may not be taken away either.
-    create(at, errors);
+    approved(at, errors);
 }

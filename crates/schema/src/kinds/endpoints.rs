@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use serde_json::Value;
 use tricorn_meta::{FieldError, names};
 
 use super::addresses::{address, ip, not_special, without_zeros};
@@ -52,9 +53,20 @@ const HINTS_MAX: usize = 8;
 
 /// The rules for a slice.
 pub(super) fn slice(at: &At<'_>, errors: &mut Errors) {
+    slice_with(at, &at.get("endpoints"), errors);
+}
+
+/// The rules for a change of one: endpoints that stay are not looked at again.
+pub(super) fn slice_update(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
+    let list = at.get("endpoints");
+    let stays = list.value == before.get("endpoints").value;
+    slice_with(at, &if stays { At::root(&Value::Null) } else { list }, errors);
+    at.get("addressType").unchanged(&before.get("addressType"), errors);
+}
+
+fn slice_with(at: &At<'_>, list: &At<'_>, errors: &mut Errors) {
     let kind = at.get("addressType");
     kind.required_one_of(&["FQDN", "IPv4", "IPv6"], errors);
-    let list = at.get("endpoints");
     list.at_most_items(ENDPOINTS_MAX, errors);
     if list.len() <= ENDPOINTS_MAX {
         list.items().for_each(|e| endpoint(&e, kind.text(), errors));

@@ -26,13 +26,15 @@ pub(super) fn prepare(job: &mut Value) {
     if uid.is_empty() {
         return;
     }
+    // A name that cannot be a label is complained of where the writer has labels, and once if he has none.
+    let inherits = names::label_value(&name).is_empty() || !At::root(job).at("spec.template.metadata.labels").is_empty();
     if let Some(labels) = ensure_object(job, "spec.template.metadata.labels") {
         // Where a name is still to be generated, nothing can be said of it. Labels that the writer chose are judged later.
         for (key, value) in own_labels(&uid, &name).into_iter().filter(|(_, value)| !value.is_empty()) {
             labels.entry(key).or_insert_with(|| json!(value));
         }
     }
-    if job["metadata"].get("labels").is_none() {
+    if inherits && job["metadata"].get("labels").is_none() {
         job["metadata"]["labels"] = job["spec"]["template"]["metadata"]["labels"].clone();
     }
     if let Some(labels) = ensure_object(job, "spec.selector.matchLabels") {
@@ -377,7 +379,7 @@ fn counts(spec: &At<'_>, status: &At<'_>, then: &At<'_>, errors: &mut Errors) {
         status.get(key).not_negative(errors);
     }
     let number = |of: &At<'_>, key: &str| of.get(key).int().unwrap_or(0);
-    if number(status, "ready") > number(status, "active") {
+    if status.get("ready").int().is_some_and(|ready| ready > number(status, "active")) {
         status.get("ready").invalid("cannot set more ready pods than active", errors);
     }
     // What an indexed Job counts goes when it is made smaller.
@@ -405,12 +407,13 @@ fn outcomes(spec: &At<'_>, status: &At<'_>, errors: &mut Errors) {
     if !completed.is_empty() && spec.get("completionMode").text() != "Indexed" {
         completed.invalid("cannot set non-empty completedIndexes when non-indexed completion mode", errors);
     }
-    if failed.is_set() && !spec.get("backoffLimitPerIndex").is_set() {
+    let by_index = spec.get("backoffLimitPerIndex").is_set();
+    if failed.is_set() && !by_index {
         failed.invalid("cannot set non-null failedIndexes when backoffLimitPerIndex is null", errors);
     }
     let Some(completions) = spec.get("completions").int() else { return };
-    for (key, at) in [("completedIndexes", &completed), ("failedIndexes", &failed)] {
-        if let Err(wrong) = intervals(at.text(), completions) {
+    for (key, at, is_read) in [("completedIndexes", &completed, true), ("failedIndexes", &failed, by_index)] {
+        if let (true, Err(wrong)) = (is_read, intervals(at.text(), completions)) {
             at.invalid(format!("error parsing {key}: {wrong}"), errors);
         }
     }

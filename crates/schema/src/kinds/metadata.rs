@@ -56,13 +56,11 @@ pub(crate) fn create(group: &str, kind: &str, namespaced: bool, object: &Value, 
 }
 
 /// The rule for an object whose name follows from what it says: none is made up for it.
-pub(super) fn called(at: &At<'_>, expected: &str, words: &str, errors: &mut Errors) {
-    let (name, prefix) = (at.at("metadata.name"), at.at("metadata.generateName"));
-    if !prefix.is_empty() && prefix.text() != expected {
-        prefix.invalid(words, errors);
-    }
-    if !name.is_empty() && name.text() != expected {
-        name.invalid(words, errors);
+pub(super) fn called(at: &At<'_>, will_do: impl Fn(&str) -> bool, words: &str, errors: &mut Errors) {
+    for name in [at.at("metadata.generateName"), at.at("metadata.name")] {
+        if !name.is_empty() && !will_do(name.text()) {
+            name.invalid(words, errors);
+        }
     }
 }
 

@@ -57,13 +57,14 @@ pub fn validate_create(group: &str, kind: &str, namespaced: bool, object: &Value
     let at = At::root(object);
     match (group, kind) {
         ("", "Pod") => pod::create(&at, &mut errors),
+        ("apiextensions.k8s.io", "CustomResourceDefinition") => definition::create(&at, &mut errors),
         _ => object_rules(group, kind, &at, &mut errors),
     }
     match (group, kind) {
         ("networking.k8s.io", "Ingress") => network::ingress_create(&at, &mut errors),
         ("apps", "StatefulSet") => workload::new_stateful_set(&at, &mut errors),
         ("batch", "Job") => job::by_name(&at, &mut errors),
-        ("apiextensions.k8s.io", "CustomResourceDefinition") => definition::create(&at, &mut errors),
+        ("storage.k8s.io", "VolumeAttachment") => storage::new_attachment(&at.get("spec"), &mut errors),
         ("events.k8s.io", "Event") => event::create(&at, &mut errors),
         _ => {}
     }
@@ -106,6 +107,11 @@ fn update_errors(group: &str, kind: &str, new: &Value, old: &Value, subresource:
         ("", "Pod", Some("resize")) => pod::resize(&at, &before, &mut errors),
         (_, _, Some(subresource)) => part_rules(group, kind, subresource, &at, &before, &mut errors),
         ("", "Pod", None) => pod::update(&at, &before, &mut errors),
+        ("discovery.k8s.io", "EndpointSlice", None) => endpoints::slice_update(&at, &before, &mut errors),
+        // Hardly anything of these may change, and what does is not looked at any further.
+        ("scheduling.k8s.io", "PriorityClass", None) | ("networking.k8s.io", "ServiceCIDR", None) => {
+            change_rules(group, kind, &at, &before, &mut errors);
+        }
         _ => {
             object_rules(group, kind, &at, &mut errors);
             change_rules(group, kind, &at, &before, &mut errors);
@@ -207,7 +213,6 @@ fn change_rules(group: &str, kind: &str, at: &At<'_>, before: &At<'_>, errors: &
         ("", "PersistentVolumeClaim") => volume::claim::change(at, before, errors),
         ("storage.k8s.io", _) => storage::change(kind, at, before, errors),
         ("rbac.authorization.k8s.io", "RoleBinding" | "ClusterRoleBinding") => access::change(at, before, errors),
-        ("discovery.k8s.io", "EndpointSlice") => at.get("addressType").unchanged(&before.get("addressType"), errors),
         ("networking.k8s.io", _) => network::change(kind, at, before, errors),
         ("scheduling.k8s.io" | "node.k8s.io", _) => configuration::change(kind, at, before, errors),
         ("certificates.k8s.io", "CertificateSigningRequest") => certificates::change(at, before, None, errors),

@@ -11,19 +11,7 @@ pub(super) fn rules(kind: &str, at: &At<'_>, errors: &mut Errors) {
         "Ingress" => ingress(&at.get("spec"), errors),
         "IngressClass" => class(&at.get("spec"), errors),
         "NetworkPolicy" => policy(&at.get("spec"), errors),
-        "ServiceCIDR" => {
-            let blocks = at.at("spec.cidrs");
-            if blocks.is_empty() {
-                blocks.required("at least one CIDR required", errors);
-            }
-            blocks.items().for_each(|b| b.named(canonical_cidr, errors));
-            if blocks.len() > 2 {
-                blocks.invalid("may only hold up to 2 values", errors);
-            } else if blocks.len() == 2 && blocks.items().filter(|b| b.text().contains(':')).count() != 1 {
-                let words = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
-                blocks.invalid(words, errors);
-            }
-        }
+        "ServiceCIDR" => blocks(&at.at("spec.cidrs"), errors),
         "IPAddress" => parent(&at.at("spec.parentRef"), errors),
         _ => {}
     }
@@ -270,10 +258,27 @@ pub(super) fn change(kind: &str, at: &At<'_>, before: &At<'_>, errors: &mut Erro
             let (new, old) = (now.get("cidrs"), then.get("cidrs"));
             if new.len() == old.len() || (old.len(), new.len()) == (1, 2) {
                 new.items().zip(old.items()).for_each(|(block, was)| block.unchanged(&was, errors));
+                if new.len() > old.len() {
+                    blocks(&new, errors);
+                }
             } else {
                 new.invalid("field is immutable", errors);
             }
         }
         _ => {}
+    }
+}
+
+/// The blocks that Services get their addresses from: one, or one of each family.
+fn blocks(list: &At<'_>, errors: &mut Errors) {
+    let found = errors.len();
+    if list.is_empty() {
+        list.required("at least one CIDR required", errors);
+    }
+    list.items().for_each(|block| block.named(canonical_cidr, errors));
+    if list.len() > 2 {
+        list.invalid("may only hold up to 2 values", errors);
+    } else if errors.len() == found && list.len() == 2 && list.items().filter(|block| block.text().contains(':')).count() != 1 {
+        list.invalid("may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64", errors);
     }
 }

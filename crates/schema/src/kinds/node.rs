@@ -26,7 +26,7 @@ pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
     amounts(at, errors);
     let blocks = spec.get("podCIDRs");
     blocks.items().for_each(|b| b.named(cidr, errors));
-    one_a_family(&blocks, "CIDR", |b| b.value.clone(), |b| b.as_str().unwrap_or_default(), errors);
+    one_a_family(&blocks, "CIDR", |b| b.as_str().unwrap_or_default(), errors);
 }
 
 fn taint_rules(taints: &At<'_>, errors: &mut Errors) {

@@ -10,7 +10,7 @@ use super::addresses::{cidr, ip, not_special};
 use super::check::{At, Errors};
 use super::metadata;
 
-/// Families and the list of addresses follow from the type and the first address.
+/// The list of addresses follows from the first one. The only family that a cluster has is IPv4.
 pub(super) fn prepare(service: &mut Value) {
     let (kind, address) = (text(service, "spec.type").to_owned(), text(service, "spec.clusterIP").to_owned());
     let Some(spec) = service.get_mut("spec").and_then(Value::as_object_mut) else { return };
@@ -21,8 +21,7 @@ pub(super) fn prepare(service: &mut Value) {
         return;
     }
     spec.entry("ipFamilyPolicy").or_insert_with(|| json!("SingleStack"));
-    let family = if address.contains(':') { "IPv6" } else { "IPv4" };
-    spec.entry("ipFamilies").or_insert_with(|| json!([family]));
+    spec.entry("ipFamilies").or_insert_with(|| json!(["IPv4"]));
 }
 
 /// Its addresses stay where the writer says nothing of them, and go where the new type has none.
@@ -298,7 +297,13 @@ pub(super) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
     let (now, then) = (at.get("spec"), before.get("spec"));
     let kind = |spec: &At<'_>, name: &str| spec.get("type").text() == name;
     let free = kind(&now, "ExternalName") || kind(&then, "ExternalName") || (headless(&now) && headless(&then));
-    if !free {
+    // Addresses that make no sense are refused for that alone.
+    let makes_sense = |spec: &At<'_>| {
+        let mut found = Errors::new();
+        addresses(spec, &mut found);
+        found.is_empty()
+    };
+    if !free && (makes_sense(&now) || !makes_sense(&then)) {
         second_may_go(&now, &then, "clusterIPs", "primary clusterIP can not be unset", "clusterIP", errors);
         if !headless(&now) && !headless(&then) {
             second_may_go(&now, &then, "ipFamilies", "primary ipFamily can not be unset", "ipFamily", errors);

@@ -149,8 +149,13 @@ fn capacity(at: &At<'_>, errors: &mut Errors) {
     }
 }
 
-fn attachment(spec: &At<'_>, errors: &mut Errors) {
+/// The driver of a new attachment must be called as one. It cannot change later.
+pub(super) fn new_attachment(spec: &At<'_>, errors: &mut Errors) {
     volume::driver(&spec.get("attacher"), errors);
+}
+
+fn attachment(spec: &At<'_>, errors: &mut Errors) {
+    spec.get("attacher").need(errors);
     let source = spec.get("source");
     let (inline, name) = (source.get("inlineVolumeSpec"), source.get("persistentVolumeName"));
     match (inline.is_set(), name.is_set()) {

@@ -27,12 +27,15 @@ pub(super) fn rules(schema: &At<'_>, errors: &mut Errors) {
     level(schema, errors);
     own_fields(schema, errors);
     let before = errors.len();
-    if schema.get("default").is_set() {
-        schema.get("default").forbidden("must be undefined at the root", errors);
-    }
     names_alone(schema, errors);
     // A schema that is wrong says little about what is filled in.
     if before == found {
+        // Nothing is ever filled in for the whole, and what would be must still be an object of some kind.
+        if schema.get("default").is_set() {
+            let mut whole = schema.value.clone();
+            whole["x-kubernetes-embedded-resource"] = true.into();
+            fits(&At { value: &whole, path: schema.path.clone() }, errors);
+        }
         for (name, property) in schema.get("properties").entries() {
             defaults(&property, name == "metadata", errors);
         }
@@ -52,20 +55,23 @@ pub(super) fn beside_status(schema: &At<'_>, errors: &mut Errors) {
 }
 
 /// What is filled in must itself be right: of nothing but known fields, and nothing that the schema refuses.
-fn defaults(schema: &At<'_>, in_metadata: bool, errors: &mut Errors) {
+fn fits(schema: &At<'_>, errors: &mut Errors) {
     let default = schema.get("default");
-    if default.is_set() {
-        if in_metadata {
-            default.forbidden("must not be set in top-level metadata", errors);
-        } else {
-            if !is_pruned(schema.value, default.value) {
-                default.invalid("must not have unknown fields", errors);
-            }
-            // What is left open in it is filled in before it is looked at, as it will be in objects.
-            let mut value = default.value.clone();
-            custom::default(schema.value, &mut value);
-            Rules::new(schema.value.clone()).check_value(&value, &default.path, errors);
-        }
+    if !is_pruned(schema.value, default.value) {
+        default.invalid("must not have unknown fields", errors);
+    }
+    // What is left open in it is filled in before it is looked at, as it will be in objects.
+    let mut value = default.value.clone();
+    custom::default(schema.value, &mut value);
+    Rules::new(schema.value.clone()).check_value(&value, &default.path, errors);
+}
+
+/// The rules for the defaults of a field and of all that is in it.
+fn defaults(schema: &At<'_>, in_metadata: bool, errors: &mut Errors) {
+    match schema.get("default") {
+        default if !default.is_set() => {}
+        default if in_metadata => default.forbidden("must not be set in top-level metadata", errors),
+        _ => fits(schema, errors),
     }
     schema.get("properties").entries().for_each(|(_, property)| defaults(&property, in_metadata, errors));
     // Upstream does not look at those of a map's values, so definitions that are in use may have wrong ones there.

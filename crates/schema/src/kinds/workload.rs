@@ -115,12 +115,13 @@ pub(super) fn stateful_set(at: &At<'_>, errors: &mut Errors) {
 /// The spec with a volume in its template for each of its claims.
 fn with_claims(spec: &At<'_>) -> Value {
     let mut whole = spec.value.clone();
-    let names: Vec<&str> = spec.get("volumeClaimTemplates").items().map(|claim| claim.at("metadata.name").text()).collect();
+    let mut taken = HashSet::new();
+    let names = spec.get("volumeClaimTemplates").items().map(|claim| claim.at("metadata.name").text());
+    let names: Vec<&str> = names.filter(|name| taken.insert(*name)).collect();
     if names.is_empty() {
         return whole;
     }
     let own = spec.at("template.spec.volumes");
-    let taken: HashSet<&str> = names.iter().copied().collect();
     let kept = own.items().filter(|volume| !taken.contains(volume.get("name").text())).map(|volume| volume.value.clone());
     let of_claims = names.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
     let volumes: Vec<Value> = kept.chain(of_claims).collect();

@@ -193,7 +193,7 @@ pub(super) fn of_pod(spec: &At<'_>, claims: &BTreeSet<&str>, errors: &mut Errors
     claimed(&at.get("claims"), claims, errors);
     for (name, pod) in at.get("requests").entries() {
         let (Some(pod_amount), sum) = (Quantity::from_json(pod.value), together(spec, "requests", name)) else { continue };
-        if sum > pod_amount {
+        if !sum.is_zero() && sum > pod_amount {
             let words = format!("must be greater than or equal to aggregate container requests of {sum}");
             pod.invalid_as(pod_amount.to_string(), words, errors);
         }

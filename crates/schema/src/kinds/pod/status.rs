@@ -170,7 +170,7 @@ fn addresses(status: &At<'_>, errors: &mut Errors) {
         for item in list.items() {
             item.get("ip").told_at(item.path.clone()).named(ip, errors);
         }
-        one_a_family(&list, "IP", |item| item.value.clone(), |v| v.get("ip").and_then(Value::as_str).unwrap_or_default(), errors);
+        one_a_family(&list, "IP", |v| v.get("ip").and_then(Value::as_str).unwrap_or_default(), errors);
     }
     let first = status.get("hostIPs").items().next();
     if let Some(first) = first.map(|f| f.get("ip"))

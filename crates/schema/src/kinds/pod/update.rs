@@ -71,12 +71,13 @@ fn deadline(spec: &At<'_>, before: &At<'_>, errors: &mut Errors) -> bool {
     errors.len() == found
 }
 
-fn gates(now: &At<'_>, then: &At<'_>, errors: &mut Errors) {
-    let known = then.texts("name");
-    for name in now.items().map(|g| g.get("name")) {
-        if !known.contains(name.text()) {
-            name.forbidden(&format!("only deletion is allowed, but found new scheduling gate '{}'", name.text()), errors);
-        }
+fn gates<'a>(now: &At<'a>, then: &At<'a>, errors: &mut Errors) {
+    // Of several that are called the same, the last is named.
+    let mut known = then.texts("name");
+    let names: Vec<At<'_>> = now.items().map(|gate| gate.get("name")).collect();
+    let new: Vec<&At<'_>> = names.iter().rev().filter(|name| known.insert(name.text())).collect();
+    for name in new.into_iter().rev() {
+        name.forbidden(&format!("only deletion is allowed, but found new scheduling gate '{}'", name.text()), errors);
     }
 }
 

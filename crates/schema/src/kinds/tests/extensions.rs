@@ -164,7 +164,10 @@ fn definitions() {
     let found = texts(&validate_update("apiextensions.k8s.io", "CustomResourceDefinition", &taken, &approved, None));
     assert!(found.len() == 1 && found[0].starts_with("metadata.annotations[api-approved.kubernetes.io]: Required value: "), "{found:#?}");
     assert!(validate_update("apiextensions.k8s.io", "CustomResourceDefinition", &taken, &taken, None).is_empty());
-    let found = said(spec(json!({"versions": [laid(version.clone(), &json!({"name": "v2"}))]})));
+    let renamed = spec(json!({"versions": [laid(version.clone(), &json!({"name": "v2"}))]}));
+    assert_eq!(said(renamed.clone())[0], "status.storedVersions: Invalid value: [\"v1\"]: must have the storage version v2");
+    // As a write prepares it.
+    let found = said(laid(renamed, &json!({"status": {"storedVersions": ["v1", "v2"]}})));
     assert_eq!(found.len(), 1, "{found:#?}");
     assert!(found[0].starts_with("status.storedVersions[0]: Invalid value: \"v1\": missing from spec.versions; v1 was previously a"));
     assert!(found[0].ends_with(" ensures no data remains persisted in v1 and removes v1 from status.storedVersions"));

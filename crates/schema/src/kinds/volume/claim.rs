@@ -182,8 +182,11 @@ pub(in crate::kinds) fn status(at: &At<'_>, errors: &mut Errors) {
     }
     let allocated = at.at("status.allocatedResources");
     for (name, amount) in allocated.entries() {
+        let found = errors.len();
         claimed(name, &amount.told_at(allocated.path.clone()), errors);
-        sized(&amount, errors);
+        if errors.len() == found {
+            sized(&amount, errors);
+        }
     }
 }
 
