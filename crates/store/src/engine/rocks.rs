@@ -1,5 +1,6 @@
 //! RocksDB behind the engine trait, and the disk that holds it beside the log's own files.
 
+use super::brake::{Brake, MOST_FILES};
 use super::wal::Wal;
 use super::{Disk, Engine, Purpose, private_dir, sync_dir};
 use bytes::Bytes;
@@ -51,7 +52,7 @@ const MASS_DELETION: usize = 8192;
 const UNCACHE: &str = "uncache_aggressiveness=10000";
 
 /// Bytes of a table that go to the disk at once. A sync of the log waits for all that the disk has been given. A limit on their rate would help
-/// it more, but a thread that gives way to all others is late for each of its turns, and merging falls behind until writes stop.
+/// it more, but a thread that gives way to others is late for each of its turns, and merging falls behind until writes stop.
 const BURST_BYTES: u64 = 256 << 10;
 
 /// Bytes of a file. A sync of the log also waits while a file is removed, where the file system tells the disk of it (`discard`): the longer the
@@ -59,6 +60,10 @@ const BURST_BYTES: u64 = 256 << 10;
 const FILE_BYTES: u64 = 8 << 20;
 /// Steps in which memory is taken for what is not on disk yet: small, so that buffers of nearly the same size are full at different times.
 const BUFFER_STEP: usize = 256 << 10;
+
+/// Merging takes a core for seconds, and whoever waits for an answer goes first. But not always: with this it gets a quarter of a core that
+/// another thread wants all of. With RocksDB's own lower priority it gets a seventieth, and writes stand still for as long as the machine is busy.
+const MERGING_NICE: i32 = 5;
 
 /// So many rows are walked past sooner than a place is searched in every file.
 const NEAR_ROWS: usize = 4;
@@ -111,6 +116,18 @@ fn removed(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
+/// Starts the thread that merges tables, for all engines of the process, unless it is there. It has the priority of whoever starts it.
+fn merging_gives_way() -> io::Result<Env> {
+    let start = || {
+        // SAFETY: `nice` takes a number and touches no memory. On Linux it concerns the calling thread alone, which ends here.
+        unsafe { libc::nice(MERGING_NICE) };
+        let mut env = Env::new().map_err(failed)?;
+        env.set_background_threads(1);
+        Ok(env)
+    };
+    std::thread::Builder::new().spawn(start)?.join().map_err(|_| io::Error::other("the thread that merges tables could not be started"))?
+}
+
 /// Files are merged with others that are at most twice as large as all before them.
 fn like_with_like() -> UniversalCompactOptions {
     let mut options = UniversalCompactOptions::default();
@@ -134,10 +151,7 @@ impl RocksDisk {
     fn database(&self) -> io::Result<Options> {
         // Room that was set aside for a file and is not needed would be given back as that of a removed one is.
         let mut options = Options::default().get_options_from_string("allow_fallocate=false").map_err(failed)?;
-        // Merging tables is never urgent, and takes a core for seconds: whoever waits for an answer goes first.
-        let mut env = Env::new().map_err(failed)?;
-        env.lower_thread_pool_cpu_priority();
-        options.set_env(&env);
+        options.set_env(&merging_gives_way()?);
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_max_background_jobs(2);
@@ -181,8 +195,8 @@ impl RocksDisk {
         options.set_level_compaction_dynamic_level_bytes(true);
         // Files are merged less often, and more at a time: a read that has to look into a few more of them asks their filters first.
         options.set_level_zero_file_num_compaction_trigger(if table == Table::CURRENT { 4 } else { 8 });
-        options.set_level_zero_slowdown_writes_trigger(30);
-        options.set_level_zero_stop_writes_trigger(50);
+        options.set_level_zero_slowdown_writes_trigger(MOST_FILES);
+        options.set_level_zero_stop_writes_trigger(MOST_FILES * 2);
         if table == Table::OLD || table == Table::LOG {
             // It is written once, seldom read, and soon forgotten. In levels, what is new would be merged again and again into all of it.
             options.set_compaction_style(DBCompactionStyle::Universal);
@@ -191,8 +205,6 @@ impl RocksDisk {
             options.set_num_levels(PAST_RUNS * 2);
             options.set_periodic_compaction_seconds(self.past_seconds);
             options.set_level_zero_file_num_compaction_trigger(PAST_RUNS);
-            options.set_level_zero_slowdown_writes_trigger(PAST_RUNS * 4);
-            options.set_level_zero_stop_writes_trigger(PAST_RUNS * 8);
         }
         if table == Table::CURRENT || table == Table::OLD {
             options.set_enable_blob_files(true);
@@ -219,7 +231,7 @@ impl Disk for RocksDisk {
         let family = |table: Table| Ok(ColumnFamilyDescriptor::new(table.name(), self.family(table)?));
         let families = Table::ALL.into_iter().map(family).collect::<io::Result<Vec<_>>>()?;
         let db = DB::open_cf_descriptors(&self.database()?, &path, families).map_err(|error| io::Error::other(what(&error)))?;
-        Ok(Arc::new(RocksEngine { db }))
+        Ok(Arc::new(RocksEngine { db, brake: Brake::default() }))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -261,6 +273,7 @@ impl Disk for RocksDisk {
 
 struct RocksEngine {
     db: DB,
+    brake: Brake,
 }
 
 impl RocksEngine {
@@ -271,7 +284,17 @@ impl RocksEngine {
     fn commit(&self, batch: WriteBatch) -> io::Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
+        let pause = self.brake.after(batch.size_in_bytes() as u64, || self.of_tables("rocksdb.num-files-at-level0").max().unwrap_or(0));
+        #[allow(clippy::disallowed_methods)] // who writes here waits for the disk anyway, and is no thread of the runtime's
+        std::thread::sleep(pause);
         self.db.write_opt(batch, &options).map_err(failed)
+    }
+
+    /// A number that RocksDB keeps of each table.
+    fn of_tables<'a>(&'a self, property: &'a str) -> impl Iterator<Item = u64> + 'a {
+        // Some it only tells as text.
+        let read = move |table| self.db.property_value_cf(self.family(table).ok()?, property).ok()??.parse().ok();
+        Table::ALL.into_iter().filter_map(read)
     }
 }
 
@@ -318,10 +341,8 @@ impl Engine for RocksEngine {
     }
 
     fn size(&self) -> u64 {
-        let property = |family: &ColumnFamily, name: &str| self.db.property_int_value_cf(family, name).ok().flatten().unwrap_or(0);
         let kinds = ["rocksdb.total-sst-files-size", "rocksdb.total-blob-file-size", "rocksdb.cur-size-all-mem-tables"];
-        let tables = Table::ALL.iter().filter_map(|table| self.family(*table).ok());
-        tables.map(|family| kinds.iter().map(|kind| property(family, kind)).sum::<u64>()).sum()
+        kinds.into_iter().flat_map(|kind| self.of_tables(kind)).sum()
     }
 
     fn reclaim(&self) -> io::Result<()> {
@@ -431,6 +452,37 @@ mod tests {
     }
 
     #[test]
+    fn merging_gives_way_to_others_and_is_not_starved_by_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+        // proc_pid_stat(5): the name is the second field, and the nice value the nineteenth.
+        let nice = |stat: &str| stat.rsplit(") ").next().unwrap().split(' ').nth(16).unwrap().parse::<i32>().unwrap();
+        let threads =
+            listed(Path::new("/proc/self/task")).unwrap().into_iter().filter_map(|task| fs::read_to_string(task.join("stat")).ok());
+        let merging: Vec<i32> = threads.filter(|stat| stat.contains("(rocksdb:low)")).map(|stat| nice(&stat)).collect();
+        let own = nice(&fs::read_to_string("/proc/thread-self/stat").unwrap());
+        assert_eq!(merging, [(own + MERGING_NICE).min(19)]);
+        drop(engine);
+    }
+
+    #[test]
+    fn files_that_wait_to_be_merged_slow_writes_down() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+        let families = Table::ALL.map(|table| {
+            let mut options = disk.family(table).unwrap();
+            options.set_disable_auto_compactions(true);
+            ColumnFamilyDescriptor::new(table.name(), options)
+        });
+        let db = DB::open_cf_descriptors(&disk.database().unwrap(), dir.path(), families).unwrap();
+        let engine = RocksEngine { db, brake: Brake::default() };
+        (0..60).for_each(|_| engine.write(past(0..1), true).unwrap());
+        let (megabyte, begun) = (past(0..1000), Instant::now());
+        engine.write(megabyte, false).unwrap();
+        assert!(begun.elapsed() >= Duration::from_millis(200), "{:?}", begun.elapsed());
+    }
+
+    #[test]
     fn history_that_an_earlier_build_kept_in_levels_is_read_and_gives_its_room_back() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RocksDisk::new(dir.path(), RocksOptions::default());
@@ -441,7 +493,7 @@ mod tests {
             ColumnFamilyDescriptor::new(table.name(), options)
         });
         let db = DB::open_cf_descriptors(&disk.database().unwrap(), dir.path().join("state"), families).unwrap();
-        let earlier = RocksEngine { db };
+        let earlier = RocksEngine { db, brake: Brake::default() };
         earlier.write(past(0..2000), true).unwrap();
         // These go to the lowest level, and the next ones stay above them.
         earlier.reclaim().unwrap();
