@@ -97,6 +97,8 @@ impl Plan {
             request: Duration::from_secs(4),
             snapshot_entries,
             keep_entries: dice.between(0, snapshot_entries / 2),
+            // Now the one bound comes first, now the other.
+            keep_bytes: snapshot_entries * 40,
             max_proposals: 64,
             ..Timing::default()
         };

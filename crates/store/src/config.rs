@@ -186,6 +186,9 @@ pub struct Timing {
     pub snapshot_entries: u64,
     /// Log entries kept behind a snapshot for members that lag a little.
     pub keep_entries: u64,
+    /// Bytes of them, about: an entry may hold many commands, and all of the log is read at a start. A leader keeps more for a member that is
+    /// catching up. A snapshot is also made with every quarter of it.
+    pub keep_bytes: u64,
     /// Requests under way at once before more are refused.
     pub max_proposals: usize,
 }
@@ -200,6 +203,7 @@ impl Default for Timing {
             request: Duration::from_secs(7),
             snapshot_entries: 20_000,
             keep_entries: 5_000,
+            keep_bytes: 256 << 20,
             max_proposals: 8192,
         }
     }

@@ -269,6 +269,12 @@ impl Node {
         recent.map(|(id, _)| id).chain([self.id]).collect()
     }
 
+    /// The last entry that all members have whom this one leads and hears; none where nobody waits for this one's log.
+    pub fn slowest_follower(&self) -> Option<u64> {
+        let (reachable, replication) = (self.reachable(), self.raft.metrics().borrow_watched().replication.clone()?);
+        replication.into_iter().filter(|(id, _)| reachable.contains(id)).map(|(_, matched)| matched.map_or(0, |id| id.index)).min()
+    }
+
     fn in_sync(&self, id: u64) -> bool {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let matched = metrics.replication.as_ref().and_then(|all| all.get(&id)).and_then(|matched| matched.as_ref().map(|id| id.index));

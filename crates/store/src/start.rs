@@ -340,7 +340,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     tasks.push(host::spawn(proposer::serve(node.clone(), proposed)));
     tasks.push(host::spawn(node.log.clone().keep_committed(stop.clone())));
     tasks.push(host::spawn(leases::drive(node.clone())));
-    tasks.push(host::spawn(trim::drive(node.clone())));
+    tasks.push(host::spawn(trim::drive(node.clone(), config.timing.keep_bytes)));
     if config.auto_compaction != AutoCompaction::Off {
         tasks.push(host::spawn(compactor::drive(node.clone(), config.auto_compaction)));
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
-use tricorn_store::{AutoCompaction, Error, Host, MemoryDisk, Storage, Store, StoreConfig, Timing, mvcc};
+use tricorn_store::{AutoCompaction, Disk, Error, Host, MemoryDisk, Purpose, Storage, Store, StoreConfig, Timing, mvcc};
 
 /// Much more than RocksDB takes for its own good.
 const QUOTA: u64 = 16 << 20;
@@ -128,5 +128,24 @@ async fn all_but_so_many_of_the_newest_revisions_go_by_themselves() {
     let at = |revision| store.range(RangeRequest { revision, ..get("k") });
     assert!(matches!(within(at(due - 1)).await, Err(Error::Refused(mvcc::Error::Compacted))));
     assert_eq!(within(at(due)).await.unwrap().kvs[0].value, (29 - KEPT).to_string());
+    store.shutdown().await.unwrap();
+}
+
+/// Far fewer entries than are kept by their number.
+#[tokio::test(start_paused = true)]
+async fn the_log_is_kept_short_in_bytes() {
+    const KEPT: u64 = 1 << 20;
+    let (disk, mut config) = (MemoryDisk::default(), StoreConfig::new("a", ""));
+    config.storage = Storage::Disk(Arc::new(disk.clone()));
+    config.timing.keep_bytes = KEPT;
+    let host = Host::new(1);
+    let store = host.spawn(Store::start(config)).await.unwrap().unwrap();
+    let log = disk.open("raft", Purpose::Log).unwrap();
+    for _ in 0..40 {
+        within(store.put(put("k", &"v".repeat(300_000)), None)).await.unwrap();
+        tokio::time::advance(Duration::from_secs(1)).await;
+    }
+    until("most of the log has gone", async || log.size() < 2 * KEPT).await;
+    assert!(log.size() >= KEPT, "{} bytes are left", log.size());
     store.shutdown().await.unwrap();
 }
