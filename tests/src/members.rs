@@ -1,7 +1,7 @@
 //! The store alone: members started with etcd's flags on loopback.
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -78,6 +78,17 @@ impl Members {
     /// When it is not there.
     pub async fn kill(&mut self, member: usize) {
         self.members[member].1.kill().await.unwrap();
+    }
+
+    /// Waits until a member has ended by itself; how, and what it has said.
+    ///
+    /// # Panics
+    /// When it runs on.
+    pub async fn ended(&mut self, member: usize) -> (ExitStatus, String) {
+        let ended = tokio::time::timeout(SOON, self.members[member].1.wait()).await;
+        let log = std::fs::read_to_string(self.log(member)).unwrap();
+        assert!(ended.is_ok(), "member {member} runs on: {log}");
+        (ended.unwrap().unwrap(), log)
     }
 
     /// Starts a member that was killed.

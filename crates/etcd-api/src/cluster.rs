@@ -20,8 +20,12 @@ impl Cluster for Shared {
     async fn member_remove(&self, request: Request<MemberRemoveRequest>) -> Result<Response<MemberRemoveResponse>, Status> {
         let store = self.admit(&request)?;
         let work = async {
-            store.member_remove(request.get_ref().id).await?;
-            Ok(MemberRemoveResponse { header: Some(store.header()), members: list(&store, true).await? })
+            let id = request.get_ref().id;
+            store.member_remove(id).await?;
+            // A member that has had itself removed is told nothing any more.
+            let mut members = list(&store, id != store.member_id()).await?;
+            members.retain(|member| member.id != id);
+            Ok(MemberRemoveResponse { header: Some(store.header()), members })
         };
         answer(work.await)
     }

@@ -155,12 +155,6 @@ async fn recover(world: &Arc<World>, seen: &[Arc<AtomicI64>]) {
     }
 }
 
-/// Whether a member is no longer in the group. Nobody may have heard the answer to its removal, and one that was interrupted is finished later.
-fn has_left(world: &World, member: usize) -> bool {
-    let Some(id) = world.id(member) else { return false };
-    world.tower.ledger.lock().memberships.last().is_some_and(|(_, now)| now.members.iter().all(|member| member.id != id))
-}
-
 /// Has every member write and read; what is wrong, if something is.
 async fn works(world: &Arc<World>) -> Option<String> {
     let running = world.living(Life::On);
@@ -168,7 +162,8 @@ async fn works(world: &Arc<World>) -> Option<String> {
         return Some(format!("only {running:?} run"));
     }
     for member in running {
-        if has_left(world, member) {
+        // It finds out by itself unless all whom it knows are gone, too.
+        if world.has_left(member) {
             world.retire(member);
             continue;
         }
@@ -190,7 +185,7 @@ async fn agree(world: &Arc<World>) {
         Ok(right) => right,
         Err(error) => return tower.check(false, "the ledger can be read", || error),
     };
-    for member in world.ready().into_iter().filter(|member| !has_left(world, *member)) {
+    for member in world.ready().into_iter().filter(|member| !world.has_left(*member)) {
         let asked = world.ask(member, |store: Store| async move {
             store.read_index().await?;
             store.hash_kv(0).await

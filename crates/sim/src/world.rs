@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
-use tricorn_store::{Bootstrap, Host, InitialMember, PeerListen, Storage, Store, StoreConfig};
+use tricorn_store::{Bootstrap, End, Host, InitialMember, PeerListen, Storage, Store, StoreConfig};
 
 /// How long a client waits for a member that says nothing.
 const PATIENCE: Duration = Duration::from_secs(9);
@@ -236,6 +236,7 @@ impl World {
         }
         match started {
             Ok(Ok(store)) => {
+                host.spawn(self.clone().let_go_when_removed(member, store.clone()));
                 let door = Door { handler: store.handler(), host };
                 if let Some(seat) = self.seats.lock().get_mut(member) {
                     seat.id = Some(store.member_id());
@@ -249,6 +250,22 @@ impl World {
                 Err(error.to_string())
             }
             Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Whether a member is no longer in the group. Nobody may have heard the answer to its removal, and one that was interrupted is finished later.
+    #[must_use]
+    pub fn has_left(&self, member: usize) -> bool {
+        let Some(id) = self.id(member) else { return false };
+        self.tower.ledger.lock().memberships.last().is_some_and(|(_, now)| now.members.iter().all(|member| member.id != id))
+    }
+
+    /// A member that finds itself removed ends, and must be right.
+    async fn let_go_when_removed(self: Arc<Self>, member: usize, store: Store) {
+        if store.failure().await == End::Removed {
+            self.tower.trace.note(&format!("s{member} finds that it is removed"));
+            self.tower.check(self.has_left(member), "only who is removed ends for it", || format!("s{member} is in the group"));
+            self.retire(member);
         }
     }
 

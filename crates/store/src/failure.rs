@@ -3,31 +3,47 @@
 use std::fmt::Display;
 use tokio::sync::watch;
 
+/// Why a member has ended though nobody stopped it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum End {
+    /// The group has gone on without it, for good. In etcd's words.
+    #[error("the member has been permanently removed from the cluster")]
+    Removed,
+    /// It could not write or read what it holds; this is what was said. It may be started again, from what is really there.
+    #[error("{0}")]
+    Broken(String),
+}
+
 /// The first reason that was given, if any was; clones are the same.
 #[derive(Clone, Default)]
-pub(crate) struct Failure(watch::Sender<Option<String>>);
+pub(crate) struct Failure(watch::Sender<Option<End>>);
 
 impl Failure {
-    /// Gives a reason. What follows from the first is of no interest.
+    /// Says what is broken.
     pub fn note(&self, reason: &impl Display) {
-        let first = self.0.send_if_modified(|noted| {
-            let first = noted.is_none();
-            noted.get_or_insert_with(|| reason.to_string());
-            first
-        });
-        if first {
-            tracing::error!(%reason, "this member takes part no more");
-        }
+        self.end(End::Broken(reason.to_string()));
     }
 
-    pub fn reason(&self) -> Option<String> {
+    /// Gives a reason. What follows from the first is of no interest.
+    pub fn end(&self, reason: End) {
+        self.0.send_if_modified(|noted| {
+            let first = noted.is_none();
+            if first {
+                tracing::error!(%reason, "this member takes part no more");
+                *noted = Some(reason);
+            }
+            first
+        });
+    }
+
+    pub fn reason(&self) -> Option<End> {
         self.0.borrow().clone()
     }
 
     /// Waits for the reason.
-    pub async fn noted(&self) -> String {
+    pub async fn noted(&self) -> End {
         // The sender is this one's own, so waiting cannot fail.
         let _noted = self.0.subscribe().wait_for(Option::is_some).await.is_ok();
-        self.reason().unwrap_or_default()
+        self.reason().unwrap_or_else(|| End::Broken(String::new()))
     }
 }

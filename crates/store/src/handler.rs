@@ -191,6 +191,7 @@ impl Handler {
             cluster_id: self.node.cluster_id,
             membership: Some(members_to_wire(membership.membership())),
             leader: self.node.leadership.borrow().leader.unwrap_or(0),
+            committed: self.node.has_applied(&membership),
         }
     }
 }

@@ -109,6 +109,11 @@ impl Links {
         }
     }
 
+    /// A link for a question or two, to a member that is known by hearsay only.
+    pub fn once(&self, id: u64, urls: &[String]) -> Arc<dyn Link> {
+        self.transport.link(Some(id), urls, Lane::Control)
+    }
+
     pub fn get(&self, id: u64, lane: Lane) -> LinkResult<Arc<dyn Link>> {
         let mut known = self.known.lock();
         let there =

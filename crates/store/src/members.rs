@@ -95,6 +95,11 @@ impl Node {
         self.raft.server_metrics().borrow_watched().membership_config.clone()
     }
 
+    /// Whether the entry that says so is applied here: one that is only in the log may still be taken back.
+    pub fn has_applied(&self, members: &StoredMembers) -> bool {
+        members.log_id().is_some_and(|id| id.index <= self.state.applied.borrow().index)
+    }
+
     /// Has the leader change the group. Every change says by itself what the group should be, so asking again is safe.
     pub async fn change(&self, change: Change) -> Result<()> {
         let deadline = self.deadline();
@@ -207,8 +212,7 @@ impl Node {
         let Ok(_turn) = self.changing.try_lock() else { return Ok(()) };
         let members = self.membership();
         let [_, .., new] = members.membership().get_joint_config().as_slice() else { return Ok(()) };
-        let applied = self.state.applied.borrow().index;
-        if members.log_id().is_none_or(|id| id.index > applied) {
+        if !self.has_applied(&members) {
             return Ok(());
         }
         if !new.contains(&self.id) {

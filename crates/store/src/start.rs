@@ -21,7 +21,7 @@ use crate::state::State;
 use crate::store::Store;
 use crate::tokens::Tokens;
 use crate::types::Member;
-use crate::{compactor, corruption, force, host, leases, members, proposer, reads, succession, trim};
+use crate::{compactor, corruption, force, host, leases, members, proposer, reads, removal, succession, trim};
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
 use sha2::{Digest, Sha256};
@@ -351,5 +351,6 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         }
     }
     tasks.push(host::spawn(members::drive(node.clone(), mine)));
+    tasks.push(host::spawn(removal::drive(node.clone())));
     Ok(Store::new(node, handler, tasks, workers))
 }

@@ -4,6 +4,7 @@ use crate::auth::Credential;
 use crate::config::StoreConfig;
 use crate::counters::Counters;
 use crate::error::{Error, Result};
+use crate::failure::End;
 use crate::handler::Handler;
 use crate::host;
 use crate::identity;
@@ -99,9 +100,9 @@ impl Store {
         Box::pin(start::start_on(config, transport))
     }
 
-    /// Returns, with the reason, once this member can do no more: its disk could not be written, and what is on it is known only to who
-    /// reads it anew. It answers nothing but errors then, and should be ended and started again.
-    pub async fn failure(&self) -> String {
+    /// Returns, with the reason, once this member can do no more: it has been removed; or its disk could not be written, and what is on it
+    /// is known only to who reads it anew. It answers nothing but errors then, and should be ended.
+    pub async fn failure(&self) -> End {
         self.node().failure.noted().await
     }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 enum Change {
     /// One more comes; then one goes, perhaps the leader.
     Add,
-    /// One is removed while it runs, and does not know; then it comes back, empty, as another member.
+    /// One is removed while it runs, and has to find that out; then it comes back, empty, as another member.
     Remove,
     /// One is lost with its data; it is removed, and another host takes its place, or its own one if there is no other.
     Replace,

@@ -71,3 +71,17 @@ async fn a_lost_member_is_replaced_by_another_which_then_moves() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_member_that_has_itself_removed_answers_and_ends() {
+    let mut group = Members::start().await;
+    for member in 0..3 {
+        group.healthy(member).await;
+    }
+    let listed = group.etcdctl(0, &["member", "list"]).await.ok();
+    let id = listed.lines().find(|line| line.contains(", m2, ")).and_then(|line| line.split(',').next()).unwrap();
+    group.etcdctl(2, &["member", "remove", id]).await.ok();
+    let (status, log) = group.ended(2).await;
+    assert!(status.success() && log.contains("the member has been permanently removed from the cluster"), "{status}: {log}");
+    group.etcdctl(0, &["put", "/after", "x"]).await.ok();
+}

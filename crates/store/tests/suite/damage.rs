@@ -123,7 +123,7 @@ async fn serves(dir: &Path, what: &str) -> usize {
     }
     if right < KEYS {
         // A member that finds damage says so to whoever runs it.
-        let reason = within(store.failure()).await;
+        let reason = within(store.failure()).await.to_string();
         assert!(reason.len() > 20, "{what}: {reason}");
     }
     // It may have failed already.
@@ -190,7 +190,7 @@ async fn a_corrupt_block_is_named_and_its_member_is_made_anew_from_its_peers() {
         Err(error) => error.to_string(),
         Ok(store) => {
             assert!(within(store.hash_kv(0)).await.is_err());
-            let reason = within(store.failure()).await;
+            let reason = within(store.failure()).await.to_string();
             let _failed = within(store.shutdown()).await;
             reason
         }

@@ -23,7 +23,7 @@ async fn a_leader_whose_disk_fails_says_so_and_comes_back_to_everything() {
         let next = format!("k{written}");
         until("somebody else leads", async || within(group.store(other).put(put(&next, "v"), None)).await.is_ok()).await;
         written += 1;
-        let (said, named) = (within(group.store(leader).failure()).await, io::Error::from(error).to_string());
+        let (said, named) = (within(group.store(leader).failure()).await.to_string(), io::Error::from(error).to_string());
         assert!(said.contains(&named), "{said}");
         let errors = group.store(leader).status().errors;
         assert!(errors.iter().any(|told| told.contains(&named)), "{errors:?}");
@@ -46,7 +46,7 @@ async fn a_write_that_nobody_waits_for_does_not_fail_in_silence() {
     group.seats[leader].hands.log.set(Some(Trouble::FailsUnsynced));
     // What is committed is noted a little later, and no entry follows. An earlier note may fail first, and the put with it.
     let _either = within(store.put(put("k", "v"), None)).await;
-    let said = within(store.failure()).await;
+    let said = within(store.failure()).await.to_string();
     assert!(said.starts_with("write the log: "), "{said}");
     assert!(within(store.range(get("k"))).await.is_err());
     group.kill(leader);

@@ -2,9 +2,10 @@
 
 use crate::group::disk::Trouble;
 use crate::group::{Group, calm, put, until, value, within};
+use futures::FutureExt;
 use std::net::TcpListener;
 use std::time::Duration;
-use tricorn_store::{Error, Store, Timing};
+use tricorn_store::{End, Error, Store, Timing};
 
 /// So many heartbeats, ten a second, take longer than it does to notice that somebody does not answer.
 const NOTICED: u64 = 40;
@@ -98,6 +99,32 @@ async fn a_member_is_found_where_it_has_moved_to() {
     // It is heard there, too: without it there would be no quorum now.
     group.kill(other);
     until("two of three go on", async || within(group.store(moves).put(put("k", "w"), None)).await.is_ok()).await;
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_is_removed_ends_also_when_it_was_away_and_knows_no_leader() {
+    let mut group = Group::of_three(false, calm()).await;
+    let leader = group.leader().await;
+    let (away, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let [away_id, leader_id] = [away, leader].map(|n| group.store(n).member_id());
+    group.stop(away).await;
+    remove(group.store(other), away_id).await;
+    let fresh = group.join(other).await;
+
+    // The leader has itself removed, and one leads of whom the member that is away has never heard.
+    remove(group.store(leader), leader_id).await;
+    assert_eq!(within(group.store(leader).failure()).await, End::Removed);
+    group.stop(leader).await;
+    let fresh_id = group.store(fresh).member_id();
+    until("the new one leads", async || within(group.store(other).move_leader(fresh_id)).await.is_ok() || group.leader().await == fresh)
+        .await;
+    group.revive(away).await;
+    assert_eq!(within(group.store(away).failure()).await, End::Removed);
+    for stays in [other, fresh] {
+        within(group.store(stays).put(put("k", "v"), None)).await.unwrap();
+        assert_eq!(group.store(stays).failure().now_or_never(), None);
+    }
     group.shutdown().await;
 }
 

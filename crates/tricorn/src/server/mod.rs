@@ -23,7 +23,7 @@ use tricorn_etcd_api::{EtcdApi, EtcdApiConfig};
 use tricorn_meta::ServiceAddresses;
 use tricorn_pki::{ClientAuth, Role, client_config, server_config};
 use tricorn_registry::Registry;
-use tricorn_store::{AutoCompaction, Bootstrap, PeerListen, PeerTls, RocksOptions, Storage, Store, StoreConfig};
+use tricorn_store::{AutoCompaction, Bootstrap, End, PeerListen, PeerTls, RocksOptions, Storage, Store, StoreConfig};
 
 use crate::https::{check_directory, join, read_token};
 use crate::lock;
@@ -273,12 +273,16 @@ async fn open_store(config: &Config, trust: &Trust, certificates: &Certificates,
 }
 
 /// Ends with the store in `data_dir`. When nobody asked for the end, the store itself is the reason: its disk failed, and it may be tried
-/// again, from what is really there.
+/// again, from what is really there; or it was removed, which is no error, so that whoever restarts what fails leaves it alone.
 pub async fn close_store(store: &Store, data_dir: &Path, stop: &CancellationToken) -> Result<()> {
     let failed = if stop.is_cancelled() { None } else { Some(store.failure().await) };
     let closed = store.shutdown().await;
     match failed {
-        Some(reason) => bail!(
+        Some(End::Removed) => {
+            tracing::warn!(data_dir = %data_dir.display(), "data-dir used by this member must be removed before it joins again");
+            closed.context("close the store")
+        }
+        Some(End::Broken(reason)) => bail!(
             "{} could not be written or read: {reason}: if the disk is full or broken, see to it and start again; if data is damaged, remove \
              this member, empty the directory and let it join again",
             data_dir.display()
