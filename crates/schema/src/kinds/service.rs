@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tricorn_meta::json::{get, list, set, text};
 use tricorn_meta::{FieldError, names};
 
-use super::addresses::{cidr, ip, not_special};
+use super::addresses::{cidr, forgive, ip, not_special};
 use super::check::{At, Errors};
 use super::metadata;
 
@@ -297,10 +297,11 @@ pub(super) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
     let (now, then) = (at.get("spec"), before.get("spec"));
     let kind = |spec: &At<'_>, name: &str| spec.get("type").text() == name;
     let free = kind(&now, "ExternalName") || kind(&then, "ExternalName") || (headless(&now) && headless(&then));
-    // Addresses that make no sense are refused for that alone.
+    // Addresses that make no sense are refused for that alone, unless that is forgiven.
     let makes_sense = |spec: &At<'_>| {
         let mut found = Errors::new();
         addresses(spec, &mut found);
+        forgive(&mut found, before.value);
         found.is_empty()
     };
     if !free && (makes_sense(&now) || !makes_sense(&then)) {

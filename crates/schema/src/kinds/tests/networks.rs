@@ -90,6 +90,11 @@ fn services_keep_what_they_were_given() {
             (spec(two.clone()), spec(json!({"clusterIPs": ["10.0.0.1"], "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack"})), ""),
             (spec(two.clone()), spec(json!({"clusterIPs": ["10.0.0.1"], "ipFamilies": ["IPv4"]})), "spec.ipFamilyPolicy: Invalid value: \"RequireDualStack\": must be set to 'SingleStack' when releasing the secondary clusterIP"),
             (spec(two), spec(json!({"clusterIP": "10.0.0.2", "clusterIPs": ["10.0.0.2", "fd00::1"]})), "spec.clusterIPs[0]: Invalid value: [\"10.0.0.2\",\"fd00::1\"]: may not change once set"),
+            (
+                json!({"metadata": {"annotations": {"a": "10.0.0.02"}}, "spec": {"clusterIP": "10.0.0.1"}}),
+                spec(json!({"clusterIP": "10.0.0.02", "clusterIPs": ["10.0.0.02"]})),
+                "spec.clusterIPs[0]: Invalid value: [\"10.0.0.02\"]: may not change once set",
+            ),
             (spec(json!({"type": "LoadBalancer", "loadBalancerClass": "a"})), spec(json!({"loadBalancerClass": "b"})), "spec.loadBalancerClass: Invalid value: \"b\": may not change once set"),
         ],
     );
