@@ -27,7 +27,7 @@ impl Server {
         // Those that were chosen first, so that no random one takes them.
         self.take_chosen_ports(write, new, mine, held).await?;
         if wants::needs_ports(new) {
-            self.fill_in_ports(write, new, held).await?;
+            self.fill_in_ports(write, old.is_none(), new, held).await?;
         }
         if wants::needs_health_port(new) && new["spec"]["healthCheckNodePort"].as_i64().unwrap_or(0) == 0 {
             new["spec"]["healthCheckNodePort"] = json!(self.random_port(write, new, held).await?);
@@ -52,7 +52,7 @@ impl Server {
         Ok(())
     }
 
-    async fn fill_in_ports(&self, write: Write<'_>, new: &mut Value, held: &mut Held) -> Result<(), Status> {
+    async fn fill_in_ports(&self, write: Write<'_>, is_new: bool, new: &mut Value, held: &mut Held) -> Result<(), Status> {
         let count = new["spec"]["ports"].as_array().map_or(0, Vec::len);
         let mut by_port: Vec<(i64, i64)> = Vec::new();
         for index in 0..count {
@@ -62,8 +62,8 @@ impl Server {
                 by_port.push((number, current));
                 continue;
             }
-            // The same port over TCP and UDP has the same node port.
-            let shared = by_port.iter().find(|(other, _)| *other == number).map(|(_, node_port)| *node_port);
+            // The same port over TCP and UDP has the same node port in a new Service. A change gives each its own, as upstream does.
+            let shared = by_port.iter().find(|(other, _)| is_new && *other == number).map(|(_, node_port)| *node_port);
             let node_port = match shared {
                 Some(node_port) => node_port,
                 None => self.random_port(write, new, held).await?,

@@ -83,13 +83,12 @@ pub(super) fn carry_over(old: Option<&Value>, new: &mut Value) {
     }
     drop_outlived(old, new);
     if needs_ports(new) && needs_ports(old) {
-        let (before, mut taken) = (list(old, "spec.ports"), used_ports(new));
+        let (before, taken) = (list(old, "spec.ports"), used_ports(new));
         for port in ports_of(new).filter(|port| port["nodePort"].as_i64().unwrap_or(0) == 0) {
             // A port is known by its name: its number may be what changes.
             let same = before.iter().find(|other| text(other, "name") == text(port, "name"));
             if let Some(number) = same.and_then(|other| other["nodePort"].as_i64()).filter(|number| !taken.contains(number)) {
                 port["nodePort"] = number.into();
-                taken.push(number);
             }
         }
     }
