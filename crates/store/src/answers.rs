@@ -7,6 +7,7 @@
 
 use crate::types::{LogId, Types};
 use futures::{Stream, StreamExt};
+use openraft::EntryPayload;
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use parking_lot::Mutex;
@@ -20,10 +21,13 @@ use tokio::time::{Instant, Sleep};
 type Request = AppendEntriesRequest<Types>;
 type Answer = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
-/// Entries that follow each other this closely are likely to be followed by more.
+/// Entries that follow each other this closely, beyond what a commit waits for them, are likely to be followed by more.
 const BUSY: Duration = Duration::from_millis(10);
-/// How long a message that tells of a commit and nothing else waits for entries to go with, in busy times.
+/// How long a message that tells of a commit and nothing else waits for entries to go with, in busy times, for each command of the last entry. Many
+/// writers take longer to come back than one; and one who writes only when it has seen its last write at another member is not held up for long.
 const HELD: Duration = Duration::from_millis(1);
+/// Commands beyond so many make it wait no longer.
+const MOST_COUNTED: u32 = 8;
 
 /// A request that openraft has made.
 struct Asked {
@@ -68,21 +72,23 @@ impl Ledger {
 #[derive(Default)]
 struct Traffic {
     last: Option<Instant>,
-    busy: bool,
+    /// In busy times, how long a commit may wait for the next entries.
+    patience: Option<Duration>,
 }
 
 impl Traffic {
     /// Notes that a request goes out.
     fn passed(&mut self, request: &Request) {
-        if !request.entries.is_empty() {
-            let now = Instant::now();
-            self.busy = self.last.replace(now).is_some_and(|before| now - before < BUSY);
-        }
+        let Some(entry) = request.entries.last() else { return };
+        let commands = if let EntryPayload::Normal(proposal) = &entry.payload { proposal.commands } else { 0 };
+        let patience = HELD * u32::try_from(commands).unwrap_or(u32::MAX).clamp(1, MOST_COUNTED);
+        let now = Instant::now();
+        self.patience = self.last.replace(now).is_some_and(|before| now - before < BUSY + patience).then_some(patience);
     }
 
-    /// Whether this says nothing but that all which was sent is committed, and more is likely to follow at once.
-    fn can_wait(&self, request: &Request) -> bool {
-        self.busy && request.entries.is_empty() && request.leader_commit == request.prev_log_id
+    /// How long this can wait, if it says nothing but that all which was sent is committed, and more is likely to follow soon.
+    fn can_wait(&self, request: &Request) -> Option<Duration> {
+        self.patience.filter(|_| request.entries.is_empty() && request.leader_commit == request.prev_log_id)
     }
 }
 
@@ -131,14 +137,14 @@ impl<S: Stream<Item = Request> + Unpin> Stream for Requests<S> {
         // openraft notes a request when it gives it away, so both happen under the lock.
         while let Poll::Ready(next) = requests.poll_next_unpin(context) {
             let Some(request) = next else { return Poll::Ready(None) };
-            let waits = traffic.can_wait(&request);
-            ledger.asked(&request, !waits);
-            if !waits {
+            let patience = traffic.can_wait(&request);
+            ledger.asked(&request, patience.is_none());
+            let Some(patience) = patience else {
                 traffic.passed(&request);
                 *held = None;
                 return Poll::Ready(Some(request));
-            }
-            *held = Some((request, Box::pin(tokio::time::sleep(HELD))));
+            };
+            *held = Some((request, Box::pin(tokio::time::sleep(patience))));
         }
         let Some((_, rested)) = held else { return Poll::Pending };
         ready!(rested.as_mut().poll(context));
@@ -181,7 +187,6 @@ impl<S> Drop for Answers<S> {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
-    use openraft::EntryPayload;
     use openraft::raft::StreamAppendError;
     use std::time::Duration;
     use tokio::sync::mpsc;
@@ -266,6 +271,24 @@ mod tests {
         tokio::task::yield_now().await;
         drop((ask, answers));
         assert!(tokio::time::timeout(Duration::from_secs(1), rest).await.unwrap().unwrap().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_waits_the_longer_the_more_have_written() {
+        for (commands, apart, waits) in [(0, 5, 1), (1, 5, 1), (1, 15, 0), (3, 5, 3), (8, 15, 8), (500, 5, 8), (500, 20, 0)] {
+            let Conversation { ask, mut requests, .. } = conversation();
+            for index in [1, 2] {
+                tokio::time::sleep(Duration::from_millis(apart)).await;
+                let mut request = request(index - 1, &[index]);
+                request.entries[0].payload = EntryPayload::Normal(crate::types::Proposal { bytes: bytes::Bytes::new(), commands });
+                ask.send(request).unwrap();
+                assert!(requests.next().await.is_some());
+            }
+            ask.send(AppendEntriesRequest { leader_commit: Some(id(2)), ..request(2, &[]) }).unwrap();
+            let begun = Instant::now();
+            assert!(requests.next().await.is_some());
+            assert_eq!(begun.elapsed().as_millis(), waits, "{commands} commands, {apart} ms apart");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -54,7 +54,7 @@ struct Inner {
 
 fn weight(entry: &EntryOf) -> usize {
     match &entry.payload {
-        openraft::EntryPayload::Normal(proposal) => proposal.0.len() + 64,
+        openraft::EntryPayload::Normal(proposal) => proposal.bytes.len() + 64,
         _ => 512,
     }
 }

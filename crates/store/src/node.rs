@@ -169,11 +169,11 @@ impl Node {
     }
 
     /// Appends to this member's log, if it leads, and waits for the answer.
-    pub async fn propose_here(&self, bytes: Bytes, deadline: Instant) -> Result<Attempt<Reply>> {
+    pub async fn propose_here(&self, proposal: Proposal, deadline: Instant) -> Result<Attempt<Reply>> {
         let written = tokio::select! {
             biased;
             () = self.stop.cancelled() => return Err(Error::Stopped),
-            written = tokio::time::timeout_at(deadline, self.raft.client_write(Proposal(bytes))) => written,
+            written = tokio::time::timeout_at(deadline, self.raft.client_write(proposal)) => written,
         };
         match written {
             Err(_) => Err(Error::Timeout),

@@ -83,6 +83,8 @@ fn raft_config(config: &StoreConfig) -> Result<Config> {
     let raft = Config {
         cluster_name: "tricorn".into(),
         heartbeat_interval: millis(timing.heartbeat),
+        // Who has just answered to entries needs none.
+        heartbeat_min_interval: Some(millis(timing.heartbeat / 4)),
         election_timeout_min: millis(timing.election.0),
         election_timeout_max: millis(timing.election.1),
         install_snapshot_timeout: 600_000,

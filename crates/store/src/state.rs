@@ -425,8 +425,8 @@ impl Applier {
         at: LogId,
         effects: &mut Effects,
     ) -> io::Result<tricorn_mvcc::Result<Reply>> {
-        add(&self.state.counters.applied_bytes, proposal.0.len() as u64);
-        let command = decode_command(proposal.0)?;
+        add(&self.state.counters.applied_bytes, proposal.bytes.len() as u64);
+        let command = decode_command(proposal.bytes)?;
         let group = match command.op {
             Some(Op::Group(group)) => group,
             _ => return self.run_one(pending, &command, at, effects),

@@ -44,13 +44,20 @@ pub struct Member {
     pub promote: bool,
 }
 
-/// An encoded [`peer::Command`], or a group of them: encoded once by its proposer, kept and sent as it is.
+/// What an entry of the log asks for.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Proposal(pub Bytes);
+pub(crate) struct Proposal {
+    /// An encoded [`peer::Command`], or a group of them: encoded once by its proposer, kept and sent as it is.
+    pub bytes: Bytes,
+    /// How many commands that is, where this member has put them together; else 0. It is neither stored nor sent, and serves only to guess how
+    /// busy the store is.
+    #[serde(skip)]
+    pub commands: usize,
+}
 
 impl fmt::Debug for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "command of {} bytes", self.0.len())
+        write!(f, "command of {} bytes", self.bytes.len())
     }
 }
 
@@ -144,7 +151,7 @@ pub(crate) fn members_from_wire(wire: peer::Membership) -> io::Result<Members> {
 pub(crate) fn entry_to_wire(entry: &EntryOf) -> peer::Entry {
     let payload = match &entry.payload {
         EntryPayload::Blank => None,
-        EntryPayload::Normal(proposal) => Some(peer::entry::Payload::Command(proposal.0.clone())),
+        EntryPayload::Normal(proposal) => Some(peer::entry::Payload::Command(proposal.bytes.clone())),
         EntryPayload::Membership(members) => Some(peer::entry::Payload::Membership(members_to_wire(members))),
     };
     peer::Entry { id: Some(to_wire(entry.log_id)), payload }
@@ -154,7 +161,7 @@ pub(crate) fn entry_from_wire(entry: peer::Entry) -> io::Result<EntryOf> {
     let id = entry.id.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "log entry without an id"))?;
     let payload = match entry.payload {
         None => EntryPayload::Blank,
-        Some(peer::entry::Payload::Command(bytes)) => EntryPayload::Normal(Proposal(bytes)),
+        Some(peer::entry::Payload::Command(bytes)) => EntryPayload::Normal(Proposal { bytes, commands: 0 }),
         Some(peer::entry::Payload::Membership(members)) => EntryPayload::Membership(members_from_wire(members)?),
     };
     Ok(EntryOf { log_id: from_wire(id), payload })
