@@ -38,6 +38,8 @@ const MAX_STREAMS: u32 = 1000;
 /// All headers of a request together.
 const MAX_HEADER_BYTES: u32 = 1 << 20;
 const HTTP1_BUFFER_BYTES: usize = 1 << 20;
+/// What is encrypted before it is handed to the socket. rustls' own 64 KiB become a few bytes more than the kernel puts into one packet.
+const TLS_BUFFER_BYTES: usize = 256 << 10;
 /// An HTTP/2 peer that says nothing for so long is asked whether it is there.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_DEADLINE: Duration = Duration::from_secs(15);
@@ -138,7 +140,8 @@ async fn connection(
 ) {
     let _ = stream.set_nodelay(true);
     keep_alive(&stream);
-    let stream = match tokio::time::timeout(HANDSHAKE_DEADLINE, tls.accept(stream)).await {
+    let handshake = tls.accept_with(stream, |session| session.set_buffer_limit(Some(TLS_BUFFER_BYTES)));
+    let stream = match tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
             tracing::debug!(%peer, %error, "TLS handshake failed");
