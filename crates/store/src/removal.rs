@@ -8,6 +8,8 @@ use crate::failure::End;
 use crate::link::{Lane, Link};
 use crate::node::Node;
 use crate::ticks::Ticks;
+use futures::future::join_all;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tricorn_proto::peer::{GroupReply, Member, ReadIndexRequest};
@@ -19,30 +21,33 @@ const PERIOD: Duration = Duration::from_secs(1);
 pub(crate) async fn drive(node: Arc<Node>) {
     let mut ticks = Ticks::every(PERIOD, &node.stop);
     while ticks.next().await {
-        if node.leadership.borrow().leader.is_some() {
-            continue;
-        }
-        let members = node.membership();
-        let others = members.nodes().filter(|(id, _)| **id != node.id).map(|(id, _)| is_removed_says(&node, *id));
-        let said = node.stop.run_until_cancelled(futures::future::join_all(others)).await;
-        if said.is_some_and(|said| said.contains(&Some(true))) {
+        let has_leader = node.leadership.borrow().leader.is_some();
+        if !has_leader && node.stop.run_until_cancelled(is_removed(&node)).await == Some(true) {
             return node.failure.end(End::Removed);
         }
     }
 }
 
-/// Asks one other member, and if that one does not know this one, its leader. None when somebody did not answer.
-async fn is_removed_says(node: &Node, other: u64) -> Option<bool> {
+/// Asks the other members, and then the leaders of those that do not know this one.
+async fn is_removed(node: &Node) -> bool {
+    let members = node.membership();
+    let others = members.nodes().filter(|(id, _)| **id != node.id).map(|(id, _)| leader_of_stranger(node, *id));
+    let leaders: BTreeMap<u64, Member> = join_all(others).await.into_iter().flatten().map(|leader| (leader.id, leader)).collect();
+    join_all(leaders.values().map(|leader| has_removed(node, leader))).await.contains(&true)
+}
+
+/// The leader of another member, if that member answers and does not know this one.
+async fn leader_of_stranger(node: &Node, other: u64) -> Option<Member> {
     let hearsay = group(node, node.links.get(other, Lane::Control).ok()?.as_ref()).await?;
-    if find(&hearsay, node.id).is_some() {
-        return Some(false);
-    }
+    find(&hearsay, hearsay.leader).filter(|_| find(&hearsay, node.id).is_none()).cloned()
+}
+
+/// Whether one who is said to lead does, and has a committed membership without this member.
+async fn has_removed(node: &Node, leader: &Member) -> bool {
     // It may have joined since this member last heard anything.
-    let leader = find(&hearsay, hearsay.leader)?;
     let link = node.links.once(leader.id, &leader.peer_urls);
-    let leads = link.read_index(ReadIndexRequest::default(), node.election_timeout * 2).await.ok()?.failure.is_none();
-    let now = group(node, link.as_ref()).await?;
-    Some(leads && now.committed && find(&now, node.id).is_none())
+    let leads = link.read_index(ReadIndexRequest::default(), node.election_timeout * 2).await.is_ok_and(|reply| reply.failure.is_none());
+    leads && group(node, link.as_ref()).await.is_some_and(|now| now.committed && find(&now, node.id).is_none())
 }
 
 async fn group(node: &Node, link: &dyn Link) -> Option<GroupReply> {
