@@ -1,6 +1,7 @@
 //! The room a store may take: the quota, its alarm and its cure, and what goes by itself.
 
-use crate::group::{Group, get, put, until, value, within};
+use crate::group::disk::Trouble;
+use crate::group::{Group, calm, get, put, until, value, within};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -148,4 +149,29 @@ async fn the_log_is_kept_short_in_bytes() {
     until("most of the log has gone", async || log.size() < 2 * KEPT).await;
     assert!(log.size() >= KEPT, "{} bytes are left", log.size());
     store.shutdown().await.unwrap();
+}
+
+/// Else it would be sent the state, and under enough writes again and again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_keeps_its_log_for_a_member_that_answers_and_is_behind() {
+    const VALUE: u64 = 10_000;
+    let group = Group::of_three(false, Timing { keep_bytes: 4 * VALUE, ..calm() }).await;
+    let leader = group.leader().await;
+    let (slow, quick) = ((leader + 1) % 3, (leader + 2) % 3);
+    let log = |seat: usize| group.seats[seat].memory.as_ref().unwrap().open("raft", Purpose::Log).unwrap();
+    let (leaders, others, mut written) = (log(leader), log(quick), 0);
+    let mut write = async || {
+        within(group.store(leader).put(put("k", &"v".repeat(usize::try_from(VALUE).unwrap())), None)).await.unwrap();
+        written += VALUE;
+        written
+    };
+
+    group.seats[slow].hands.log.set(Some(Trouble::Stuck));
+    until("a follower has let most of its log go", async || write().await > 3 * others.size()).await;
+    let all = write().await;
+    assert!(leaders.size() >= all - VALUE, "{} of {all} bytes are left", leaders.size());
+
+    group.seats[slow].hands.let_go();
+    until("the leader has let go what it kept", async || write().await > leaders.size() + all).await;
+    group.shutdown().await;
 }
