@@ -101,7 +101,15 @@ async fn in_turns<S>(sides: [&S; 2], rounds: usize, measure: impl AsyncFn(&S) ->
             loads.iter_mut().zip(measured).for_each(|(runs, run)| runs[side].push(run));
         }
     }
-    Ok(loads.iter().map(|[ours, peer]| Pair { ours: median(ours), peer: median(peer) }).collect())
+    Ok(loads.iter().map(|[ours, peer]| Pair { ours: summary(ours, peer), peer: summary(peer, ours) }).collect())
+}
+
+/// The medians of one side's runs. That of the CPU is of the rounds in which neither side had errors, if there are any: a server that drops watches
+/// has worked for events which never arrive, and would seem dearer than it is.
+fn summary(runs: &[Measurement], others: &[Measurement]) -> Measurement {
+    let whole: Vec<_> = runs.iter().zip(others).filter(|(run, other)| run.errors + other.errors == 0).map(|(run, _)| run.clone()).collect();
+    let all = median(runs);
+    Measurement { cpu_us_per_operation: median(&whole).cpu_us_per_operation.or(all.cpu_us_per_operation), ..all }
 }
 
 /// The median of each number by itself.
@@ -148,5 +156,17 @@ mod tests {
         let found = median(&[run(9, 1.0), run(1, 2.0), run(5, 30.0)]);
         assert_eq!((found.p50_ms, found.cpu_us_per_operation, found.operations), (5.0, Some(2.0), 3));
         assert_eq!(found.rss_bytes, None);
+    }
+
+    #[test]
+    fn cpu_is_compared_in_the_rounds_that_both_sides_got_through() {
+        let run = |(cpu, errors)| Measurement { cpu_us_per_operation: Some(cpu), errors, ..Run::begin(&[]).end("watch", Tally::default()) };
+        let ours = [(1.0, 0), (2.0, 0), (3.0, 0)].map(run);
+        for (errors, expected) in [([0, 0, 0], (2.0, 20.0)), ([0, 5, 5], (1.0, 10.0)), ([5, 5, 5], (2.0, 20.0))] {
+            let peer = [(10.0, errors[0]), (20.0, errors[1]), (30.0, errors[2])].map(run);
+            let (ours, peer) = (summary(&ours, &peer), summary(&peer, &ours));
+            assert_eq!(ours.cpu_us_per_operation.zip(peer.cpu_us_per_operation), Some(expected));
+            assert_eq!((ours.errors, peer.errors), (0, errors.iter().sum()));
+        }
     }
 }
