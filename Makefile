@@ -26,9 +26,10 @@ status: ## Show the cluster of `make up`
 build: setup-build ## Build the release binary
 	$(CARGO) build --release --package tricorn
 
-dist: setup-build setup-dist ## Build the binary to install on servers: optimized as a whole and laid out by what runs, which takes long
-	$(CARGO) rustc --profile dist --package tricorn --bin tricorn -- -Clink-arg=-Wl,--emit-relocs
-	[ $(DIST) -nt $(TARGET)/dist/tricorn ] && [ $(DIST) -nt deploy/arrange ] || deploy/arrange $(TARGET)/dist/tricorn $(DIST)
+dist: $(DIST) ## Build the binary to install on servers: optimized as a whole, and by what servers run, which takes long
+
+$(DIST): $(shell find Cargo.toml Cargo.lock .cargo crates proto deploy/dist -type f) | setup-build setup-dist
+	deploy/dist $(TARGET) $@
 
 # The simulation wants the store with its planted bugs; beside it everything that stands on the store would be built a second time.
 test: setup-build setup-run setup-test ## Install what the tests need and run all of them
