@@ -22,9 +22,11 @@ const HALVES: u32 = 3;
 /// Groups that do not wait after waiting has been in vain, at most; and how their number grows each time that it is again.
 const HASTY: u32 = 256;
 const HASTIER: u32 = 4;
+/// Who asks after a pause of so many times the usual time between groups is hardly of those for whom waiting was in vain.
+const PAUSE: u32 = 8;
 /// Waiting is worth it where asks come so many times as often as they would anyway.
 const RUSH: f64 = 2.0;
-/// The share of trust that is left after the next wait, before what that was worth is added.
+/// The share of trust that is left after the next wait, before what that was worth is added; and that of the usual time after the next group.
 const REMEMBERED: f64 = 0.875;
 /// Trust below which waiting is given up, and above which it is forgotten that it ever was.
 const GIVEN_UP: f64 = -1.0;
@@ -38,6 +40,8 @@ pub(crate) type Asks = [usize; 2];
 pub(crate) struct Gathering {
     left: Instant,
     landed: Instant,
+    /// How long it takes from one group's answer to the next one's, the latest counting most.
+    usual: Duration,
     /// How long the next ask may take to come after another: half as long as the last group was under way.
     gap: Duration,
     /// When it sets off, if no other ask comes.
@@ -75,13 +79,14 @@ struct Wait {
 impl Gathering {
     /// Nothing has been asked yet.
     pub fn new(now: Instant) -> Self {
-        Self { left: now, landed: now, gap: Duration::ZERO, quiet: now, crowds: Default::default() }
+        Self { left: now, landed: now, usual: Duration::ZERO, gap: Duration::ZERO, quiet: now, crowds: Default::default() }
     }
 
     /// The last group has been answered, and these have come while it was under way.
     pub fn answered(&mut self, now: Instant, waiting: Asks) {
         let round = now - self.left;
         self.crowds.iter_mut().zip(waiting).for_each(|(crowd, waiting)| crowd.answered(round, waiting));
+        self.usual = self.usual.mul_f64(REMEMBERED) + (now - self.landed).mul_f64(1.0 - REMEMBERED);
         let round = round.min(LONGEST_ROUND);
         (self.landed, self.gap, self.quiet) = (now, round / 2, now + round);
     }
@@ -89,6 +94,10 @@ impl Gathering {
     /// Another ask has come.
     pub fn came(&mut self, now: Instant) {
         self.quiet = now + self.gap;
+        if now - self.landed > self.usual * PAUSE {
+            // The lesson stays: if they are the same after all, one try is enough.
+            self.crowds.iter_mut().for_each(|crowd| crowd.hasty = 0);
+        }
     }
 
     /// Until when these wait for more. None where there is nothing to wait for: they count as having set off now.
@@ -247,5 +256,20 @@ mod tests {
         play(&mut gathering, &mut now, 0, |tick| tick % 5 == 0);
         let (group, _) = play(&mut gathering, &mut now, 8, |_| false);
         assert!(group > 7.5, "{group}");
+    }
+
+    #[test]
+    fn after_a_pause_it_is_taken_up_at_once() {
+        for (pause, waits) in [(ROUND * PAUSE / 2, false), (ROUND * PAUSE * 2, true)] {
+            let mut now = Instant::now();
+            let mut gathering = Gathering::new(now);
+            play(&mut gathering, &mut now, 0, |tick| tick % 5 == 0);
+            gathering.crowds[0].hasty = HASTY;
+            now += pause;
+            gathering.came(now);
+            assert_eq!(gathering.holds(now, [8, 0]), None, "those before are not waited for");
+            answer(&mut gathering, &mut now, [0, 0]);
+            assert_eq!(gathering.holds(now, [1, 0]).is_some(), waits, "after {pause:?}");
+        }
     }
 }
