@@ -10,7 +10,8 @@ type Pair = (Box<str>, Box<str>);
 /// The labels of one object and the fields that it has been selected by, each read when it is first wanted.
 #[derive(Debug, Default)]
 pub(crate) struct Selected {
-    labels: OnceLock<Box<[Pair]>>,
+    /// Keys and values by turns, each behind a character whose number is its length. In one piece, since a list by labels waits for memory most of its time.
+    labels: OnceLock<Box<str>>,
     fields: Fields,
 }
 
@@ -33,9 +34,17 @@ impl Selected {
     pub fn label(&self, text: &[u8], key: &str) -> Option<&str> {
         let labels = self.labels.get_or_init(|| {
             let labels = serde_json::from_slice::<Labelled>(text).into_iter().flat_map(|object| object.metadata.labels);
-            labels.filter_map(|(key, value)| Some((key.into(), value.as_str()?.into()))).collect()
+            let length = |word: &str| char::from_u32(word.len().try_into().ok()?);
+            let written = |key: &str, value: &str| Some(format!("{}{key}{}{value}", length(key)?, length(value)?));
+            labels.filter_map(|(key, value)| written(&key, value.as_str()?)).collect()
         });
-        labels.iter().find(|(name, _)| **name == *key).map(|(_, value)| &**value)
+        let mut rest = &**labels;
+        loop {
+            let (name, value) = (word(&mut rest)?, word(&mut rest)?);
+            if name == key {
+                return Some(value);
+            }
+        }
     }
 
     /// One field, which `read` finds the first time.
@@ -49,4 +58,13 @@ impl Selected {
             fields = rest;
         }
     }
+}
+
+/// Takes the first word off.
+fn word<'a>(words: &mut &'a str) -> Option<&'a str> {
+    let mut chars = words.chars();
+    let length = chars.next()? as usize;
+    let (word, rest) = chars.as_str().split_at_checked(length)?;
+    *words = rest;
+    Some(word)
 }

@@ -4,6 +4,7 @@
 //! objects with the ring's changes taken back.
 
 use super::change::{Change, ChangeKind};
+use crate::keys::prefix_end;
 use crate::object::Object;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -172,15 +173,16 @@ impl State {
         Some(self.entries_from(position)?.map(|entry| &entry.change))
     }
 
-    /// The objects under `scope` from `start` on (both whole keys) as they were at `revision`, in key order; `None`: too long ago.
+    /// The objects under `scope`, which ends with a slash, from `start` on (both whole keys) as they were at `revision`, in key order; `None`: too long ago.
     pub(crate) fn snapshot<'a>(
         &'a self,
         scope: &'a str,
         start: &str,
         revision: i64,
     ) -> Option<Box<dyn Iterator<Item = &'a Arc<Object>> + 'a>> {
-        let from = Bound::Included(start.max(scope));
-        let present = self.objects.range::<str, _>((from, Bound::Unbounded)).take_while(move |(key, _)| key.starts_with(scope));
+        let end = prefix_end(scope.as_bytes());
+        let end = &*String::from_utf8_lossy(&end);
+        let present = self.objects.range::<str, _>((Bound::Included(start.max(scope).min(end)), Bound::Excluded(end)));
         if revision >= self.revision {
             return Some(Box::new(present.map(|(_, object)| object)));
         }
@@ -243,6 +245,17 @@ mod tests {
         assert_eq!(names(&state, 6), ["a@6", "b@5"]);
         assert_eq!(names(&state, 5), ["a@3", "b@5"]);
         assert!(state.snapshot("/registry/pods/", "", 4).is_none());
+    }
+
+    #[test]
+    fn a_snapshot_ends_with_its_scope_wherever_it_begins() {
+        let state = filled();
+        for (scope, start, count) in
+            [("ns/", "", 2), ("ns/", "ns/b", 1), ("ns/", "nt", 0), ("n/", "", 0), ("n/", "ns/a", 0), ("nt/", "", 0)]
+        {
+            let [scope, start] = [scope, start].map(|key| format!("/registry/pods/{key}"));
+            assert_eq!(state.snapshot(&scope, &start, 8).unwrap().count(), count, "{scope} from {start}");
+        }
     }
 
     #[test]
