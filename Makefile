@@ -28,7 +28,7 @@ build: setup-build ## Build the release binary
 
 dist: $(DIST) ## Build the binary to install on servers: optimized as a whole, and by what servers run, which takes long
 
-$(DIST): $(shell find Cargo.toml Cargo.lock .cargo crates proto deploy/dist -type f) | setup-build setup-dist
+$(DIST): $(shell find Cargo.toml Cargo.lock .cargo crates proto deploy/dist deploy/examples/web.yaml -type f) | setup-build setup-dist
 	deploy/dist $(TARGET) $@
 
 # The simulation wants the store with its planted bugs; beside it everything that stands on the store would be built a second time.
