@@ -11,6 +11,7 @@ use k8s_pb::apimachinery::pkg::apis::meta::v1 as meta;
 use prost::Message;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tricorn_proto::etcdserverpb::CompactionRequest;
 use tricorn_registry::Predicate;
@@ -220,6 +221,28 @@ async fn one_object_is_read_and_not_watched_by_its_own_path() {
     let world = World::start().await;
     let made = world.create(MAPS, &map("a", "1")).await;
     assert_eq!(world.get(&format!("{MAPS}/a?watch=true"), "").await, (200, made));
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ten_thousand_watchers_are_each_told_everything_once_and_in_order() {
+    let world = World::start().await;
+    let first = world.create(MAPS, &map("a", "1")).await;
+    let path = format!("{MAPS}?watch=true&resourceVersion={}", first["metadata"]["resourceVersion"].as_str().unwrap());
+    let mut open = Vec::new();
+    for _ in 0..10_000 {
+        open.push(Watched::begin(&world, &path, PROTOBUF).await);
+    }
+    let follow = |mut watched: Watched| async move { [watched.protobuf().await, watched.protobuf().await, watched.protobuf().await] };
+    let watchers: JoinSet<_> = open.into_iter().map(follow).collect();
+    world.create(MAPS, &map("b", "2")).await;
+    world.patch(&format!("{MAPS}/a"), &map("a", "3")).await;
+    world.delete(&format!("{MAPS}/b")).await;
+    let mut told = watchers.join_all().await;
+    told.dedup();
+    assert_eq!(told.len(), 1, "all are told the same");
+    let events = told[0].iter().map(|(kind, object)| json!([kind, protobuf::decode(object).unwrap()["data"]["k"]]));
+    assert_eq!(events.collect::<Value>(), json!([["ADDED", "2"], ["MODIFIED", "3"], ["DELETED", "2"]]));
     world.stop().await;
 }
 
