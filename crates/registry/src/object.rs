@@ -226,7 +226,7 @@ mod tests {
         let labels = json!({"long".repeat(79): "ü", "a": "b", "odd": 1, "empty": "", "z": "a"});
         let object = object(&format!(r#"{{"apiVersion":"v1","kind":"Pod","metadata":{{"labels":{labels}}},"spec":{{"nodeName":"n"}}}}"#));
         assert_eq!(["a", "empty", "z"].map(|key| object.label(key)), [Some("b"), Some(""), Some("a")]);
-        assert_eq!(["odd", "b", ""].map(|key| object.label(key)), [None; 3]);
+        assert_eq!(["odd", "none", "b", ""].map(|key| object.label(key)), [None; 4]);
         assert_eq!(object.field("spec.nodeName", |pod| pod["spec"]["nodeName"].as_str().unwrap().into()), "n");
         assert_eq!(object.field("status.phase", |_| String::new()), "");
         assert_eq!(object.field("spec.nodeName", |_| panic!("it has been read")), "n");
