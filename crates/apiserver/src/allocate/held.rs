@@ -42,6 +42,11 @@ impl Held {
         self.taken.push(allocation);
     }
 
+    /// All that this request has made, to be given back: no later attempt finds it.
+    pub(super) fn surrender(&mut self) -> Vec<Allocation> {
+        std::mem::take(&mut self.taken)
+    }
+
     /// Whether this request has made the allocation.
     pub(super) fn has(&self, allocation: &Allocation) -> bool {
         self.taken.contains(allocation)

@@ -12,16 +12,18 @@ use crate::pipeline::{Target, Write};
 use crate::server::Server;
 use crate::stamp;
 use held::Allocation;
+use rand::Rng;
 use ranges::candidates;
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::sync::Arc;
 use tricorn_meta::{FieldError, FieldPath, ServiceAddresses, Status};
 use tricorn_registry::{Beside, StoredResource};
 
 pub(crate) use held::Held;
 
-/// When others are faster, another random address or port is tried this often.
+/// When others are faster, another random address is tried this often.
 const ATTEMPTS: usize = 256;
 /// Names the Service that holds an allocation, beside its parentRef, so that a new Service of the same name does not inherit it.
 const OWNER: &str = "tricorn.dev/service-uid";
@@ -64,6 +66,16 @@ pub(crate) async fn repair(server: Arc<Server>) {
     tokio::join!(default_range::keep(server.clone()), release::repair(server));
 }
 
+/// Each of `numbers` once. The first `chosen` of them are for people who choose, and come last; both parts begin at a random place.
+fn by_chance(numbers: Range<u32>, chosen: u32) -> impl Iterator<Item = u32> {
+    let middle = numbers.start + chosen;
+    let parts = [middle..numbers.end, numbers.start..middle].into_iter().filter(|part| !part.is_empty());
+    parts.flat_map(|part| {
+        let begin = rand::rng().random_range(part.clone());
+        (begin..part.end).chain(part.start..begin)
+    })
+}
+
 fn is_service(target: Target<'_>) -> bool {
     target.endpoint.is("", "services")
 }
@@ -75,7 +87,12 @@ impl Server {
         if !is_service(write.target) || !write.target.subresource.is_empty() {
             return Ok(());
         }
-        held.begin(stamp::text(new, "uid"), old.map(|old| self.allocator.of(old)).unwrap_or_default());
+        let uid = stamp::text(new, "uid");
+        if held.owner() != uid {
+            // The last attempt was on an earlier Service of this name, whose uid is in what was made for it.
+            self.give_up(held).await;
+        }
+        held.begin(uid, old.map(|old| self.allocator.of(old)).unwrap_or_default());
         wants::carry_over(old, new);
         self.allocate_address(write, old, new, held).await?;
         self.allocate_ports(write, old, new, held).await
@@ -120,7 +137,7 @@ impl Server {
                 Err(refusal) => return Err(refusal),
             }
         }
-        Err(Status::internal("failed to allocate a serviceIP: range is full"))
+        Err(self.none_left("serviceIP", held).await)
     }
 
     async fn take_address(&self, write: Write<'_>, new: &Value, wanted: &str, held: &mut Held) -> Result<(), Status> {

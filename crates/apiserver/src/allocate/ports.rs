@@ -1,19 +1,18 @@
 //! Node ports.
 
-use super::{ATTEMPTS, Held, OWNER, wants};
+use super::{Held, OWNER, by_chance, wants};
 use crate::pipeline::Write;
 use crate::server::Server;
 use crate::stamp;
-use rand::Rng;
 use serde_json::{Value, json};
 use std::ops::RangeInclusive;
 use tricorn_meta::{FieldError, FieldPath, Status};
-use tricorn_registry::Beside;
+use tricorn_registry::{Beside, Version};
 
 /// The ports that nodes open for Services.
-const PORTS: RangeInclusive<i64> = 30000..=32767;
-/// Random ports come from here on; below are those that people choose.
-const FIRST_RANDOM: i64 = 30086;
+const PORTS: RangeInclusive<u32> = 30000..=32767;
+/// So many of the lowest are those that people choose: nobody gets them by chance while there are others.
+const CHOSEN: u32 = 86;
 
 impl Server {
     pub(super) async fn allocate_ports(
@@ -77,7 +76,7 @@ impl Server {
     async fn take_port(&self, write: Write<'_>, service: &Value, port: i64, path: &FieldPath, held: &mut Held) -> Result<(), Status> {
         let target = write.target;
         let invalid = |detail: &str| Status::invalid("", "Service", target.name, vec![FieldError::invalid(path, port, detail)]);
-        if !PORTS.contains(&port) {
+        if !u32::try_from(port).is_ok_and(|port| PORTS.contains(&port)) {
             return Err(invalid(&format!(
                 "provided port is not in the valid range. The range of valid ports is {}-{}",
                 PORTS.start(),
@@ -91,19 +90,28 @@ impl Server {
     }
 
     async fn random_port(&self, write: Write<'_>, service: &Value, held: &mut Held) -> Result<i64, Status> {
-        let used: Vec<String> = wants::used_ports(service).iter().map(i64::to_string).collect();
-        if let Some(spare) = held.spare(&self.allocator.ports, &used).and_then(|name| name.parse().ok()) {
+        let (ports, used) = (&self.allocator.ports, wants::used_ports(service));
+        let names: Vec<String> = used.iter().map(i64::to_string).collect();
+        if let Some(spare) = held.spare(ports, &names).and_then(|name| name.parse().ok()) {
             return Ok(spare);
         }
-        for _ in 0..ATTEMPTS {
-            let port = rand::rng().random_range(FIRST_RANDOM..=*PORTS.end());
-            match self.take_node_port(write, service, port, held).await {
-                Ok(()) => return Ok(port),
-                Err(refusal) if refusal.is_already_exists() => {}
-                Err(refusal) => return Err(refusal),
+        let taken = self.registry.cache(ports);
+        // What the Service has been given a moment ago is not yet in the cache; in a dry run it is nowhere.
+        let is_free = |port: &i64| !used.contains(port) && taken.get(&ports.key("", &port.to_string())).is_none();
+        for is_last_look in [false, true] {
+            if is_last_look {
+                // Ports that have been given back are to look free.
+                self.all(ports, Version::Latest).await?;
+            }
+            for port in by_chance(*PORTS.start()..*PORTS.end() + 1, CHOSEN).map(i64::from).filter(is_free) {
+                match self.take_node_port(write, service, port, held).await {
+                    Ok(()) => return Ok(port),
+                    Err(refusal) if refusal.is_already_exists() => {}
+                    Err(refusal) => return Err(refusal),
+                }
             }
         }
-        Err(Status::internal("failed to allocate a nodePort: range is full"))
+        Err(self.none_left("nodePort", held).await)
     }
 
     async fn take_node_port(&self, write: Write<'_>, service: &Value, port: i64, held: &mut Held) -> Result<(), Status> {

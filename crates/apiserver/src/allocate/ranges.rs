@@ -1,12 +1,10 @@
 //! Where addresses come from: the blocks of all ServiceCIDRs that are open.
 
-use super::Allocator;
+use super::{Allocator, by_chance};
 use crate::server::Server;
 use crate::stamp;
-use rand::Rng;
 use serde_json::Value;
 use std::net::Ipv4Addr;
-use std::ops::Range;
 use std::sync::Arc;
 use tricorn_meta::{ServiceAddresses, Status};
 use tricorn_registry::{Beside, Object, StoredResource, Version};
@@ -17,18 +15,12 @@ pub(super) const DEFAULT: &str = "kubernetes";
 const CHOSEN_MIN: u32 = 16;
 const CHOSEN_MAX: u32 = 256;
 
-/// All addresses of a block, in the order in which they are given to Services that choose none: each part from a random place on, and that of those who
-/// choose last.
+/// All addresses of a block, in the order in which they are given to Services that choose none.
 pub(super) fn candidates(block: &ServiceAddresses) -> impl Iterator<Item = Ipv4Addr> {
-    let Range { start, end } = block.numbers();
-    let size = end.saturating_sub(start).saturating_add(2);
-    let middle = start + if size <= CHOSEN_MIN { 0 } else { (size / 16).clamp(CHOSEN_MIN, CHOSEN_MAX) };
-    let parts = [middle..end, start..middle].into_iter().filter(|part| !part.is_empty());
-    let addresses = parts.flat_map(|part| {
-        let begin = rand::rng().random_range(part.clone());
-        (begin..part.end).chain(part.start..begin)
-    });
-    addresses.map(Ipv4Addr::from_bits)
+    let numbers = block.numbers();
+    let size = numbers.end.saturating_sub(numbers.start).saturating_add(2);
+    let chosen = if size <= CHOSEN_MIN { 0 } else { (size / 16).clamp(CHOSEN_MIN, CHOSEN_MAX) };
+    by_chance(numbers, chosen).map(Ipv4Addr::from_bits)
 }
 
 /// A block that is open for new addresses, and the ServiceCIDR that says so, as this server knows it.

@@ -49,6 +49,18 @@ impl Server {
         self.drop_all(held.after(refusal), held.owner()).await;
     }
 
+    /// Gives back all that a request has got so far.
+    pub(super) async fn give_up(&self, held: &mut Held) {
+        self.drop_all(&held.surrender(), held.owner()).await;
+    }
+
+    /// The refusal of a Service for which there is no more of `what`. What it has got so far is given back at once: its code does not tell that nothing
+    /// was written.
+    pub(super) async fn none_left(&self, what: &str, held: &mut Held) -> Status {
+        self.give_up(held).await;
+        Status::internal(format!("failed to allocate a {what}: range is full"))
+    }
+
     /// After a write: gives back what the Service no longer uses, and what an attempt that lost had allocated and the last one did not want.
     pub(crate) async fn settle(&self, target: Target<'_>, object: &Object, held: &Held) {
         // A change of the status takes nothing and leaves nothing over, but it may take the last finalizer with it.

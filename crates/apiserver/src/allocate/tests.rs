@@ -191,6 +191,38 @@ async fn a_retry_keeps_the_address_that_it_took() {
     world.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_on_another_service_of_that_name_inherits_nothing() {
+    let world = World::start().await;
+    let server = &world.server;
+    let endpoint = server.endpoint("", "v1", "services").unwrap();
+    let (context, parameters, mut held) = (context(), WriteParameters::internal(), Held::default());
+    for uid in ["earlier", "later"] {
+        let mut service = node_port("a", 30001);
+        service["metadata"]["uid"] = json!(uid);
+        server.allocate(Write::new(&context, target(&endpoint), &parameters), None, &mut service, &mut held).await.unwrap();
+        let port = server.registry.read(&server.allocator.ports, "", "30001").await.unwrap();
+        assert_eq!((port.label(OWNER), allocated(&world, &server.allocator.addresses).await.len()), (Some(uid), 1));
+    }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_creation_whose_client_has_gone_is_not_left_half_done() {
+    let world = World::start().await;
+    let services = world.server.registry.cache(&StoredResource::builtin("", "services", true));
+    let taken = world.server.registry.cache(&world.server.allocator.ports);
+    let (mut made, mut taking) = (services.changes(), taken.changes());
+    let many = with_ports("a", 100);
+    tokio::select! {
+        _ = world.post(SERVICES, &many) => {}
+        _ = taking.wait_for(|_| !taken.all().is_empty()) => {}
+    }
+    within(made.wait_for(|_| !services.all().is_empty())).await.unwrap();
+    assert_eq!(ports(&world).await.len(), 100);
+    world.stop().await;
+}
+
 /// The last finalizer of a Service with a load balancer goes with a change of its status.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_that_ends_through_its_status_holds_nothing() {
@@ -321,6 +353,40 @@ async fn when_a_range_is_full_the_next_one_gives() {
     assert!(answer["message"].as_str().unwrap().ends_with("range is full"), "{answer}");
     assert_eq!(world.delete(&format!("{SERVICES}/{}", last["metadata"]["name"].as_str().unwrap())).await.0, 200);
     assert_eq!(world.create(SERVICES, &unnamed("")).await["spec"]["clusterIP"], last["spec"]["clusterIP"]);
+    world.stop().await;
+}
+
+fn with_ports(name: &str, count: u32) -> Value {
+    let ports: Vec<Value> = (1..=count).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
+    json!({"metadata": {"name": name}, "spec": {"type": "NodePort", "ports": ports}})
+}
+
+/// Among three hundred ports that are drawn with no regard to each other, two are the same.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_port_is_given_twice_to_one_service() {
+    let world = World::start().await;
+    for query in ["?dryRun=All", ""] {
+        let (code, service) = world.post(&format!("{SERVICES}{query}"), &with_ports("a", 300)).await;
+        assert_eq!((code, wants::used_ports(&service).len()), (201, 300), "{query} {}", service["message"]);
+        assert!(wants::used_ports(&service).iter().all(|port| *port >= 30086), "{query}");
+    }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_ports_are_found_and_who_needs_more_keeps_none() {
+    let world = World::start().await;
+    let (server, free) = (&world.server, [30005, 31000]);
+    let others = (30000..=32767).filter(|port| !free.contains(port)).map(|port: i64| async move {
+        let name = port.to_string();
+        let object = ports::allocation("default", "other", "u", &name);
+        server.registry.create(&server.allocator.ports, "", &name, object, WriteOptions::default()).await.unwrap();
+    });
+    futures::StreamExt::for_each_concurrent(futures::stream::iter(others), 256, |taking| taking).await;
+    let (code, answer) = world.post(SERVICES, &with_ports("a", 3)).await;
+    assert!(code == 500 && answer["message"].as_str().unwrap().ends_with("failed to allocate a nodePort: range is full"), "{answer}");
+    assert!(allocated(&world, &server.allocator.addresses).await.is_empty());
+    assert_eq!(wants::used_ports(&world.create(SERVICES, &with_ports("a", 2)).await), free);
     world.stop().await;
 }
 

@@ -91,12 +91,40 @@ fn is_served(server: &Server, info: &RequestInfo) -> bool {
     endpoint.is_some_and(|endpoint| info.subresource.is_empty() || endpoint.has_subresource(&info.subresource))
 }
 
-/// From the time that the request may take on, and its user; every refusal becomes a Status here.
+/// From the time that the request may take on; every refusal becomes a Status here.
 async fn guarded(server: Arc<Server>, request: Request<Body>, caller: Caller, info: RequestInfo, query: Query) -> Response<Body> {
     let timeout = match deadline::of(&info, &query, server.config.request_timeout) {
         Ok(timeout) => timeout,
         Err(refusal) => return respond::refusal(None, &refusal),
     };
+    if !(info.is_mutating() && info.group.is_empty() && info.resource == "services" && info.subresource != "proxy") {
+        return identified(server, request, caller, info, query, timeout).await;
+    }
+    // A Service takes several writes, and what it has allocated would be nobody's for minutes if it stopped between them. So it goes on when its client
+    // no longer waits, for as long as any request may.
+    let longest = server.config.request_timeout;
+    let going_on = tokio::spawn(identified(server, request, caller, info, query, Some(longest)));
+    match tokio::time::timeout(timeout.unwrap_or(longest), going_on).await {
+        Ok(Ok(response)) => response,
+        Ok(Err(failure)) if failure.is_panic() => std::panic::resume_unwind(failure.into_panic()),
+        Ok(Err(_)) => respond::refusal(None, &Status::service_unavailable("the server is shutting down")),
+        Err(_) => respond::refusal(None, &late()),
+    }
+}
+
+fn late() -> Status {
+    Status::timeout("request did not complete within the allotted timeout", 0)
+}
+
+/// From its user on.
+async fn identified(
+    server: Arc<Server>,
+    request: Request<Body>,
+    caller: Caller,
+    info: RequestInfo,
+    query: Query,
+    timeout: Option<Duration>,
+) -> Response<Body> {
     let (user, fence) = match &caller {
         Caller::Local { user, fence } => (Ok(user.clone()), *fence),
         Caller::Remote(certificate) => (authn::authenticate(&server, certificate.as_ref(), request.headers()).await, None),
@@ -138,10 +166,7 @@ async fn admitted(server: Arc<Server>, context: &Context, request: Request<Body>
     };
     let answer = match timeout {
         None => work.await,
-        Some(timeout) => {
-            let late = || Status::timeout("request did not complete within the allotted timeout", 0);
-            tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(late()))
-        }
+        Some(timeout) => tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(late())),
     }?;
     Ok(match place {
         Some(place) => place::keep(answer, place, timeout),
