@@ -5,6 +5,7 @@
 pub mod demands;
 mod error;
 mod events;
+mod follow;
 mod informers;
 pub mod leader;
 mod objects;
@@ -15,6 +16,7 @@ pub mod streams;
 
 pub use error::{Context, RequestError, is_gone};
 pub use events::{EventKind, Recorder};
+pub use follow::follow;
 pub use informers::Informers;
 pub use objects::{Deletion, Kind, Objects};
 pub use queue::{Next, Queue};

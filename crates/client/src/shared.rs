@@ -3,21 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt};
-use kube::runtime::watcher::{self, Event, watcher};
+use kube::runtime::watcher::{self, Event};
 use kube::{Api, Resource};
 use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
 
-/// First pause after a failed list or watch.
-const RETRY_FIRST_MS: u64 = 100;
-/// Longest pause between two tries.
-const RETRY_MAX_MS: u64 = 5_000;
+use crate::follow;
 
 /// Where an object lives: its namespace (empty for cluster-scoped kinds) and its name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -251,39 +245,8 @@ impl<K: Resource + Send + Sync + 'static> Shared<K> {
 impl<K: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static> Shared<K> {
     /// Feeds the cache from a list and a watch until `shutdown`, retrying for as long as that takes.
     pub async fn feed(self, api: Api<K>, config: watcher::Config, shutdown: CancellationToken) {
-        let what = api.resource_url().to_owned();
-        let mut events = watcher(api, config).boxed();
         let mut fresh: Option<Vec<K>> = None;
-        let mut failures = 0_u32;
-        loop {
-            let event = tokio::select! {
-                () = shutdown.cancelled() => return,
-                event = events.try_next() => event,
-            };
-            match event {
-                Ok(None) => return,
-                Ok(Some(event)) => {
-                    if failures > 0 {
-                        debug!(%what, failures, "watch recovered");
-                    }
-                    failures = 0;
-                    self.take(event, &mut fresh);
-                }
-                Err(error) => {
-                    failures += 1;
-                    if failures == 3 {
-                        warn!(%what, %error, "cannot watch; retrying");
-                    } else {
-                        debug!(%what, %error, failures, "watch failed; retrying");
-                    }
-                    let pause = (RETRY_FIRST_MS << failures.min(10)).min(RETRY_MAX_MS);
-                    tokio::select! {
-                        () = shutdown.cancelled() => return,
-                        () = tokio::time::sleep(Duration::from_millis(pause)) => {}
-                    }
-                }
-            }
-        }
+        follow(api, config, shutdown, |event| self.take(event, &mut fresh)).await;
     }
 
     fn take(&self, event: Event<K>, fresh: &mut Option<Vec<K>>) {

@@ -37,7 +37,7 @@ impl Collector {
     }
 
     fn found(&self, id: &Identity) -> Option<Arc<Found>> {
-        self.kinds.read().get(&(group_of(&id.api_version).to_owned(), id.kind.clone())).cloned()
+        self.kinds.read().get(&(group_of(&id.api_version).to_owned(), id.kind.to_string())).cloned()
     }
 
     fn api<K>(&self, id: &Identity, found: &Found) -> Api<K>
@@ -102,7 +102,7 @@ impl Collector {
             return Ok(Next::Done);
         }
         let Some(meta) = self.live(&item.id).await? else {
-            if item.rumoured {
+            if item.is_rumoured() {
                 let wake = self.graph.lock().remove(uid);
                 self.wake(wake);
             }
@@ -124,14 +124,8 @@ impl Collector {
     }
 
     async fn owner_state(&self, owner: &OwnerReference, namespace: &str) -> Result<OwnerState, RequestError> {
-        let id = Identity {
-            api_version: owner.api_version.clone(),
-            kind: owner.kind.clone(),
-            namespace: namespace.to_owned(),
-            name: owner.name.clone(),
-            uid: owner.uid.clone(),
-        };
-        let known = self.graph.lock().get(&owner.uid).filter(|item| !item.rumoured).cloned();
+        let id = Identity::of_owner(owner, namespace);
+        let known = self.graph.lock().get(&owner.uid).filter(|item| !item.is_rumoured()).cloned();
         // An object in the graph under the same coordinates is enough; anything else is asked for.
         if let Some(item) = known
             && item.id.kind == id.kind

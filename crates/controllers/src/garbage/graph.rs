@@ -1,6 +1,7 @@
 //! Who owns whom, over all kinds.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
@@ -12,12 +13,28 @@ pub(super) const ORPHAN: &str = "orphan";
 /// Where an object is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
-    pub(super) api_version: String,
-    pub(super) kind: String,
+    pub(super) api_version: Arc<str>,
+    pub(super) kind: Arc<str>,
     /// Empty for cluster-scoped objects.
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) uid: String,
+}
+
+impl Identity {
+    /// Where the owner of an object in `namespace` is said to be.
+    pub(super) fn of_owner(owner: &OwnerReference, namespace: &str) -> Self {
+        let (api_version, kind) = (owner.api_version.as_str().into(), owner.kind.as_str().into());
+        Self { api_version, kind, namespace: namespace.to_owned(), name: owner.name.clone(), uid: owner.uid.clone() }
+    }
+}
+
+/// Who has told of an object: a watch, in one of its lists or behind it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Sighting {
+    pub(super) watch: u32,
+    /// How many lists that watch had begun.
+    pub(super) list: u32,
 }
 
 /// An object in the graph.
@@ -30,8 +47,19 @@ pub(super) struct Item {
     /// It is being deleted and waits for its dependents.
     pub(super) foreground: bool,
     orphaning: bool,
-    /// Only known from the references of others so far.
-    pub(super) rumoured: bool,
+    seen: Option<Sighting>,
+}
+
+impl Item {
+    fn rumoured(id: Identity) -> Box<Self> {
+        let (owners, dependents) = Default::default();
+        Box::new(Self { id, owners, dependents, deleting: false, foreground: false, orphaning: false, seen: None })
+    }
+
+    /// Whether it is only known from the references of others so far.
+    pub(super) fn is_rumoured(&self) -> bool {
+        self.seen.is_none()
+    }
 }
 
 /// Objects, by uid, that have to be looked at.
@@ -41,10 +69,11 @@ pub(super) struct Wake {
     pub(super) orphan: Vec<String>,
 }
 
-/// All objects by uid.
+/// All objects by uid. Nothing else is kept of them.
 #[derive(Debug, Default)]
 pub(super) struct Graph {
-    items: HashMap<String, Item>,
+    /// In boxes, since up to half of a map's places are empty.
+    items: HashMap<String, Box<Item>>,
 }
 
 fn has_finalizer(meta: &ObjectMeta, name: &str) -> bool {
@@ -54,15 +83,15 @@ fn has_finalizer(meta: &ObjectMeta, name: &str) -> bool {
 impl Graph {
     /// One object.
     pub(super) fn get(&self, uid: &str) -> Option<&Item> {
-        self.items.get(uid)
+        self.items.get(uid).map(Box::as_ref)
     }
 
     /// An object is new or has changed.
-    pub(super) fn upsert(&mut self, id: Identity, meta: &ObjectMeta) -> Wake {
+    pub(super) fn upsert(&mut self, id: Identity, meta: &ObjectMeta, seen: Sighting) -> Wake {
         let mut wake = Wake::default();
         let uid = id.uid.clone();
         let owners = meta.owner_references.clone().unwrap_or_default();
-        let before = self.items.get(&uid).map(|item| item.owners.clone()).unwrap_or_default();
+        let before = self.items.get_mut(&uid).map(|item| std::mem::take(&mut item.owners)).unwrap_or_default();
         for gone in before.iter().filter(|old| !owners.iter().any(|new| new.uid == old.uid)) {
             if let Some(owner) = self.items.get_mut(&gone.uid) {
                 owner.dependents.remove(&uid);
@@ -80,21 +109,13 @@ impl Graph {
         for owner in owners.iter().filter(|new| !before.iter().any(|old| old.uid == new.uid)) {
             let known = self.items.entry(owner.uid.clone()).or_insert_with(|| {
                 wake.delete.push(owner.uid.clone());
-                rumoured(owner, &id.namespace)
+                Item::rumoured(Identity::of_owner(owner, &id.namespace))
             });
             known.dependents.insert(uid.clone());
         }
-        let item = self.items.entry(uid.clone()).or_insert_with(|| Item {
-            id: id.clone(),
-            owners: Vec::new(),
-            dependents: BTreeSet::new(),
-            deleting: false,
-            foreground: false,
-            orphaning: false,
-            rumoured: false,
-        });
-        let mistaken = item.rumoured && item.id != id;
-        item.rumoured = false;
+        let item = self.items.entry(uid.clone()).or_insert_with(|| Item::rumoured(id.clone()));
+        let mistaken = item.is_rumoured() && item.id != id;
+        item.seen = Some(seen);
         item.id = id;
         item.owners = owners;
         item.deleting = meta.deletion_timestamp.is_some();
@@ -129,35 +150,24 @@ impl Graph {
         wake
     }
 
+    /// What a watch has told of before the list `now`, and not since, is gone.
+    pub(super) fn remove_before(&mut self, now: Sighting) -> Wake {
+        let is_gone = |item: &Item| item.seen.is_some_and(|seen| seen.watch == now.watch && seen.list < now.list);
+        let gone: Vec<String> = self.items.values().filter(|item| is_gone(item)).map(|item| item.id.uid.clone()).collect();
+        Wake { delete: gone.iter().flat_map(|uid| self.remove(uid).delete).collect(), orphan: Vec::new() }
+    }
+
     /// Dependents that keep their owner, which is being deleted, from going.
     pub(super) fn blocking(&self, uid: &str) -> Vec<&Item> {
         let Some(owner) = self.items.get(uid) else { return Vec::new() };
         let blocks = |item: &&Item| item.owners.iter().any(|owner| owner.uid == uid && owner.block_owner_deletion == Some(true));
-        owner.dependents.iter().filter_map(|dependent| self.items.get(dependent)).filter(blocks).collect()
+        owner.dependents.iter().filter_map(|dependent| self.get(dependent)).filter(blocks).collect()
     }
 
     /// All dependents.
     pub(super) fn dependents(&self, uid: &str) -> Vec<Item> {
         let Some(owner) = self.items.get(uid) else { return Vec::new() };
-        owner.dependents.iter().filter_map(|dependent| self.items.get(dependent)).cloned().collect()
-    }
-}
-
-fn rumoured(owner: &OwnerReference, namespace: &str) -> Item {
-    Item {
-        id: Identity {
-            api_version: owner.api_version.clone(),
-            kind: owner.kind.clone(),
-            namespace: namespace.to_owned(),
-            name: owner.name.clone(),
-            uid: owner.uid.clone(),
-        },
-        owners: Vec::new(),
-        dependents: BTreeSet::new(),
-        deleting: false,
-        foreground: false,
-        orphaning: false,
-        rumoured: true,
+        owner.dependents.iter().filter_map(|dependent| self.get(dependent)).cloned().collect()
     }
 }
 
@@ -167,6 +177,8 @@ mod tests {
     use super::*;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
     use k8s_openapi::jiff::Timestamp;
+
+    const SEEN: Sighting = Sighting { watch: 1, list: 1 };
 
     fn id(name: &str) -> Identity {
         Identity { api_version: "v1".into(), kind: "ConfigMap".into(), namespace: "default".into(), name: name.into(), uid: name.into() }
@@ -191,30 +203,42 @@ mod tests {
     #[test]
     fn dependents_of_what_is_gone_are_looked_at() {
         let mut graph = Graph::default();
-        graph.upsert(id("owner"), &ObjectMeta::default());
-        assert_eq!(graph.upsert(id("child"), &owned_by(&[("owner", false)])), Wake::default());
+        graph.upsert(id("owner"), &ObjectMeta::default(), SEEN);
+        assert_eq!(graph.upsert(id("child"), &owned_by(&[("owner", false)]), SEEN), Wake::default());
         assert_eq!(graph.remove("owner").delete, ["child"]);
+    }
+
+    #[test]
+    fn what_a_new_list_lacks_is_gone() {
+        let mut graph = Graph::default();
+        let (again, other) = (Sighting { list: 2, ..SEEN }, Sighting { watch: 2, ..SEEN });
+        for (name, seen) in [("gone", SEEN), ("stays", SEEN), ("stays", again), ("other", other)] {
+            graph.upsert(id(name), &ObjectMeta::default(), seen);
+        }
+        graph.upsert(id("child"), &owned_by(&[("gone", false), ("rumoured", false)]), other);
+        assert_eq!(graph.remove_before(again).delete, ["child"]);
+        assert_eq!(["gone", "stays", "other", "rumoured"].map(|uid| graph.get(uid).is_some()), [false, true, true, true]);
     }
 
     #[test]
     fn an_unknown_owner_is_asked_for() {
         let mut graph = Graph::default();
-        assert_eq!(graph.upsert(id("child"), &owned_by(&[("owner", false)])).delete, ["owner"]);
-        assert!(graph.get("owner").unwrap().rumoured);
-        graph.upsert(id("owner"), &ObjectMeta::default());
-        assert!(!graph.get("owner").unwrap().rumoured);
+        assert_eq!(graph.upsert(id("child"), &owned_by(&[("owner", false)]), SEEN).delete, ["owner"]);
+        assert!(graph.get("owner").unwrap().is_rumoured());
+        graph.upsert(id("owner"), &ObjectMeta::default(), SEEN);
+        assert!(!graph.get("owner").unwrap().is_rumoured());
         assert_eq!(graph.dependents("owner").len(), 1);
     }
 
     #[test]
     fn a_foreground_owner_waits_for_those_that_block() {
         let mut graph = Graph::default();
-        graph.upsert(id("owner"), &ObjectMeta::default());
-        graph.upsert(id("a"), &owned_by(&[("owner", true)]));
-        graph.upsert(id("b"), &owned_by(&[("owner", false)]));
-        assert_eq!(graph.upsert(id("owner"), &deleting(FOREGROUND)).delete, ["a", "b", "owner"]);
+        graph.upsert(id("owner"), &ObjectMeta::default(), SEEN);
+        graph.upsert(id("a"), &owned_by(&[("owner", true)]), SEEN);
+        graph.upsert(id("b"), &owned_by(&[("owner", false)]), SEEN);
+        assert_eq!(graph.upsert(id("owner"), &deleting(FOREGROUND), SEEN).delete, ["a", "b", "owner"]);
         assert_eq!(graph.blocking("owner").len(), 1);
-        assert_eq!(graph.upsert(id("a"), &owned_by(&[("owner", false)])).delete, ["owner"], "it no longer blocks");
+        assert_eq!(graph.upsert(id("a"), &owned_by(&[("owner", false)]), SEEN).delete, ["owner"], "it no longer blocks");
         assert!(graph.blocking("owner").is_empty());
         assert_eq!(graph.remove("a").delete, ["owner"]);
     }
@@ -222,7 +246,7 @@ mod tests {
     #[test]
     fn orphaning_is_asked_for_once() {
         let mut graph = Graph::default();
-        assert_eq!(graph.upsert(id("owner"), &deleting(ORPHAN)).orphan, ["owner"]);
-        assert!(graph.upsert(id("owner"), &deleting(ORPHAN)).orphan.is_empty());
+        assert_eq!(graph.upsert(id("owner"), &deleting(ORPHAN), SEEN).orphan, ["owner"]);
+        assert!(graph.upsert(id("owner"), &deleting(ORPHAN), SEEN).orphan.is_empty());
     }
 }

@@ -4,17 +4,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kube::runtime::watcher;
-use kube::{Api, ResourceExt};
+use kube::Api;
+use kube::runtime::watcher::{self, Event};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
-use tricorn_client::{Change, Queue, Shared};
+use tricorn_client::{Queue, follow};
 
 use super::act::Collector;
-use super::graph::{Graph, Identity};
+use super::graph::{Graph, Identity, Sighting, Wake};
 use crate::context::Context;
 use crate::discovery::{self, Found};
 use crate::outline::Outline;
@@ -44,6 +44,7 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
     let mut monitors = Monitors {
         collector: collector.clone(),
         running: HashMap::new(),
+        started: 0,
         tasks: TaskTracker::new(),
         changed: Arc::new(Notify::new()),
         stop: stop.clone(),
@@ -51,7 +52,7 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
     let complete = monitors.refresh().await?;
     let synced = async {
         for monitor in monitors.running.values() {
-            monitor.cache.synced().await;
+            monitor.listed.cancelled().await;
         }
     };
     if tokio::time::timeout(Duration::from_secs(SYNC_SECONDS), synced).await.is_err() {
@@ -77,13 +78,16 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
 }
 
 struct Monitor {
-    cache: Shared<Outline>,
+    /// Cancelled when its first list has arrived.
+    listed: CancellationToken,
     stop: CancellationToken,
 }
 
 struct Monitors {
     collector: Arc<Collector>,
     running: HashMap<(String, String), Monitor>,
+    /// How many have been started.
+    started: u32,
     tasks: TaskTracker,
     changed: Arc<Notify>,
     stop: CancellationToken,
@@ -139,7 +143,6 @@ impl Monitors {
                 let stays = served.contains(name);
                 if !stays {
                     monitor.stop.cancel();
-                    forget_all(&self.collector, &monitor.cache);
                 }
                 stays
             });
@@ -154,50 +157,46 @@ impl Monitors {
         Ok(complete)
     }
 
-    fn start(&self, found: &Found) -> Monitor {
-        let cache = Shared::<Outline>::new();
-        let stop = self.stop.child_token();
-        let collector = self.collector.clone();
-        let (api_version, kind) = (found.resource.api_version.clone(), found.resource.kind.clone());
-        let changes_kinds = matches!(found.resource.plural.as_str(), "customresourcedefinitions" | "apiservices");
-        let changed = self.changed.clone();
-        cache.on_change(move |change| {
-            if changes_kinds {
-                changed.notify_one();
-            }
-            let object = change.latest();
-            let uid = object.uid().unwrap_or_default();
-            let wake = if matches!(change, Change::Deleted(_)) {
-                collector.graph.lock().remove(&uid)
-            } else {
-                let id = Identity {
-                    api_version: api_version.clone(),
-                    kind: kind.clone(),
-                    namespace: object.namespace().unwrap_or_default(),
-                    name: object.name_any(),
-                    uid,
-                };
-                // An object that took the place of another of the same name while the watch was away.
-                let replaced = change.old().and_then(|old| old.uid()).filter(|old| *old != id.uid);
-                let mut graph = collector.graph.lock();
-                if let Some(old) = replaced {
-                    let wake = graph.remove(&old);
-                    collector.wake(wake);
+    fn start(&mut self, found: &Found) -> Monitor {
+        self.started += 1;
+        let monitor = Monitor { listed: CancellationToken::new(), stop: self.stop.child_token() };
+        let (collector, listed) = (self.collector.clone(), monitor.listed.clone());
+        let (api_version, kind): (Arc<str>, Arc<str>) = (found.resource.api_version.as_str().into(), found.resource.kind.as_str().into());
+        let changed = matches!(found.resource.plural.as_str(), "customresourcedefinitions" | "apiservices").then(|| self.changed.clone());
+        let mut seen = Sighting { watch: self.started, list: 0 };
+        let take = move |event: Event<Outline>| {
+            let mut graph = collector.graph.lock();
+            let wake = match event {
+                Event::Init => {
+                    seen.list += 1;
+                    return;
                 }
-                graph.upsert(id, &object.metadata)
+                Event::InitApply(Outline { mut metadata }) | Event::Apply(Outline { mut metadata }) => {
+                    let [namespace, name, uid] =
+                        [&mut metadata.namespace, &mut metadata.name, &mut metadata.uid].map(|part| part.take().unwrap_or_default());
+                    graph.upsert(Identity { api_version: api_version.clone(), kind: kind.clone(), namespace, name, uid }, &metadata, seen)
+                }
+                Event::InitDone => {
+                    listed.cancel();
+                    // Nothing is older than the first list, and to look would take a walk through all objects for each kind.
+                    if seen.list > 1 { graph.remove_before(seen) } else { Wake::default() }
+                }
+                Event::Delete(object) => graph.remove(&object.metadata.uid.unwrap_or_default()),
             };
+            drop(graph);
             collector.wake(wake);
-        });
+            changed.iter().for_each(|changed| changed.notify_one());
+        };
         let api: Api<Outline> = Api::all_with(self.collector.client.clone(), &found.resource);
-        self.tasks.spawn(cache.clone().feed(api, watcher::Config::default(), stop.clone()));
-        Monitor { cache, stop }
-    }
-}
-
-/// The kind is not served any more, so nothing is known of its objects.
-fn forget_all(collector: &Collector, cache: &Shared<Outline>) {
-    for object in cache.all() {
-        let wake = collector.graph.lock().remove(&object.uid().unwrap_or_default());
-        collector.wake(wake);
+        let (collector, stop, all_stop) = (self.collector.clone(), monitor.stop.clone(), self.stop.clone());
+        self.tasks.spawn(async move {
+            follow(api, watcher::Config::default(), stop, take).await;
+            // The kind is not served any more, so nothing is known of its objects.
+            if !all_stop.is_cancelled() {
+                let wake = collector.graph.lock().remove_before(Sighting { list: u32::MAX, ..seen });
+                collector.wake(wake);
+            }
+        });
+        monitor
     }
 }
