@@ -20,8 +20,9 @@ use tricorn_store::{Store, WatchMessage, WatchOptions};
 
 /// Reading a watch's past from the store's history takes at most this long.
 const HISTORY_DEADLINE: Duration = Duration::from_secs(10);
-/// A watch that would begin with more changes than this is told to list instead.
+/// A watch that would begin with more changes than this, or more bytes of them, is told to list instead: they are kept for it alone.
 const HISTORY_CHANGES: usize = 20_000;
+const HISTORY_BYTES: usize = 32 << 20;
 /// Of the past of a resource about so many bytes are read at once, where it is not known how many objects are wanted.
 const PAST_BYTES: usize = 1 << 20;
 
@@ -239,7 +240,7 @@ impl Registry {
         };
         let mut watcher = self.inner.store.watch(options);
         watcher.handle().request_progress();
-        let mut changes = VecDeque::new();
+        let (mut changes, mut bytes) = (VecDeque::new(), 0);
         let read = async {
             loop {
                 match watcher.next().await {
@@ -250,7 +251,8 @@ impl Registry {
                             return Err(too_old(from, revision));
                         }
                         changes.extend(events.iter().filter_map(event_change).map(Arc::new));
-                        if changes.len() > HISTORY_CHANGES {
+                        bytes += events.bytes();
+                        if changes.len() > HISTORY_CHANGES || bytes > HISTORY_BYTES {
                             return Err(too_old(from, revision));
                         }
                     }
@@ -330,6 +332,25 @@ mod tests {
         }
         early.shutdown().await;
         late.shutdown().await;
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_watch_does_not_begin_with_more_history_than_there_is_room_for() {
+        let mut config = StoreConfig::new("a", "");
+        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+        let store = Store::start(config).await.unwrap();
+        let (registry, maps) = (Registry::new(store.clone()), StoredResource::builtin("", "configmaps", true));
+        let before = store.revision();
+        for name in (0..33).map(|number| number.to_string()) {
+            let map = json!({"metadata": {"name": name}, "data": "x".repeat(HISTORY_BYTES / 32)});
+            registry.create(&maps, "n", &name, map, WriteOptions::default()).await.unwrap();
+        }
+        for (from, refusal) in [(before, Some(410)), (before + 2, None)] {
+            let watch = registry.watch(&maps, None, Some(from), Predicate::all()).await;
+            assert_eq!(watch.err().map(|refusal| refusal.code()), refusal, "from {from}");
+        }
+        registry.shutdown().await;
         store.shutdown().await.unwrap();
     }
 }

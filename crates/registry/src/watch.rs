@@ -432,4 +432,15 @@ mod tests {
         let oldest = cache.state.read().complete_since();
         assert_eq!((refusal.code(), refusal.message()), (410, format!("too old resource version: {last} ({oldest})").as_str()));
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_watches_while_the_cache_is_filled_anew_is_told_to_list() {
+        for namespace in [None, Some("n")] {
+            let cache = cache();
+            let mut watch = watch(&cache, namespace, &Predicate::all(), 1);
+            assert!(tokio::time::timeout(GAP, watch.next()).await.is_err(), "it sleeps");
+            cache.change(|state| state.fill(9, Vec::new()));
+            assert_eq!(tokio::time::timeout(GAP, watch.next()).await.unwrap().unwrap_err().code(), 410, "{namespace:?}");
+        }
+    }
 }

@@ -85,7 +85,7 @@ impl Bells {
     pub fn ring(&self, state: &State, from: Position) {
         for Field { read, by_value } in self.0.lock().values() {
             let Some(changes) = state.all_from(from) else {
-                // More came at once than the ring holds, and nobody knows whom the first were for.
+                // More came at once than the ring holds, or it was emptied, and nobody knows whom the first were for.
                 by_value.values().for_each(|bell| bell.ring(from, state.revision()));
                 continue;
             };

@@ -59,32 +59,11 @@ impl State {
         self.objects.values().cloned()
     }
 
-    /// Replaces everything with what the store holds at `revision`. Those who watch see the differences as changes.
+    /// Replaces everything with what the store holds at `revision`. Who watches has to list again: the differences would not tell of what came and went
+    /// in between, and a client may have heard of that from another server.
     pub(crate) fn fill(&mut self, revision: i64, fresh: Vec<Arc<Object>>) {
-        let first_time = self.revision == 0;
-        let mut old = std::mem::take(&mut self.objects);
-        let mut changes = Vec::new();
-        for object in fresh {
-            let previous = old.remove(object.key());
-            let changed = previous.as_ref().is_none_or(|previous| previous.revision() != object.revision());
-            if changed && !first_time {
-                let kind = if previous.is_some() { ChangeKind::Modified } else { ChangeKind::Added };
-                changes.push(Change::new(object.revision(), kind, object.clone(), previous));
-            }
-            self.objects.insert(object.key().clone(), object);
-        }
-        for gone in old.into_values() {
-            if let Ok(last) = gone.at(revision) {
-                changes.push(Change::new(revision, ChangeKind::Deleted, Arc::new(last), Some(gone)));
-            }
-        }
-        changes.sort_by_key(|change| change.revision);
-        for change in changes {
-            self.remember(Arc::new(change));
-        }
-        // What happened in between is not known: nobody may start to watch before this revision from the ring.
-        self.complete_since = revision;
-        self.revision = revision;
+        let objects = fresh.into_iter().map(|object| (object.key().clone(), object)).collect();
+        *self = Self { objects, first: self.end() + 1, complete_since: revision, revision, ..Self::default() };
     }
 
     /// An object was written.
@@ -317,12 +296,11 @@ mod tests {
     }
 
     #[test]
-    fn a_refill_shows_the_differences() {
+    fn a_refill_leaves_every_watcher_behind() {
         let mut state = filled();
         let at = state.end();
         state.fill(20, vec![object("a", 6), object("d", 15)]);
-        let seen: Vec<_> =
-            state.changes_from(at, 10).unwrap().iter().map(|change| (change.kind, change.object.name().to_owned())).collect();
-        assert_eq!(seen, [(ChangeKind::Added, "d".to_owned()), (ChangeKind::Deleted, "c".to_owned())]);
+        assert!(state.changes_from(at, 10).is_none() && state.position_after(19).is_none());
+        assert_eq!((names(&state, 20), state.position_after(20)), (vec!["a@6".to_owned(), "d@15".to_owned()], Some(state.end())));
     }
 }
