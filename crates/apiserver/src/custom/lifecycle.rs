@@ -233,7 +233,13 @@ async fn clean_up(server: &Server, crd: &Arc<Object>) -> Result<bool, Status> {
     // Built-in objects may lie where those of a definition of the same name would.
     let is_builtin = |endpoint: &Endpoint| server.any_version(&endpoint.group, &endpoint.plural).is_some_and(|served| served.is_builtin());
     if let Some(endpoint) = stored_endpoint(&crd.shared()).filter(|endpoint| !is_builtin(endpoint)) {
-        delete_objects(server, &endpoint).await?;
+        let objects = server.all(&endpoint.stored, Version::Latest).await?;
+        // Only if it is still there after they were listed are they its own, and not those of a later one of its name.
+        match server.registry.read(&definitions(), "", crd.name()).await {
+            Ok(current) if current.uid() == crd.uid() => delete_objects(server, &endpoint, objects).await?,
+            Err(refusal) if !refusal.is_not_found() => return Err(refusal),
+            _ => return Ok(true),
+        }
         let left = server.all(&endpoint.stored, Version::Latest).await?.len();
         if left > 0 {
             tracing::debug!(definition = crd.name(), left, "objects are still there");
@@ -244,6 +250,9 @@ async fn clean_up(server: &Server, crd: &Arc<Object>) -> Result<bool, Status> {
         }
     }
     let change = |current: Arc<Object>| async move {
+        if current.uid() != crd.uid() {
+            return Ok(Step::Keep);
+        }
         let mut next = current.value().clone();
         let left: Vec<_> = stamp::finalizers(&next).into_iter().filter(|name| name != CLEANUP).collect();
         stamp::set_finalizers(&mut next, left);
@@ -257,14 +266,15 @@ async fn clean_up(server: &Server, crd: &Arc<Object>) -> Result<bool, Status> {
 }
 
 /// Deletes a batch of what is not on its way out yet. One that cannot be deleted keeps none of the others.
-async fn delete_objects(server: &Server, endpoint: &Endpoint) -> Result<(), Status> {
+async fn delete_objects(server: &Server, endpoint: &Endpoint, objects: Vec<Arc<Object>>) -> Result<(), Status> {
     let context = &Context::internal(UserInfo::new("system:apiserver", ["system:masters"]));
-    let parameters = &DeleteParameters::default();
-    let staying = server.all(&endpoint.stored, Version::Latest).await?.into_iter().filter(|object| !stamp::is_terminating(object.value()));
+    let staying = objects.into_iter().filter(|object| !stamp::is_terminating(object.value()));
     let deletions = staying.take(CLEANUP_BATCH).map(|object| async move {
         let target = Target { endpoint, subresource: "", namespace: object.namespace(), name: object.name() };
-        match delete_object(server, context, target, parameters).await {
-            Err(refusal) if !refusal.is_not_found() => Err(refusal),
+        let parameters = DeleteParameters { uid: Some(object.uid().to_owned()), ..DeleteParameters::default() };
+        match delete_object(server, context, target, &parameters).await {
+            // In a conflict, another has its name by now.
+            Err(refusal) if !matches!(refusal.code(), 404 | 409) => Err(refusal),
             _ => Ok(()),
         }
     });

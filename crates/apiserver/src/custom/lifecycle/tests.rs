@@ -96,6 +96,24 @@ async fn a_new_leader_goes_on_with_a_cleanup() {
     followed.stop().await;
 }
 
+/// As by a leader that was paused while another finished its work.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_cleanup_spares_the_next_definition_of_that_name() {
+    let followed = Followed::start(true).await;
+    let (world, name) = (&followed.world, "crowns.sea.example");
+    followed.with_a_crown_that_is_held().await;
+    let ending = world.server.registry.read(&definitions(), "", name).await.unwrap();
+    followed.let_go().await;
+    followed.definitions(|all| all.is_empty()).await;
+    world.create(DEFINITIONS, &definition("crowns", "Crown")).await;
+    followed.established(name).await;
+    world.create(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "b"}})).await;
+    let before = world.server.registry.store().revision();
+    assert!(clean_up(&world.server, &ending).await.unwrap());
+    assert_eq!((world.get(&format!("{CROWNS}/b"), "").await.0, world.server.registry.store().revision()), (200, before));
+    followed.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_new_comes_of_a_kind_that_ends() {
     let followed = Followed::start(true).await;
