@@ -16,6 +16,7 @@ use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -95,11 +96,21 @@ async fn pod(server: &Server, endpoint: &Endpoint, target: Target<'_>) -> Result
     let (tls, name, port) = split(target.name);
     let pod = server.registry.read(&endpoint.stored, target.namespace, name).await?;
     let address = pod.value()["status"]["podIP"].as_str().unwrap_or_default();
-    if address.is_empty() {
+    if !address.parse().is_ok_and(is_elsewhere) {
         return Err(Status::bad_request("address not allowed"));
     }
     let port = port.parse().ok().or_else(|| first_port(pod.value())).unwrap_or(if tls { 443 } else { 80 });
     Ok(Upstream { host: address.to_owned(), port, tls: tls.then(unverified).transpose()? })
+}
+
+/// Whether an address may be a pod's. Who writes a pod's status must not be led to what only this machine reaches.
+fn is_elsewhere(address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    let is_near = match address {
+        IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    !(is_near || address.is_loopback() || address.is_unspecified() || address.is_multicast())
 }
 
 /// The first port that a container of the pod declares.
@@ -279,8 +290,11 @@ mod tests {
         let world = World::start().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        world.create_pod("a", &json!({"podIP": "127.0.0.1"})).await;
-        let proxy = format!("/api/v1/namespaces/default/pods/https:a:{port}/proxy");
+        // No client could write this address.
+        let behind = json!({"metadata": {"name": "a"}, "subsets": [{"addresses": [{"ip": "127.0.0.1"}], "ports": [{"port": port}]}]});
+        let endpoints = world.server.any_version("", "endpoints").unwrap();
+        world.server.registry.create(&endpoints.stored, "default", "a", behind, Default::default()).await.unwrap();
+        let proxy = "/api/v1/namespaces/default/services/https:a:/proxy";
         let bare = world.request(Request::get(format!("{proxy}?c=d")), Body::empty()).await;
         assert_eq!((bare.status(), bare.headers()[LOCATION].to_str().unwrap()), (StatusCode::MOVED_PERMANENTLY, &*format!("{proxy}/?c=d")));
         let site = tokio::spawn(redirect_one(listener));
@@ -288,6 +302,19 @@ mod tests {
         assert_eq!((answer.status(), answer.headers()[LOCATION].to_str().unwrap()), (StatusCode::FOUND, &*format!("{proxy}/login")));
         let asked = within(site).await.unwrap();
         assert!(asked.starts_with("GET /a%2Fb/?c=%64 HTTP/1.1\r\n"), "{asked}");
+        world.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_pod_leads_to_nothing_that_only_the_server_reaches() {
+        let world = World::start().await;
+        let addresses =
+            [("10.42.0.2", 301), ("fd00::2", 301), ("127.0.0.1", 400), ("169.254.169.254", 400), ("0.0.0.0", 400), ("::1", 400)];
+        for (name, (address, expected)) in addresses.into_iter().enumerate() {
+            world.create_pod(&format!("p{name}"), &json!({"podIP": address})).await;
+            let answer = world.request(Request::get(format!("/api/v1/namespaces/default/pods/p{name}/proxy")), Body::empty()).await;
+            assert_eq!(answer.status(), expected, "{address}");
+        }
         world.stop().await;
     }
 

@@ -194,7 +194,7 @@ fn own_node(node: &str, request: &Attributes<'_>) -> Decision {
     match request.verb {
         // Admission sees the name in the object; a create has none in its path.
         "create" | "update" | "patch" => yes(),
-        "get" | "list" | "watch" if own || selects(request, "metadata.name", node) => yes(),
+        "get" | "list" | "watch" if own || (request.name.is_empty() && selects(request, "metadata.name", node)) => yes(),
         "get" | "list" | "watch" => no(format!("node '{node}' cannot read '{}', only its own Node object", request.name)),
         _ => by_rules(request),
     }

@@ -84,6 +84,7 @@ fn own_things_and_nothing_else() {
         (lease("update", "default", "n1"), false),
         (nodes("get", "n1", ""), true),
         (nodes("get", "n2", ""), false),
+        (nodes("get", "n2", "metadata.name=n1"), false),
         (nodes("list", "", ""), false),
         (nodes("watch", "", "metadata.name=n1"), true),
         (nodes("update", "n1", ""), true),
