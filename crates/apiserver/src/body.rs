@@ -5,6 +5,7 @@ mod document;
 pub(crate) use document::{Document, Twice};
 
 use crate::cbor;
+use crate::heavy;
 use crate::media::{CBOR, JSON, PROTOBUF, YAML};
 use crate::pipeline::cannot_be_handled;
 use axum::body::Body;
@@ -14,12 +15,11 @@ use http::{HeaderMap, Request};
 use http_body_util::{BodyExt, Limited};
 use serde_json::Value;
 use tricorn_meta::Status;
-use tricorn_schema::{definition_name, definitions, mismatches};
+use tricorn_meta::json::{MAX_DEPTH, nests_deeper};
+use tricorn_schema::{definition_name, definitions, mismatch};
 
 /// No request body is larger than this.
 pub(crate) const MAX_BODY_BYTES: usize = 3 << 20;
-/// No object nests deeper than this. (serde_json's own limit for JSON.)
-const MAX_DEPTH: usize = 120;
 
 /// Reads the whole body.
 pub(crate) async fn read(request: Request<Body>) -> Result<Bytes, Status> {
@@ -44,7 +44,7 @@ pub(crate) fn object(headers: &HeaderMap, bytes: &[u8]) -> Result<Value, Status>
 
 /// What is posted and stored nowhere, such as a review. All of its values have the types of its kind.
 pub(crate) fn posted(headers: &HeaderMap, bytes: &[u8], (group, version, kind): (&str, &str, &str)) -> Result<Value, Status> {
-    typed(object(headers, bytes)?, &definition_name(group, version, kind), version, kind)
+    heavy::at_once(bytes.len(), || typed(object(headers, bytes)?, &definition_name(group, version, kind), version, kind))
 }
 
 /// The options of a deletion; null if there are none. One that cannot be read, a dry run or a precondition perhaps, is not passed over.
@@ -60,7 +60,7 @@ fn typed(value: Value, definition: &str, version: &str, kind: &str) -> Result<Va
         return Err(cannot_be_handled(kind, version, &format!("it is of the kind {other:?}")));
     }
     let node = definitions().node(definition);
-    match node.and_then(|node| mismatches(node, &value).into_iter().next()) {
+    match node.and_then(|node| mismatch(node, &value)) {
         Some(wrong) => Err(cannot_be_handled(kind, version, &wrong.reason)),
         None => Ok(value),
     }
@@ -100,7 +100,7 @@ pub(crate) fn json(bytes: &[u8]) -> Result<Document, Status> {
 pub(crate) fn yaml(bytes: &[u8]) -> Result<Document, Status> {
     let document =
         Document::yaml(bytes).map_err(|error| Status::bad_request(format!("the body of the request is not valid YAML: {error}")))?;
-    if depth_exceeds(&document.value, MAX_DEPTH) {
+    if nests_deeper(&document.value, MAX_DEPTH) {
         return Err(Status::bad_request("the body of the request nests too deeply"));
     }
     Ok(document)
@@ -114,14 +114,6 @@ fn protobuf(bytes: &[u8]) -> Result<Document, Status> {
 pub(crate) fn cbor(bytes: &[u8]) -> Result<Document, Status> {
     let value = cbor::decode(bytes);
     value.map(Document::of).map_err(|error| Status::bad_request(format!("the body of the request is not valid CBOR: {error}")))
-}
-
-fn depth_exceeds(value: &Value, left: usize) -> bool {
-    match value {
-        Value::Array(items) => left == 0 || items.iter().any(|item| depth_exceeds(item, left - 1)),
-        Value::Object(fields) => left == 0 || fields.values().any(|field| depth_exceeds(field, left - 1)),
-        _ => false,
-    }
 }
 
 #[cfg(test)]

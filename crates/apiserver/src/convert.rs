@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use tricorn_meta::gvk;
 use tricorn_meta::json::{get, list, remove, set};
-use tricorn_schema::{catalog, mismatches, prune};
+use tricorn_schema::{catalog, mismatch, prune};
 
 /// Turns the object into `group`/`version`.
 pub(crate) fn convert(value: &mut Value, group: &str, version: &str) {
@@ -134,7 +134,7 @@ fn read(field: &str, text: &str) -> Option<Value> {
     let autoscaler = catalog().resource("autoscaling", "v2", "horizontalpodautoscalers")?.schema()?;
     let node = field.split('.').try_fold(autoscaler, |node, name| node.field(name))?;
     prune(node, &mut kept);
-    (!kept.is_null() && mismatches(node, &kept).is_empty()).then_some(kept)
+    (!kept.is_null() && mismatch(node, &kept).is_none()).then_some(kept)
 }
 
 /// The contents of a field of version 2 as its annotation has them, or the other way round.

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use tricorn_patch::{FieldSet, Writer, apply, reset_custom_fields};
 use tricorn_schema::custom::{self, Rules};
-use tricorn_schema::{Definitions, Resource, catalog, defaults, kinds, mismatches, prune};
+use tricorn_schema::{Definitions, Resource, catalog, defaults, kinds, mismatch, prune};
 
 const GROUP: &str = "apiextensions.k8s.io";
 const KIND: &str = "CustomResourceDefinition";
@@ -39,7 +39,7 @@ fn defined(schema: &Value) -> Option<Value> {
         "group": "example.com", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"}, "versions": [version]}});
     let node = catalog().resource(GROUP, "v1", "customresourcedefinitions").and_then(Resource::schema)?;
     prune(node, &mut definition);
-    if !mismatches(node, &definition).is_empty() {
+    if mismatch(node, &definition).is_some() {
         return None;
     }
     defaults::default(GROUP, KIND, &mut definition);
@@ -57,7 +57,7 @@ pub fn read(bytes: &[u8]) -> bool {
     let types = Definitions::from_schema("Thing", &custom::closed(whole));
     let Some(node) = types.node("Thing").filter(|_| object.is_object()) else { return false };
     prune(node, &mut object);
-    if !mismatches(node, &object).is_empty() {
+    if mismatch(node, &object).is_some() {
         return false;
     }
     custom::default(&schema, &mut object);

@@ -21,6 +21,7 @@ impl FieldPath {
 
     /// The path of a field of this object.
     pub fn child(&self, name: &str) -> Self {
+        let name = shown(name);
         if self.0.is_empty() { Self(name.to_owned()) } else { Self([&self.0, ".", name].concat()) }
     }
 
@@ -31,13 +32,19 @@ impl FieldPath {
 
     /// The path of an entry of this map.
     pub fn key(&self, key: &str) -> Self {
-        Self([&self.0, "[", key, "]"].concat())
+        Self([&self.0, "[", shown(key), "]"].concat())
     }
 
     /// The path as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
+}
+
+/// As much of a name as a path has. Everything below the name has a path of its own, and a client may send a megabyte.
+fn shown(name: &str) -> &str {
+    const BYTES: usize = 1024;
+    if name.len() <= BYTES { name } else { (0..=BYTES).rev().find_map(|end| name.get(..end)).unwrap_or_default() }
 }
 
 impl fmt::Display for FieldPath {
@@ -123,6 +130,9 @@ pub struct FieldError {
 }
 
 impl FieldError {
+    /// A refusal names no more errors than these. A body may have a hundred thousand.
+    pub const TOLD_MAX: usize = 1000;
+
     fn build(kind: FieldErrorType, path: &FieldPath, bad_value: Option<Value>, detail: impl Into<String>) -> Self {
         Self { kind, path: path.clone(), bad_value, detail: detail.into() }
     }

@@ -72,6 +72,19 @@ pub fn remove(value: &mut Value, path: &str) -> Option<Value> {
     parent.as_object_mut()?.remove(key)
 }
 
+/// Levels of lists and structures that an object may have. Readers of JSON stop at 127, and lists, events and tables put some around it.
+pub const MAX_DEPTH: usize = 120;
+
+/// Whether a value has more levels of lists and structures than these.
+#[must_use]
+pub fn nests_deeper(value: &Value, levels: usize) -> bool {
+    match value {
+        Value::Array(items) => levels == 0 || items.iter().any(|item| nests_deeper(item, levels - 1)),
+        Value::Object(fields) => levels == 0 || fields.values().any(|field| nests_deeper(field, levels - 1)),
+        _ => false,
+    }
+}
+
 /// A value as Go prints it with `%v`, which is how some of upstream's texts show it.
 #[must_use]
 pub fn printed(value: &Value) -> String {

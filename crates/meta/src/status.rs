@@ -170,9 +170,7 @@ impl Status {
 
     /// 422: the object breaks rules of its kind. The first thousand errors are told.
     pub fn invalid(group: &str, kind: &str, name: &str, mut errors: Vec<FieldError>) -> Self {
-        /// A body may have a hundred thousand.
-        const TOLD_MAX: usize = 1000;
-        errors.truncate(TOLD_MAX);
+        errors.truncate(FieldError::TOLD_MAX);
         let mut message = format!("{} {name:?} is invalid", qualify(kind, group));
         if !errors.is_empty() {
             message.push_str(": ");

@@ -1,6 +1,7 @@
 //! The two patches that know nothing of kinds.
 
 use serde_json::{Map, Value};
+use tricorn_meta::json::{MAX_DEPTH, nests_deeper};
 use tricorn_meta::{Reason, Status};
 
 /// Operations that one JSON patch may have; a longer one is refused with 413.
@@ -8,9 +9,6 @@ pub const MAX_JSON_PATCH_OPERATIONS: usize = 10_000;
 
 /// What the copies of one JSON patch may come to, in bytes of JSON: each of them could double the object.
 const MAX_COPIED_BYTES: usize = 3 << 20;
-
-/// Levels to which a JSON patch may nest. Step by step it could nest an object deeper than anybody can read it again.
-const MAX_DEPTH: usize = 120;
 
 /// Applies a JSON patch (RFC 6902). On an error `target` is as it was.
 ///
@@ -116,18 +114,10 @@ fn find<'v>(document: &'v mut Value, path: &str) -> Result<&'v Value, String> {
     }
 }
 
-/// Refuses a value that would nest too deeply at this path.
+/// Refuses a value that would nest too deeply at this path: step by step a patch could nest an object deeper than any stack is.
 fn check_depth(path: &str, value: &Value) -> Result<(), String> {
     let left = MAX_DEPTH.saturating_sub(path.matches('/').count());
     if nests_deeper(value, left) { Err(format!("{path:?} would nest deeper than {MAX_DEPTH} levels")) } else { Ok(()) }
-}
-
-fn nests_deeper(value: &Value, levels: usize) -> bool {
-    match value {
-        Value::Array(list) => levels == 0 || list.iter().any(|below| nests_deeper(below, levels - 1)),
-        Value::Object(object) => levels == 0 || object.values().any(|below| nests_deeper(below, levels - 1)),
-        _ => false,
-    }
 }
 
 fn add(document: &mut Value, path: &str, value: Value) -> Result<(), String> {

@@ -10,14 +10,17 @@ use crate::registry::Registry;
 use bytes::Bytes;
 use serde_json::Value;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 use tricorn_meta::Status;
+use tricorn_meta::json::{MAX_DEPTH, nests_deeper};
 use tricorn_proto::etcdserverpb::request_op::Request;
 use tricorn_proto::etcdserverpb::response_op::Response;
 use tricorn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse};
 use tricorn_proto::mvccpb::KeyValue;
 
-/// A change is tried again this often when others keep changing the object.
-const MAX_ATTEMPTS: usize = 32;
+/// A change is tried again for so long while others keep changing the object. Of all who try at once one wins, so no number of attempts is enough.
+const CONTENTION: Duration = Duration::from_secs(30);
 
 /// How a write is made.
 #[derive(Clone, Copy, Debug, Default)]
@@ -86,7 +89,8 @@ impl Registry {
             }
             return Object::unstored(value.clone()).map(Arc::new).map_err(|error| unreadable(&key, &error));
         }
-        for _ in 0..MAX_ATTEMPTS {
+        let begun = Instant::now();
+        while begun.elapsed() < CONTENTION {
             let beside = beside().await?;
             let lease = self.lease(resource).await?;
             match self.write(&key, 0, Some((stored.clone(), lease)), &beside, options).await? {
@@ -121,7 +125,8 @@ impl Registry {
             Some(object) => object,
             None => self.read(resource, namespace, name).await?,
         };
-        for _ in 0..MAX_ATTEMPTS {
+        let begun = Instant::now();
+        while begun.elapsed() < CONTENTION {
             current = Arc::new(current.apart());
             let step = match change(current.clone()).await {
                 Ok(step) => step,
@@ -262,6 +267,10 @@ fn found(answer: TxnResponse) -> Option<KeyValue> {
 }
 
 pub(crate) fn encode(key: &str, value: &Value) -> Result<Bytes, Status> {
+    // One such object would make every list that it is in unreadable, to the scheduler and the controllers too.
+    if nests_deeper(value, MAX_DEPTH) {
+        return Err(Status::bad_request(format!("the object, with its managed fields, nests deeper than {MAX_DEPTH} levels")));
+    }
     codec::encode(value).map_err(|error| unreadable(key, &error))
 }
 

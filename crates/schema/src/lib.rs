@@ -19,7 +19,7 @@ pub mod structure;
 pub mod usage;
 
 pub use catalog::{Catalog, Resource, Subresource, catalog, definition_name, definitions};
-pub use mismatch::{Mismatch, mismatches};
+pub use mismatch::{Mismatch, mismatch, mismatch_of_custom};
 pub use node::{Definitions, Kind, ListType, MapType, Node, PatchStrategies, Rooted, Written};
 pub use normal::{blank, normalize, normalize_builtin, normalize_custom, normalize_metadata};
 pub use structure::prune;

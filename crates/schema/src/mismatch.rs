@@ -1,5 +1,7 @@
 //! Whether values are of the types that their fields have, in the words of the decoder that clients know.
 
+use std::ops::ControlFlow;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
@@ -10,6 +12,9 @@ use crate::node::{Kind, Node};
 /// How deep objects may nest.
 pub const DEPTH_MAX: usize = 100;
 
+/// The last moment that clients in Rust can read. Scheduler, controllers and kubelet are such, and one object that they cannot read spoils its whole list.
+const LAST_SECOND: i64 = 253_402_207_200;
+
 /// A value that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mismatch {
@@ -19,33 +24,35 @@ pub struct Mismatch {
     pub reason: String,
     /// Why, in the words of the converter that strategic patches go through, such as `unrecognized type: int32`.
     pub conversion: String,
-    /// Whether it nests too deep to be looked at.
-    pub too_deep: bool,
 }
 
-/// The values that are of the wrong type, nulls aside; also what nests too deep.
-pub fn mismatches(node: Node<'_>, value: &Value) -> Vec<Mismatch> {
-    let mut walk = Walk { path: String::new(), structure: String::new(), fields: Vec::new(), found: Vec::new() };
-    walk.at(node, value, 0);
-    walk.found
+/// The first value that is of the wrong type, nulls aside, or nests too deep.
+pub fn mismatch(node: Node<'_>, value: &Value) -> Option<Mismatch> {
+    Walk::default().at(node, value, 0).break_value()
+}
+
+/// The same for an object of a custom kind, in which only metadata have types that are read.
+pub fn mismatch_of_custom(node: Node<'_>, value: &Value) -> Option<Mismatch> {
+    Walk { only_metadata: true, ..Walk::default() }.at(node, value, 0).break_value()
 }
 
 /// Where the reader is: the path with indexes and keys, the innermost structure, and the fields that led there.
+#[derive(Default)]
 struct Walk<'a> {
     path: String,
     structure: String,
     fields: Vec<&'a str>,
-    found: Vec<Mismatch>,
+    only_metadata: bool,
 }
 
 impl<'a> Walk<'a> {
-    fn at(&mut self, node: Node<'_>, value: &'a Value, depth: usize) {
+    fn at(&mut self, node: Node<'_>, value: &'a Value, depth: usize) -> ControlFlow<Mismatch> {
         let too_deep = depth > DEPTH_MAX;
-        let wrong = if too_deep { Some("json: exceeded max depth".to_owned()) } else { self.wrong(node, value) };
+        let is_read = !self.only_metadata || self.path == "metadata" || self.path.starts_with("metadata.");
+        let wrong = if too_deep { Some("json: exceeded max depth".to_owned()) } else { is_read.then(|| self.wrong(node, value)).flatten() };
         if let Some(reason) = wrong {
             let conversion = conversion(node, value).unwrap_or_else(|| reason.clone());
-            self.found.push(Mismatch { path: self.path.clone(), reason, conversion, too_deep });
-            return;
+            return ControlFlow::Break(Mismatch { path: self.path.clone(), reason, conversion });
         }
         let length = self.path.len();
         match value {
@@ -60,25 +67,26 @@ impl<'a> Walk<'a> {
                     if field.is_some() {
                         let outer = std::mem::replace(&mut self.structure, short(node.type_name().unwrap_or_default()).to_owned());
                         self.fields.push(key);
-                        self.at(of, value, depth + 1);
+                        self.at(of, value, depth + 1)?;
                         self.fields.pop();
                         self.structure = outer;
                     } else {
-                        self.at(of, value, depth + 1);
+                        self.at(of, value, depth + 1)?;
                     }
                     self.path.truncate(length);
                 }
             }
             Value::Array(items) => {
-                let Some(of) = node.items() else { return };
+                let Some(of) = node.items() else { return ControlFlow::Continue(()) };
                 for (index, item) in items.iter().enumerate() {
                     self.path.push_str(&format!("[{index}]"));
-                    self.at(of, item, depth + 1);
+                    self.at(of, item, depth + 1)?;
                     self.path.truncate(length);
                 }
             }
             _ => {}
         }
+        ControlFlow::Continue(())
     }
 
     /// Why a value cannot be read.
@@ -187,7 +195,14 @@ fn not_of_format(format: &str, text: &str) -> Option<String> {
             let at = text.bytes().position(|b| !plain(b) && !b"\n\r".contains(&b)).unwrap_or(text.len());
             STANDARD.decode(bare).is_err().then(|| format!("illegal base64 data at input byte {at}"))
         }
-        "date-time" => Timestamp::parse(text).is_none().then(|| not_a_time(text)),
+        "date-time" => match Timestamp::parse(text) {
+            None => Some(not_a_time(text)),
+            Some(time) if time.seconds() > LAST_SECOND => Some(format!("parsing time {text:?}: later than 9999-12-30T22:00:00Z")),
+            Some(_) => {
+                let fraction = text.split_once('.').map_or(0, |(_, rest)| rest.bytes().take_while(u8::is_ascii_digit).count());
+                (fraction > 9).then(|| format!("parsing time {text:?}: finer than nanoseconds"))
+            }
+        },
         _ => None,
     }
 }
@@ -233,7 +248,7 @@ mod tests {
 
     fn said(group: &str, plural: &str, value: Value) -> String {
         let Some(node) = catalog().resource(group, "v1", plural).and_then(|r| r.schema()) else { panic!("{plural}") };
-        mismatches(node, &value).iter().map(|one| one.reason.clone()).collect::<Vec<_>>().join("|")
+        mismatch(node, &value).map(|one| one.reason).unwrap_or_default()
     }
 
     #[test]
@@ -297,14 +312,18 @@ mod tests {
             (json!({"metadata": {"labels": []}}), "cannot restore map from slice"),
             (json!({"spec": {"template": {"spec": {"containers": {}}}}}), "cannot restore slice from map"),
         ] {
-            assert_eq!(mismatches(node, &value)[0].conversion, expected, "{value}");
+            assert_eq!(mismatch(node, &value).map(|one| one.conversion).unwrap_or_default(), expected, "{value}");
         }
     }
 
     #[test]
     fn a_mismatch_says_where_it_is() {
         let Some(node) = catalog().resource("", "v1", "pods").and_then(|r| r.schema()) else { panic!("pods") };
-        let found = mismatches(node, &json!({"spec": {"containers": [{"args": [1]}], "nodeSelector": {"a": 1}}}));
-        assert_eq!(found.iter().map(|one| one.path.as_str()).collect::<Vec<_>>(), ["spec.containers[0].args[0]", "spec.nodeSelector.a"]);
+        for (spec, path) in [
+            (json!({"containers": [{"args": [1]}], "nodeSelector": {"a": 1}}), "spec.containers[0].args[0]"),
+            (json!({"containers": [{"args": []}], "nodeSelector": {"a": 1}}), "spec.nodeSelector.a"),
+        ] {
+            assert_eq!(mismatch(node, &json!({"spec": spec})).map(|one| one.path).as_deref(), Some(path));
+        }
     }
 }

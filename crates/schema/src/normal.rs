@@ -22,6 +22,8 @@ pub fn normalize(node: Node<'_>, value: &mut Value) {
                 *value = quantity.to_string().into();
             }
         }
+        // As `base64` writes it. Go reads that, and clients in Rust do not.
+        Value::String(text) if node.format() == Some("byte") && text.contains(['\n', '\r']) => text.retain(|c| !matches!(c, '\n' | '\r')),
         _ => {}
     }
 }

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 use tricorn_meta::Timestamp;
-use tricorn_schema::{Kind, Node, Resource, catalog, columns, defaults, fields, kinds, mismatches, prune};
+use tricorn_schema::{Kind, Node, Resource, catalog, columns, defaults, fields, kinds, mismatch, prune};
 
 /// An object with every structure of its type, so many levels deep, and no values.
 fn skeleton(node: Node<'_>, depth: usize) -> Value {
@@ -42,7 +42,7 @@ fn defaults_fit_the_type_and_settle() {
         let (group, kind) = (resource.group.as_str(), resource.kind.as_str());
         defaults::default(group, kind, &mut object);
         assert_eq!(prune(node, &mut object.clone()), Vec::<String>::new(), "{group}/{kind}");
-        assert_eq!(mismatches(node, &object), Vec::new(), "{group}/{kind}");
+        assert_eq!(mismatch(node, &object), None, "{group}/{kind}");
         let once = object.clone();
         defaults::default(group, kind, &mut object);
         assert_eq!(object, once, "{group}/{kind}");

@@ -14,9 +14,10 @@ impl Endpoint {
 
     /// Why the object cannot be read: what has the wrong JSON type. Of custom kinds only metadata is read; the rest is for the schema to refuse.
     pub(crate) fn mismatch(&self, value: &Value) -> Option<Mismatch> {
-        let found = tricorn_schema::mismatches(self.node(), value);
-        let read = |path: &str| self.is_builtin() || path.split('.').next() == Some("metadata");
-        found.into_iter().find(|one| one.too_deep || read(&one.path))
+        match self.source {
+            Source::Builtin(_) => tricorn_schema::mismatch(self.node(), value),
+            Source::Custom(_) => tricorn_schema::mismatch_of_custom(self.node(), value),
+        }
     }
 
     pub(crate) fn default(&self, value: &mut Value) {

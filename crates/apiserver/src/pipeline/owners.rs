@@ -88,7 +88,12 @@ impl Server {
     ) -> Result<Value, Status> {
         let served = self.served(target.endpoint);
         let kind = Versioned::new(target.endpoint.node(), &served);
-        target.as_writer(parameters, |writer| apply(kind, live, configuration, writer, parameters.force))
+        let new = target.as_writer(parameters, |writer| apply(kind, live, configuration, writer, parameters.force))?;
+        // To the merge every number is as good as another, and every text.
+        match target.endpoint.mismatch(&new) {
+            Some(wrong) => Err(super::cannot_be_handled(&target.endpoint.kind, &target.endpoint.version, &wrong.reason)),
+            None => Ok(new),
+        }
     }
 }
 

@@ -160,3 +160,61 @@ async fn devices_of_others_are_for_namespaces_that_say_so() {
     assert_eq!(world.patch(&format!("{claims}/a"), &json!({"metadata": {"labels": {"a": "b"}}})).await.0, 200, "what is there stays");
     world.stop().await;
 }
+
+/// Readers of JSON stop at 127 levels, and a list has two more than its items.
+#[tokio::test]
+async fn nothing_is_stored_that_could_not_be_listed() {
+    let world = World::start().await;
+    let revisions = "/apis/apps/v1/namespaces/default/controllerrevisions";
+    for (levels, expected) in [(110, 201), (125, 400)] {
+        let data = (0..levels).fold(json!(1), |below, _| json!({"a": below}));
+        let (code, answer) = world.post(revisions, &json!({"metadata": {"generateName": "a-"}, "revision": 1, "data": data})).await;
+        assert_eq!(code, expected, "{levels}: {}", answer["message"]);
+    }
+    assert_eq!(world.get(revisions, "").await.1["items"].as_array().map(Vec::len), Some(1));
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn of_many_who_patch_at_once_nobody_is_refused() {
+    const MANY: usize = 80;
+    let started = World::start().await;
+    let world = &started;
+    world.create(MAPS, &json!({"metadata": {"name": "a"}})).await;
+    let one = &format!("{MAPS}/a");
+    let patches = (0..MANY).map(|key| async move { world.patch(one, &json!({"data": {key.to_string(): ""}})).await.0 });
+    assert_eq!(futures::future::join_all(patches).await, [200; MANY]);
+    assert_eq!(world.get(one, "").await.1["data"].as_object().map(|data| data.len()), Some(MANY));
+    started.stop().await;
+}
+
+/// Scheduler, controllers and kubelet read whole lists with these types, and would stand still for one item.
+#[tokio::test]
+async fn nothing_is_stored_that_clients_with_types_cannot_read() {
+    use k8s_openapi::api::core::v1::{Pod, Secret};
+    let world = World::start().await;
+    let (pods, secrets) = ("/api/v1/namespaces/default/pods", "/api/v1/namespaces/default/secrets");
+    world.create_pod("first", &json!({})).await;
+    let spec = json!({"nodeName": "n", "containers": [{"name": "c", "image": "i"}]});
+    let started = |time: &str| json!({"spec": spec, "status": {"startTime": time}});
+    for (path, mut pod, expected) in [
+        ("a", json!({"spec": {"terminationGracePeriodSeconds": 1.5, "containers": spec["containers"]}}), 400),
+        ("a", json!({"spec": spec}), 201),
+        ("a/status", json!({"status": {"containerStatuses": [{"name": "c", "restartCount": 3_000_000_000_i64}]}}), 400),
+        ("a/status", started("soon"), 400),
+        ("a/status", started("9999-12-30T22:00:01Z"), 400),
+        ("a/status", started("2020-01-01T00:00:00.0000000001Z"), 400),
+        ("a/status", started("9999-12-30T22:00:00.999999999Z"), 200),
+    ] {
+        (pod["apiVersion"], pod["kind"], pod["metadata"]) = (json!("v1"), json!("Pod"), json!({"name": "a"}));
+        let path = format!("{pods}/{path}?fieldManager=m");
+        let (code, answer) = world.whole(Method::PATCH, &path, "", Some(("application/apply-patch+yaml", &pod))).await;
+        assert_eq!(code, expected, "{pod}: {answer}");
+    }
+    let (_, going) = world.delete(&format!("{pods}/a?gracePeriodSeconds=1000000000000")).await;
+    assert!(serde_json::from_value::<Pod>(going).is_ok_and(|pod| pod.metadata.deletion_timestamp.is_some()));
+    let secret = world.create(secrets, &json!({"metadata": {"name": "a"}, "data": {"k": "YWJj\r\nZA==\n"}})).await;
+    assert_eq!(secret["data"]["k"], "YWJjZA==");
+    assert!(serde_json::from_value::<Secret>(secret).is_ok());
+    world.stop().await;
+}

@@ -4,6 +4,7 @@ use crate::Answer;
 use crate::body::{self, Document};
 use crate::context::Context;
 use crate::endpoint::{Endpoint, ScalePaths};
+use crate::heavy;
 use crate::options::WriteParameters;
 use crate::pipeline::{Owners, Target, Write, cannot_be_handled, check_named, check_namespace, complain, strictly, unknown_field};
 use crate::respond;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use tricorn_meta::{GroupVersionKind, Status};
 use tricorn_patch::{FieldSet, Writer, apply, from_scale, to_scale, track_update};
 use tricorn_registry::Object;
-use tricorn_schema::{Node, definition_name, definitions, kinds, mismatches, prune};
+use tricorn_schema::{Node, definition_name, definitions, kinds, mismatch, prune};
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<Endpoint>, request: Request<Body>) -> Answer {
     let paths = endpoint.scale_paths().ok_or_else(Status::path_not_found)?;
@@ -29,7 +30,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
         }
         "update" | "patch" => {
             let bytes = body::read(request).await?;
-            write(server, context, target, &paths, &bytes).await
+            heavy::on(bytes.len(), write(server, context, target, &paths, &bytes)).await
         }
         verb => Err(Status::method_not_supported(&endpoint.group, &format!("{}/scale", endpoint.plural), verb)),
     }
@@ -107,7 +108,7 @@ fn wanted(context: &Context, target: Target<'_>, parameters: &WriteParameters, b
             patch.change(node, &mut after)?;
             check_target(target, &after)?;
             if let Err(why) = read(context, parameters, node, &mut after, &[], complaints.iter().cloned()) {
-                return Err(patch.refused(node, before.clone(), mismatches(node, &after).into_iter().next(), why));
+                return Err(patch.refused(node, before.clone(), mismatch(node, &after), why));
             }
             after
         }
@@ -150,7 +151,7 @@ fn read(
     complaints: impl Iterator<Item = String>,
 ) -> Result<(), String> {
     let unknown = prune(node, scale);
-    if let Some(wrong) = mismatches(node, scale).into_iter().next() {
+    if let Some(wrong) = mismatch(node, scale) {
         return Err(wrong.reason);
     }
     strictly(context, parameters, lines, complaints.chain(unknown.iter().map(|path| unknown_field(path))).collect())

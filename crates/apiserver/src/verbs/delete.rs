@@ -22,6 +22,8 @@ use tricorn_registry::{Object, Step};
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
+/// A thousand years. With any number of seconds a deletion could be due at a time that nobody can read.
+const LONGEST_GRACE: i64 = 1000 * 365 * 24 * 60 * 60;
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
     let options = body::delete_options(&context.headers, bytes)?;
@@ -225,7 +227,7 @@ fn mark(new: &mut Value, old: &Value, grace: i64) {
 /// to go can only be hurried, and only by who says so.
 fn grace_seconds(endpoint: &Endpoint, old: &Value, parameters: &DeleteParameters) -> Option<i64> {
     // A negative period means as short as can be.
-    let positive = |seconds: i64| if seconds < 0 { 1 } else { seconds };
+    let positive = |seconds: i64| if seconds < 0 { 1 } else { seconds.min(LONGEST_GRACE) };
     let asked = parameters.grace_seconds.map(positive);
     if stamp::is_terminating(old) {
         let given = old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);

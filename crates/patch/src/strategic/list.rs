@@ -1,11 +1,14 @@
 //! Lists that are merged: by value, or by merge key.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
 use super::order::{arrange, follows, identity, places};
 use super::{PATCH, Rules, merge_map, without_directives};
+
+/// How often a patch may speak of one element. Each time all that the element has is gone through.
+const MOST_MENTIONS: usize = 64;
 
 /// Merges `items` of the patch into `existing`. `order` and `delete` are the list's directives; without the first, `items` have the order.
 pub(crate) fn merge_list(
@@ -62,8 +65,12 @@ fn merge_objects(rules: Rules<'_>, key: &str, mut existing: Vec<Value>, items: &
     }
     let element = rules.node.and_then(|n| n.items());
     let mut known = places(&existing, Some(key));
+    let mut mentions = HashMap::new();
     for item in plain {
         let id = identify(item)?;
+        if *mentions.entry(id.clone()).and_modify(|count| *count += 1).or_insert(1) > MOST_MENTIONS {
+            return Err(format!("more than {MOST_MENTIONS} elements of a list in the patch have the same {key}"));
+        }
         match (known.get(&id).and_then(|at| existing.get_mut(*at)), item) {
             (Some(Value::Object(target)), Value::Object(patch)) => merge_map(element, target, patch)?,
             _ => {

@@ -43,6 +43,9 @@ fn strategic_merges_of_large_lists() {
     strategic_merge(node, &mut target, &patch).unwrap();
     assert_eq!(target["items"].as_array().unwrap().len(), ITEMS + ITEMS / 2);
     assert_eq!(target["words"].as_array().unwrap().len(), ITEMS);
+    for (mentions, is_merged) in [(64, true), (65, false)] {
+        assert_eq!(strategic_merge(node, &mut target, &json!({"items": vec![json!({"name": "1"}); mentions]})).is_ok(), is_merged);
+    }
     assert!(start.elapsed() < LIMIT, "{:?}", start.elapsed());
 }
 

@@ -66,7 +66,7 @@ impl Rules {
     }
 
     fn check(&self, schema: &Value, value: &Value, old: Option<&Value>, path: &FieldPath, errors: &mut Vec<FieldError>) {
-        if old == Some(value) {
+        if old == Some(value) || errors.len() >= FieldError::TOLD_MAX {
             return;
         }
         let is_nothing = value.is_null() && schema["nullable"] == true;

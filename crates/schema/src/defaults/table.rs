@@ -160,8 +160,8 @@ mod tests {
                     let field = at.field(key).unwrap_or_else(|| panic!("{section}: no such field: {:?} {key}", rule.path));
                     let is_never_missing = field.written() == crate::Written::Always;
                     assert_eq!(matches!(rule.action, Action::SetZero(..)), is_never_missing, "{section}: {key}: = or ~");
-                    let wrong = crate::mismatches(field, value);
-                    assert!(wrong.is_empty(), "{section}: {key}: {wrong:?}");
+                    let wrong = crate::mismatch(field, value);
+                    assert!(wrong.is_none(), "{section}: {key}: {wrong:?}");
                 }
                 Action::Shape(shape) => leads_somewhere(at, shape, rules),
             }

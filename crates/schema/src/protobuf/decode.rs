@@ -5,12 +5,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Number, Value};
 use tricorn_meta::Timestamp;
+use tricorn_meta::json::MAX_DEPTH;
 
 use super::table::{Field, Form, Message, Shape, Type, table};
 use super::wire::{Malformed, Raw, Reader};
 
-/// No object nests deeper than this, in levels of JSON: what is stored has to be read again, and JSON readers stop at 128.
-const MAX_DEPTH: usize = 120;
 /// No object has more values than this. A value takes more memory here than its two bytes on the wire.
 const MAX_VALUES: usize = 500_000;
 /// The seconds of 0001-01-01T00:00:00Z and of 9999-12-31T23:59:59Z.

@@ -130,3 +130,10 @@ fn objects_inside_of_others_are_whole() {
         assert!(found.starts_with(expected) && found.is_empty() == expected.is_empty(), "expected: {expected}\n{found}");
     }
 }
+
+#[test]
+fn many_errors_below_a_long_name_take_little_room() {
+    let said = said(json!({"additionalProperties": {"items": {"minimum": 1}}}), json!({"ü".repeat(50_000): vec![0; 2000]}));
+    assert_eq!(said.len(), FieldError::TOLD_MAX);
+    assert!(said.iter().all(|error| error.len() < 3000));
+}
