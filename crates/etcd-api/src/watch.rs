@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use prost::Message;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::server::{Grpc, NamedService, StreamingService};
@@ -36,7 +36,7 @@ const BATCH_BYTES: usize = 1 << 20;
 const GAP: Duration = Duration::from_millis(2);
 
 /// What goes to the client.
-pub(crate) type Outgoing = mpsc::Sender<Result<Answer, Status>>;
+pub(crate) type Outgoing = mpsc::Sender<Answer>;
 
 /// The Watch service. It is written out here because its answers have a codec of their own.
 #[derive(Clone)]
@@ -97,14 +97,16 @@ impl StreamingService<WatchRequest> for Opened {
 pub(crate) struct Answers {
     /// One, or none once it has ended: when the client has gone, or with the server's token. HTTP asks several times for each answer that there
     /// is; a set lets what is in it work only when that was woken.
-    session: FuturesUnordered<BoxFuture<'static, ()>>,
-    answers: mpsc::Receiver<Result<Answer, Status>>,
+    session: FuturesUnordered<BoxFuture<'static, Option<Status>>>,
+    answers: mpsc::Receiver<Answer>,
+    /// Why it has ended. That comes behind all answers, and needs no room among them.
+    failure: Option<Status>,
 }
 
 impl Answers {
-    fn new(session: impl Future<Output = ()> + Send + 'static, answers: mpsc::Receiver<Result<Answer, Status>>) -> Self {
-        let session: BoxFuture<'static, ()> = Box::pin(session);
-        Self { session: std::iter::once(session).collect(), answers }
+    fn new(session: impl Future<Output = Option<Status>> + Send + 'static, answers: mpsc::Receiver<Answer>) -> Self {
+        let session: BoxFuture<'static, Option<Status>> = Box::pin(session);
+        Self { session: std::iter::once(session).collect(), answers, failure: None }
     }
 }
 
@@ -113,11 +115,14 @@ impl Stream for Answers {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         // What it has said before comes first: so much is kept and no more.
-        if let Poll::Ready(answer) = self.answers.poll_recv(context) {
-            return Poll::Ready(answer);
+        let mut answer = self.answers.poll_recv(context);
+        if answer.is_pending() {
+            if let Poll::Ready(Some(failure)) = self.session.poll_next_unpin(context) {
+                self.failure = failure;
+            }
+            answer = self.answers.poll_recv(context);
         }
-        let _ended = self.session.poll_next_unpin(context);
-        self.answers.poll_recv(context)
+        answer.map(|answer| answer.map(Ok).or_else(|| self.failure.take().map(Err)))
     }
 }
 
@@ -125,6 +130,8 @@ impl Stream for Answers {
 pub(crate) struct Report {
     pub watch_id: i64,
     pub revision: i64,
+    /// The watch says no more until this is dropped.
+    pub hold: oneshot::Sender<()>,
 }
 
 /// One watch of a stream.
@@ -135,8 +142,10 @@ pub(crate) struct Pump {
     pub cancel: CancellationToken,
     pub out: Outgoing,
     pub reports: mpsc::Sender<Report>,
-    /// The session waits for a report.
-    pub asked: Arc<AtomicBool>,
+    /// The session waits for a report of this revision or a later one; 0: for none.
+    pub asked: Arc<AtomicI64>,
+    /// The newest revision that any watch of the stream has told of.
+    pub told: Arc<AtomicI64>,
     /// The client wants progress of this very watch.
     pub notify: bool,
     /// Answers larger than this are cut into pieces; `None`: never.
@@ -210,35 +219,40 @@ impl Pump {
     async fn send_events(&self, revision: i64, events: Vec<Events>) -> bool {
         let own = WatchResponse { header: Some(self.header(revision)), watch_id: self.watch_id, ..WatchResponse::default() };
         let answer = Answer { own, events };
+        self.told.fetch_max(revision, Ordering::Relaxed);
         match self.fragment {
             Some(limit) if answer.reaches(limit) => {
                 for piece in pieces(answer.into_whole(), limit) {
-                    if self.out.send(Ok(piece.into())).await.is_err() {
+                    if self.out.send(piece.into()).await.is_err() {
                         return false;
                     }
                 }
                 true
             }
-            _ => self.out.send(Ok(answer)).await.is_ok(),
+            _ => self.out.send(answer).await.is_ok(),
         }
     }
 
     async fn progress(&self, revision: i64) -> bool {
-        if self.asked.swap(false, Ordering::AcqRel) {
-            return self.reports.send(Report { watch_id: self.watch_id, revision }).await.is_ok();
+        if (1..=revision).contains(&self.asked.load(Ordering::Relaxed)) {
+            self.asked.store(0, Ordering::Relaxed);
+            let (hold, held) = oneshot::channel();
+            let is_heard = self.reports.send(Report { watch_id: self.watch_id, revision, hold }).await.is_ok();
+            let _let_go = held.await;
+            return is_heard;
         }
         if !self.notify {
             return true;
         }
         let response = WatchResponse { header: Some(self.header(revision)), watch_id: self.watch_id, ..WatchResponse::default() };
-        self.out.send(Ok(response.into())).await.is_ok()
+        self.out.send(response.into()).await.is_ok()
     }
 
     async fn end(&self, response: WatchResponse) {
         let header = Some(self.shared.store.header());
         // Whether it arrives makes no difference any more.
         let last = WatchResponse { header, watch_id: self.watch_id, canceled: true, ..response };
-        let _gone = self.out.send(Ok(last.into())).await;
+        let _gone = self.out.send(last.into()).await;
     }
 
     fn header(&self, revision: i64) -> ResponseHeader {
@@ -278,7 +292,7 @@ mod tests {
         let counted = turns.clone();
         let session = poll_fn(move |_| {
             counted.fetch_add(1, Ordering::Relaxed);
-            assert!(out.try_send(Ok(WatchResponse::default().into())).is_ok());
+            assert!(out.try_send(WatchResponse::default().into()).is_ok());
             Poll::Pending
         });
         let (mut answers, mut context) = (Answers::new(session, answers), Context::from_waker(Waker::noop()));
@@ -294,10 +308,12 @@ mod tests {
         let (out, answers): (Outgoing, _) = mpsc::channel(OUTGOING);
         let session = async move {
             for _ in 0..3 {
-                assert!(out.send(Ok(WatchResponse::default().into())).await.is_ok());
+                assert!(out.send(WatchResponse::default().into()).await.is_ok());
             }
+            Some(Status::unavailable(""))
         };
-        assert_eq!(Answers::new(session, answers).count().await, 3);
+        let told: Vec<bool> = Answers::new(session, answers).map(|answer| answer.is_ok()).collect().await;
+        assert_eq!(told, [true, true, true, false]);
     }
 
     #[test]

@@ -2,14 +2,14 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 use tricorn_proto::etcdserverpb::watch_create_request::FilterType;
@@ -29,16 +29,28 @@ const OVERHEAD_BYTES: usize = 512 << 10;
 struct Open {
     cancel: CancellationToken,
     handle: WatchHandle,
-    asked: Arc<AtomicBool>,
+    asked: Arc<AtomicI64>,
 }
 
-/// Progress of the whole stream has been asked for, and some watches have not said yet how far they are.
+/// Has watches report when they have come to `revision`, which the store has. Whether all will do so soon.
+fn ask<'a>(watches: impl IntoIterator<Item = &'a Open>, revision: i64) -> bool {
+    let asked = |watch: &'a Open| {
+        watch.asked.store(revision.max(1), Ordering::Relaxed);
+        &watch.handle
+    };
+    WatchHandle::request_progress_of_all(&watches.into_iter().map(asked).collect::<Vec<_>>())
+}
+
+/// Progress of the whole stream has been asked for, and some watches have not said yet how far they are. Clients resume every watch behind the revision
+/// of the answer: all events up to it must have been sent before it, and no later one.
 struct Round {
     waiting: HashSet<i64>,
     /// The least of what has been reported.
     revision: i64,
     /// Asked for again meanwhile: a later answer is wanted.
     again: bool,
+    /// Those that have reported, if they are kept from going on. They are not where another may take long to.
+    held: Option<Vec<oneshot::Sender<()>>>,
 }
 
 /// The server's half of a watch stream.
@@ -56,17 +68,19 @@ pub(crate) struct Session {
     reported: mpsc::Receiver<Report>,
     next_id: i64,
     round: Option<Round>,
+    /// The newest revision that the client has heard of a watch.
+    told: Arc<AtomicI64>,
 }
 
 impl Session {
     pub fn new(shared: Shared, store: Store, out: Outgoing, wants_leader: bool) -> Self {
         let (reports, reported) = mpsc::channel(64);
         let (watches, pumps, ended) = (HashMap::new(), FuturesUnordered::new(), Vec::new());
-        Self { shared, store, out, wants_leader, watches, pumps, ended, reports, reported, next_id: 0, round: None }
+        Self { shared, store, out, wants_leader, watches, pumps, ended, reports, reported, next_id: 0, round: None, told: Arc::default() }
     }
 
-    /// Serves the stream until the server must end it; when the client has gone it is dropped. Half a close leaves the watches running.
-    pub async fn run(mut self, mut incoming: Streaming<WatchRequest>) {
+    /// Serves the stream until the server must end it, and says why; when the client has gone it is dropped. Half a close leaves the watches running.
+    pub async fn run(mut self, mut incoming: Streaming<WatchRequest>) -> Option<Status> {
         let shared = self.shared.clone();
         let leader_lost = leader_lost(&shared, shared.config.no_leader_grace, self.wants_leader);
         tokio::pin!(leader_lost);
@@ -74,27 +88,27 @@ impl Session {
         loop {
             while let Some(ended) = self.ended.pop() {
                 if !self.take_end(ended).await {
-                    return;
+                    return None;
                 }
             }
             let alive = tokio::select! {
                 biased;
                 // Mostly it is for them that this is woken.
                 Some(ended) = self.pumps.next() => self.take_end(ended).await,
-                Some(report) = self.reported.recv() => self.take_report(&report).await,
-                () = shared.stop.cancelled() => self.fail(Status::unavailable("etcdserver: server stopped")).await,
-                () = &mut leader_lost => self.fail(no_leader()).await,
+                Some(report) = self.reported.recv() => self.take_report(report).await,
+                () = shared.stop.cancelled() => return Some(Status::unavailable("etcdserver: server stopped")),
+                () = &mut leader_lost => return Some(no_leader()),
                 request = incoming.message(), if listening => match request {
                     Ok(Some(request)) => self.take(request).await,
                     Ok(None) => {
                         listening = false;
                         true
                     }
-                    Err(status) => self.fail(status).await,
+                    Err(status) => return Some(status),
                 },
             };
             if !alive {
-                return;
+                return None;
             }
         }
     }
@@ -147,12 +161,19 @@ impl Session {
             out: self.out.clone(),
             reports: self.reports.clone(),
             asked: open.asked.clone(),
+            told: self.told.clone(),
             notify: request.progress_notify,
             fragment: request.fragment.then_some(self.shared.config.max_request_bytes + OVERHEAD_BYTES),
         };
         let created = WatchResponse { header: Some(header), watch_id, created: true, ..WatchResponse::default() };
         if !self.say(created).await {
             return false;
+        }
+        self.told.fetch_max(header.revision, Ordering::Relaxed);
+        if let Some(round) = &mut self.round {
+            round.waiting.insert(watch_id);
+            round.held = None;
+            ask([&open], header.revision);
         }
         self.watches.insert(watch_id, open);
         self.pumps.push(Box::pin(pump.run()));
@@ -201,19 +222,25 @@ impl Session {
             let revision = self.shared.store.revision();
             return self.tell_progress(revision).await;
         }
-        for watch in self.watches.values() {
-            watch.asked.store(true, Ordering::Release);
-            watch.handle.request_progress();
-        }
-        self.round = Some(Round { waiting: self.watches.keys().copied().collect(), revision: i64::MAX, again: false });
+        self.begin_round();
         true
     }
 
-    async fn take_report(&mut self, report: &Report) -> bool {
-        if let Some(round) = &mut self.round
-            && round.waiting.remove(&report.watch_id)
-        {
-            round.revision = round.revision.min(report.revision);
+    fn begin_round(&mut self) {
+        let held = ask(self.watches.values(), self.shared.store.revision()).then(Vec::new);
+        self.round = Some(Round { waiting: self.watches.keys().copied().collect(), revision: i64::MAX, again: false, held });
+    }
+
+    async fn take_report(&mut self, Report { watch_id, revision, hold }: Report) -> bool {
+        match self.round.as_mut().filter(|round| round.waiting.contains(&watch_id)) {
+            Some(round) => {
+                round.waiting.remove(&watch_id);
+                round.revision = round.revision.min(revision);
+                if let Some(held) = &mut round.held {
+                    held.push(hold);
+                }
+            }
+            None => drop(hold),
         }
         self.finish_round().await
     }
@@ -231,7 +258,12 @@ impl Session {
             return true;
         }
         let Some(round) = self.round.take() else { return true };
-        let revision = if round.revision == i64::MAX { self.shared.store.revision() } else { round.revision };
+        let revision = if self.watches.is_empty() { self.shared.store.revision() } else { round.revision };
+        if !self.watches.is_empty() && revision < self.told.load(Ordering::Relaxed) {
+            // Some have gone on while others were waited for.
+            self.begin_round();
+            return true;
+        }
         if !self.tell_progress(revision).await {
             return false;
         }
@@ -241,7 +273,7 @@ impl Session {
     /// Sends an answer. The watches go on meanwhile: their events may stand before it in the queue, and nobody else moves them.
     async fn say(&mut self, response: WatchResponse) -> bool {
         let out = self.out.clone();
-        let mut said = std::pin::pin!(out.send(Ok(response.into())));
+        let mut said = std::pin::pin!(out.send(response.into()));
         loop {
             tokio::select! {
                 biased;
@@ -255,13 +287,6 @@ impl Session {
         let header = ResponseHeader { revision, ..self.shared.store.header() };
         let response = WatchResponse { header: Some(header), watch_id: NO_WATCH, ..WatchResponse::default() };
         self.say(response).await
-    }
-
-    /// Ends the stream with an error.
-    async fn fail(&mut self, status: Status) -> bool {
-        // Whether the client still listens makes no difference any more.
-        let _gone = self.out.send_timeout(Err(status), Duration::from_secs(1)).await;
-        false
     }
 }
 

@@ -227,10 +227,15 @@ impl Hub {
         true
     }
 
-    /// Queues a progress report behind every event before it.
-    pub fn request_progress(&self, feed: &Arc<Feed>) {
-        self.inner.lock().report_progress(feed, &mut feed.queue.lock());
-        feed.wake.notify_one();
+    /// Queues a progress report for each, behind every event before it. Whether all have theirs at once, and so of one revision.
+    pub fn request_progress<'a>(&self, feeds: impl IntoIterator<Item = &'a Arc<Feed>>) -> bool {
+        let mut inner = self.inner.lock();
+        let mut are_queued = true;
+        for feed in feeds {
+            are_queued &= inner.report_progress(feed, &mut feed.queue.lock());
+            feed.wake.notify_one();
+        }
+        are_queued
     }
 
     /// How far an idle watcher has come; none when it is not idle.
@@ -377,7 +382,7 @@ mod tests {
         let feed = hub.add(Bytes::from_static(b"k"), Bytes::new(), 20);
         hub.replaced(8);
         assert!(matches!(feed.step(), Step::CatchUp(20)));
-        hub.request_progress(&feed);
+        hub.request_progress([&feed]);
         assert!(hub.attach(&feed));
         assert!(matches!(feed.step(), Step::Wait), "revision 8 is before it begins");
         let quiet = |revision| Published { revision, events: Events::from(Vec::new()) };

@@ -88,7 +88,12 @@ pub struct WatchHandle {
 impl WatchHandle {
     /// Has the watch say how far it has come, once it has said everything before that.
     pub fn request_progress(&self) {
-        self.hub.request_progress(&self.feed);
+        self.hub.request_progress([&self.feed]);
+    }
+
+    /// The same for several watches of one store. Whether all will say the same revision, and soon: none has history to read first, or begins later.
+    pub fn request_progress_of_all(handles: &[&Self]) -> bool {
+        handles.first().is_none_or(|first| first.hub.request_progress(handles.iter().map(|handle| &handle.feed)))
     }
 }
 

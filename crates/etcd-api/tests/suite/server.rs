@@ -160,6 +160,89 @@ async fn progress_is_told_when_all_watches_have_come_that_far() {
     ours.stop().await;
 }
 
+fn watching(key: &'static str, start_revision: i64) -> WatchRequest {
+    let request = WatchCreateRequest { key: key.into(), start_revision, ..WatchCreateRequest::default() };
+    WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }
+}
+
+fn how_far() -> WatchRequest {
+    WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) }
+}
+
+/// Clients resume behind the revision that they heard last, and would be told an event twice.
+#[tokio::test(flavor = "multi_thread")]
+async fn progress_is_never_behind_an_event() {
+    let ours = Ours::start(|_| {}).await;
+    let asks = [watching("busy", 0), watching("quiet", 0)];
+    let (ask, asked) = tokio::sync::mpsc::channel(1);
+    let asks = futures::stream::iter(asks).chain(tokio_stream::wrappers::ReceiverStream::new(asked));
+    let mut stream = ours.clients().await.watch.watch(asks).await.unwrap().into_inner();
+    let writing = async {
+        loop {
+            ours.store.put(PutRequest { key: "busy".into(), ..PutRequest::default() }, None).await.unwrap();
+        }
+    };
+    let listening = async {
+        let (mut last_event, mut answers, mut is_asked) = (0, 0, false);
+        while answers < 200 {
+            let answer = within(stream.message()).await.unwrap().unwrap();
+            if answer.watch_id == -1 {
+                assert_eq!(answer.header.unwrap().revision, last_event, "every revision has an event");
+                (answers, is_asked) = (answers + 1, false);
+            } else if let Some(event) = answer.events.last() {
+                last_event = event.kv.as_ref().unwrap().mod_revision;
+                if !std::mem::replace(&mut is_asked, true) {
+                    ask.send(how_far()).await.unwrap();
+                }
+            }
+        }
+    };
+    tokio::select! {
+        _ = writing => {}
+        () = within(listening) => {}
+    }
+    ours.stop().await;
+}
+
+/// A watch of a time to come keeps the question open.
+#[tokio::test]
+async fn progress_waits_for_a_watch_that_is_made_meanwhile() {
+    let ours = Ours::start(|_| {}).await;
+    let put = async || ours.store.put(PutRequest { key: "k".into(), ..PutRequest::default() }, None).await.unwrap();
+    let now = ours.store.revision();
+    let asks = futures::stream::iter([watching("k", now + 2), how_far(), watching("k", now + 4)]).chain(futures::stream::pending());
+    let mut stream = ours.clients().await.watch.watch(asks).await.unwrap().into_inner();
+    for _ in 0..2 {
+        assert!(within(stream.message()).await.unwrap().unwrap().created);
+    }
+    put().await;
+    for _ in 0..2 {
+        put().await;
+        assert_eq!(within(stream.message()).await.unwrap().unwrap().events.len(), 1);
+    }
+    let progress = within(stream.message()).await.unwrap().unwrap();
+    assert_eq!((progress.watch_id, progress.header.unwrap().revision), (-1, now + 3));
+    ours.stop().await;
+}
+
+/// To Go's client a stream that just ends is no reason to try another member.
+#[tokio::test]
+async fn a_stop_is_told_however_many_watches_wait_to_be_heard() {
+    const MANY: usize = 300;
+    let ours = Ours::start(|_| {}).await;
+    let asks = futures::stream::repeat(watching("k", 0)).take(MANY).chain(futures::stream::pending());
+    let mut stream = ours.clients().await.watch.watch(asks).await.unwrap().into_inner();
+    for _ in 0..MANY {
+        assert!(within(stream.message()).await.unwrap().unwrap().created);
+    }
+    ours.store.put(PutRequest { key: "k".into(), value: vec![7; 64 << 10].into(), ..PutRequest::default() }, None).await.unwrap();
+    within(stream.message()).await.unwrap().unwrap();
+    ours.stop.cancel();
+    let last = within(stream.collect::<Vec<_>>()).await.pop().unwrap();
+    assert_eq!(last.err().map(|status| status.code()), Some(Code::Unavailable));
+    ours.stop().await;
+}
+
 /// All of more watches than there may be answers waiting have something to say, and more than the client's window takes, when others are asked
 /// for: whoever answers that stands behind the events.
 #[tokio::test]
