@@ -61,7 +61,7 @@ pub(crate) struct Turn {
     pub come: Option<ResponseHeader>,
 }
 
-/// Waits for a turn. Whoever goes away meanwhile leaves the queue.
+/// Waits for a turn. Whoever goes away before it has come leaves the queue.
 pub(crate) async fn wait_for_turn(caller: Caller, wish: Wish) -> Result<Turn, Status> {
     let (answer, answered) = oneshot::channel();
     // Apart from the call, which may be dropped at any point: leaving takes a write.
@@ -82,11 +82,11 @@ async fn stand_in_queue(caller: Caller, wish: Wish, mut answer: oneshot::Sender<
     };
     let failed = turn.is_err();
     if failed {
-        // Before the answer: a client that has been told of a failure must not get the turn later.
+        // Before the answer: a client that has been told of a failure must not get the turn after that.
         place.leave().await;
     }
     let undelivered = answer.send(turn).is_err();
-    if undelivered && !failed && place.is_ours() {
+    if undelivered && !failed {
         place.leave().await;
     }
 }
@@ -100,8 +100,6 @@ struct Place<'a> {
     lease: i64,
     /// The lease was made for this very place.
     granted: bool,
-    /// The key was made by this very call, not by an earlier one with the same lease.
-    created: bool,
     /// Nobody was before it.
     first: bool,
     entered: Option<ResponseHeader>,
@@ -144,8 +142,7 @@ impl<'a> Place<'a> {
             found = Some(kv.value.clone());
         }
         let first = first(&response, 1).is_none_or(|oldest| oldest.create_revision == revision);
-        let created = response.succeeded;
-        Ok(Self { caller, prefix, key, revision, lease, granted: false, created, first, entered, found })
+        Ok(Self { caller, prefix, key, revision, lease, granted: false, first, entered, found })
     }
 
     /// Returns when all keys that are older have gone.
@@ -177,17 +174,19 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Whether leaving can harm nobody but this call.
-    fn is_ours(&self) -> bool {
-        self.created || !self.first
-    }
-
-    /// Takes the key away. Should that fail, it goes with its lease.
+    /// Takes the key away, unless its turn has come: all calls with one lease have one key, and another of them may have been answered with it. Should
+    /// this fail, it goes with its lease.
     async fn leave(&self) {
         if self.granted {
             return give_back(self.caller, self.lease).await;
         }
-        if let Err(status) = resign(self.caller, &self.key, self.revision).await {
+        let none_older = Compare {
+            range_end: end_of(&self.prefix),
+            result: CompareResult::Greater.into(),
+            ..created_at(&self.prefix, self.revision - 1)
+        };
+        let failure = vec![op(Op::RequestTxn(resignation(&self.key, self.revision)))];
+        if let Err(status) = self.caller.txn(TxnRequest { compare: vec![none_older], success: Vec::new(), failure }).await {
             tracing::debug!(%status, "a key of one who no longer waits is left to its lease");
         }
     }
@@ -223,10 +222,12 @@ pub(crate) async fn proclaim(
 
 /// Deletes a key, if it is still the one that was made at `revision`.
 pub(crate) async fn resign(caller: &Caller, key: &Bytes, revision: i64) -> Result<Option<ResponseHeader>, Status> {
+    Ok(caller.txn(resignation(key, revision)).await?.header)
+}
+
+fn resignation(key: &Bytes, revision: i64) -> TxnRequest {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
-    let request =
-        TxnRequest { compare: vec![created_at(key, revision)], success: vec![op(Op::RequestDeleteRange(delete))], ..TxnRequest::default() };
-    Ok(caller.txn(request).await?.header)
+    TxnRequest { compare: vec![created_at(key, revision)], success: vec![op(Op::RequestDeleteRange(delete))], ..TxnRequest::default() }
 }
 
 /// Returns when a key has been deleted at or after a revision, or when that cannot be told any more.
@@ -311,9 +312,32 @@ fn first(response: &TxnResponse, at: usize) -> Option<&KeyValue> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::shared::Shared;
+    use std::sync::Arc;
+    use tricorn_store::{MemoryDisk, Storage, StoreConfig};
 
-    use super::{end_of, key_of, prefix_of};
+    /// The call that was given up may end after the one that took its place has been answered.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn who_gives_up_leaves_the_queue_but_not_a_turn_that_has_come() {
+        let mut config = StoreConfig::new("a", "");
+        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+        let store = Store::start(config).await.unwrap();
+        let (tokens, config, stop, background, is_full) = Default::default();
+        let shared = Shared { store: store.clone(), tokens, config, stop, background, is_full };
+        for id in [1, 2] {
+            store.lease_grant(LeaseGrantRequest { id, ttl: 100 }).await.unwrap();
+        }
+        for lease in [1, 1, 2, 0] {
+            let (caller, ()) = Caller::of(&shared, tonic::Request::new(()));
+            let (answer, _) = oneshot::channel();
+            stand_in_queue(caller, Wish { purpose: Purpose::Lock, name: "l".into(), lease, value: Bytes::new() }, answer).await;
+            let queue = store.range(RangeRequest { limit: 0, ..oldest(&"l/".into()) }).await.unwrap();
+            assert_eq!(queue.kvs.iter().map(|kv| &kv.key).collect::<Vec<_>>(), ["l/1"], "{lease}");
+        }
+        store.shutdown().await.unwrap();
+    }
 
     #[test]
     fn keys_are_named_as_etcd_names_them() {
