@@ -47,7 +47,7 @@ pub struct EtcdApiConfig {
     pub ping_interval: Option<Duration>,
     /// How long the client may take to answer that.
     pub ping_timeout: Duration,
-    /// Connections open at once; further ones wait to be accepted.
+    /// Connections of clients open at once, and as many for metrics; further ones wait to be accepted.
     pub max_connections: usize,
     /// How often a watch that asked for it is told how far it has come.
     pub progress_interval: Duration,

@@ -1,23 +1,31 @@
-//! A connection that counts what goes through it.
+//! A connection that counts what goes through it, and ends if that is too little at first.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
 
 use crate::metrics::Metrics;
+
+/// As many as the preface of HTTP/2 has. Until they have come, hyper may not know what is spoken, and has no deadline of its own.
+const FIRST_BYTES: usize = 24;
 
 /// Adds the bytes that pass to the metrics.
 pub(crate) struct Counted<T> {
     inner: T,
     metrics: Arc<Metrics>,
+    /// How many of the first bytes are missing, and until when they are waited for.
+    first: Option<(usize, Pin<Box<Sleep>>)>,
 }
 
 impl<T> Counted<T> {
-    pub fn new(inner: T, metrics: Arc<Metrics>) -> Self {
-        Self { inner, metrics }
+    /// The client has to begin within `patience`.
+    pub fn new(inner: T, metrics: Arc<Metrics>, patience: Duration) -> Self {
+        Self { inner, metrics, first: Some((FIRST_BYTES, Box::pin(sleep(patience)))) }
     }
 }
 
@@ -25,7 +33,16 @@ impl<T: AsyncRead + Unpin> AsyncRead for Counted<T> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.inner).poll_read(context, buffer);
-        self.metrics.received(buffer.filled().len() - before);
+        let came = buffer.filled().len() - before;
+        self.metrics.received(came);
+        match &mut self.first {
+            Some((missing, _)) if came >= *missing => self.first = None,
+            Some((_, deadline)) if polled.is_pending() => {
+                return deadline.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()));
+            }
+            Some((missing, _)) => *missing -= came,
+            None => {}
+        }
         polled
     }
 }
@@ -57,5 +74,26 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Counted<T> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.inner).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    #[tokio::test(start_paused = true)]
+    async fn who_does_not_begin_is_let_go_and_who_has_begun_may_be_silent() {
+        let patience = Duration::from_secs(10);
+        for (said, stays) in [(0, false), (FIRST_BYTES - 1, false), (FIRST_BYTES, true)] {
+            let (mut client, server) = duplex(64);
+            let mut server = Counted::new(server, Arc::new(Metrics::new()), patience);
+            for _ in 0..said {
+                client.write_u8(0).await.unwrap();
+                server.read_u8().await.unwrap();
+            }
+            assert_eq!(tokio::time::timeout(patience * 2, server.read_u8()).await.is_err(), stays, "{said}");
+        }
     }
 }

@@ -49,7 +49,7 @@ use crate::shared::{ClientName, Shared};
 use crate::unary::{Call, Either};
 use crate::watch::WatchDoor;
 
-/// A client that has not finished its TLS handshake after this long is let go.
+/// A client that has not finished its TLS handshake, or then not begun to speak, after this long is let go.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Request bytes beyond the largest request: what the message around it takes; etcd's number.
 const OVERHEAD_BYTES: usize = 512 << 10;
@@ -109,7 +109,8 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
     let clients = if config.http_listen.is_empty() { services.merge(http.clone()) } else { services.fallback(unknown) };
 
     let tls = config.tls.as_ref().map(|tls| acceptor(tls));
-    let connections = Arc::new(Semaphore::new(config.max_connections));
+    // Who reaches the port for metrics, which anybody may, takes no client's place.
+    let [of_clients, of_metrics] = [(); 2].map(|()| Arc::new(Semaphore::new(config.max_connections)));
     let (mut addresses, mut metrics_addresses) = (Vec::new(), Vec::new());
     for (service, app, all) in [
         (Service::Clients, clients, &config.listen),
@@ -130,7 +131,7 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
                 tls,
                 config: config.clone(),
                 metrics: metrics.clone(),
-                connections: connections.clone(),
+                connections: if service == Service::Metrics { of_metrics.clone() } else { of_clients.clone() },
                 shutdown: shutdown.clone(),
             };
             tasks.spawn(door.accept(listener));
@@ -308,7 +309,7 @@ impl Door {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let (stream, postman) = outbox(Counted::new(stream, self.metrics.clone()));
+        let (stream, postman) = outbox(Counted::new(stream, self.metrics.clone(), HANDSHAKE));
         let mut builder = Builder::new(TokioExecutor::new());
         builder.http1().timer(TokioTimer::new()).header_read_timeout(HANDSHAKE);
         builder
