@@ -74,8 +74,8 @@ impl SignedTokens {
         self.method.sign(&Claims { username: caller.user.clone(), revision: caller.revision, exp: until.as_secs() })
     }
 
-    /// What a token says, if it is ours and its time is not up.
-    pub(crate) fn verify(&self, token: &str) -> Option<Caller> {
+    /// What a token says, and up to which second, if it is ours and its time is not up.
+    pub(crate) fn verify(&self, token: &str) -> Option<(Caller, u64)> {
         let claims = match &self.method {
             Method::Known { keys, validation, .. } => match jsonwebtoken::decode::<Claims>(token, &keys.checker, validation) {
                 Ok(token) => Some(token.claims),
@@ -86,7 +86,7 @@ impl SignedTokens {
             },
             Method::Es512(keys) => keys.verify::<Claims>(token).filter(|claims| claims.exp >= now().as_secs()),
         };
-        claims.map(|claims| Caller { user: claims.username, revision: claims.revision })
+        claims.map(|claims| (Caller { user: claims.username, revision: claims.revision }, claims.exp))
     }
 }
 
@@ -244,8 +244,8 @@ mod tests {
         let both = SignedTokens::new(&[("sign-method", method), ("priv-key", &private), ("pub-key", &public)]).unwrap();
         let checks = SignedTokens::new(&[("sign-method", method), ("pub-key", &public), ("ttl", "")]).unwrap();
         let token = both.sign(&alice()).unwrap().unwrap();
-        assert_eq!(both.verify(&token), Some(alice()), "{method}");
-        assert_eq!(checks.verify(&token), Some(alice()), "{method}");
+        assert_eq!(both.verify(&token).map(|(caller, _)| caller), Some(alice()), "{method}");
+        assert_eq!(checks.verify(&token).map(|(caller, _)| caller), Some(alice()), "{method}");
         assert!(checks.sign(&alice()).is_none());
         let (body, signature) = token.rsplit_once('.').unwrap();
         assert_eq!(checks.verify(&format!("{body}x.{signature}")), None);

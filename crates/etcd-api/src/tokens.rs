@@ -59,8 +59,8 @@ impl TokenMode {
             Self::Simple => Ok(Credential::Token(token.to_owned())),
             Self::Signed(_) if !store.auth_state().enabled => Ok(Credential::Nobody),
             Self::Signed(signed) => {
-                let caller = signed.verify(token).ok_or(Error::Refused(mvcc::Error::InvalidAuthToken))?;
-                Ok(Credential::Signed(caller))
+                let (caller, until) = signed.verify(token).ok_or(Error::Refused(mvcc::Error::InvalidAuthToken))?;
+                Ok(Credential::Signed(caller, until))
             }
         }
     }

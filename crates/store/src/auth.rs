@@ -1,6 +1,7 @@
 //! Who may use the store: users, roles, passwords and tokens, and the store as one client sees it.
 
 use crate::error::{Error, Result};
+use crate::host;
 use crate::store::{Store, unexpected};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -27,8 +28,9 @@ pub enum Credential {
     Token(String),
     /// By a name of which the caller of this crate has made sure.
     Name(String),
-    /// The same, in a statement made at some auth revision: good only until users or roles change.
-    Signed(Caller),
+    /// The same, in a statement made at some auth revision: good only until users or roles change, and up to a second counted from 1970. A stream
+    /// outlives the look at its token.
+    Signed(Caller, u64),
 }
 
 impl Store {
@@ -43,7 +45,10 @@ impl Store {
     pub(crate) async fn caller(&self) -> Result<Option<Caller>> {
         let Some(client) = self.client.as_deref() else { return Ok(None) };
         Ok(Some(match client {
-            Credential::Signed(caller) => caller.clone(),
+            Credential::Signed(_, until) if self.auth_state().enabled && host::wall_ms() / 1000 > *until => {
+                return Err(tricorn_mvcc::Error::InvalidAuthToken.into());
+            }
+            Credential::Signed(caller, _) => caller.clone(),
             Credential::Name(name) => Caller { user: name.clone(), revision: self.auth_state().revision },
             Credential::Token(token) if self.auth_state().enabled => self.token_caller(token).await?,
             Credential::Token(_) | Credential::Nobody => Caller::default(),

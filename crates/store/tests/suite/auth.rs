@@ -130,12 +130,14 @@ async fn a_snapshot_brings_users_along() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_statement_is_good_until_users_change() {
+async fn a_statement_is_good_until_users_change_or_its_time_is_up() {
     let group = Group::of_three(false, Timing::default()).await;
     let store = group.store(0);
     guard(store).await;
     let revision = within(store.check_password("alice".into(), "a".into())).await.unwrap();
-    let signed = store.for_client(Credential::Signed(Caller { user: "alice".into(), revision }));
+    let [ended, signed] =
+        [1_000_000_000, u64::MAX].map(|until| store.for_client(Credential::Signed(Caller { user: "alice".into(), revision }, until)));
+    assert_eq!(refused(within(ended.require_read("k1".into(), "".into())).await), mvcc::Error::InvalidAuthToken);
     let named = store.for_client(Credential::Name("alice".into()));
     within(signed.put(put("k1", "v"), None)).await.unwrap();
     within(store.role_add(AuthRoleAddRequest { name: "another".into() })).await.unwrap();

@@ -44,6 +44,7 @@ const LATER: &[(&str, &str)] = &[
     ("a made-up token: member_list", INVALID),
     ("a made-up token: move_leader", INVALID),
     ("alice: move_leader", DENIED),
+    ("alice: compact", DENIED),
     // These were refused as well, without etcd's own codes.
     ("nobody: defragment", EMPTY),
     ("nobody: hash_kv", EMPTY),
