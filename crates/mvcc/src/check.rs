@@ -30,6 +30,12 @@ impl Default for Limits {
 /// and each transaction is two.
 const LAYERS: usize = 40;
 
+/// A transaction with all that are within it may weigh so many times what one list may hold. etcd limits each way through the tree, which leaves room for
+/// tens of thousands of ranges; every member would go through them while no other write is applied.
+const LISTS: usize = 64;
+/// What a range of keys weighs; anything else weighs one.
+const RANGE_WEIGHT: usize = 8;
+
 /// Refuses a command that could never be applied.
 pub fn check_command(command: &Command, limits: Limits) -> Result<()> {
     match &command.op {
@@ -74,6 +80,9 @@ fn check_delete(delete: &DeleteRangeRequest) -> Result<()> {
 /// Checks a transaction, and all within it, before it is proposed or read.
 pub fn check_txn(txn: &TxnRequest, max_ops: usize) -> Result<()> {
     check_ops(txn, max_ops, LAYERS)?;
+    if weight(txn) > max_ops.saturating_mul(LISTS) {
+        return Err(Error::TooManyOps);
+    }
     for branch in [&txn.success, &txn.failure] {
         touched(branch)?;
     }
@@ -98,6 +107,17 @@ fn check_ops(txn: &TxnRequest, max_ops: usize, layers: usize) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn weight(txn: &TxnRequest) -> usize {
+    let of_keys = |range_end: &Bytes| if range_end.is_empty() { 1 } else { RANGE_WEIGHT };
+    let ops = txn.success.iter().chain(&txn.failure).map(|op| match &op.request {
+        Some(Request::RequestRange(range)) => of_keys(&range.range_end),
+        Some(Request::RequestDeleteRange(delete)) => of_keys(&delete.range_end),
+        Some(Request::RequestTxn(inner)) => 1 + weight(inner),
+        Some(Request::RequestPut(_)) | None => 1,
+    });
+    txn.compare.iter().map(|compare| of_keys(&compare.range_end)).chain(ops).sum()
 }
 
 /// The keys one branch puts, and the ranges it deletes.

@@ -12,7 +12,7 @@ use prost::Message;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::request_op::Request;
 use tricorn_proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, CompactionResponse, LeaseCheckpointResponse, TxnRequest,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, CompactionResponse, LeaseCheckpointResponse, PutRequest, TxnRequest,
 };
 use tricorn_proto::mvccpb::Event;
 use tricorn_proto::peer::answer::Reply;
@@ -158,9 +158,9 @@ impl Machine {
 
     fn run(&mut self, writer: &mut Writer<'_, '_>, command: &Command, place: Place, effects: &mut Effects) -> Result<Reply> {
         match &command.op {
-            Some(Op::Put(put)) => writer.put(put).map(Reply::Put),
+            Some(Op::Put(put)) => room_for_put(writer.pending, place, put).and_then(|()| writer.put(put)).map(Reply::Put),
             Some(Op::DeleteRange(delete)) => writer.delete_range(delete).map(Reply::DeleteRange),
-            Some(Op::Txn(txn)) => writer.txn(txn).map(Reply::Txn),
+            Some(Op::Txn(txn)) => room_for_txn(writer.pending, place, txn).and_then(|()| writer.txn(txn)).map(Reply::Txn),
             Some(Op::Compact(compact)) => self.compact(writer.pending, compact.revision),
             Some(Op::LeaseGrant(request)) => {
                 let (response, lease) = lease::grant(writer.pending, self.revision, place.index, request)?;
@@ -269,5 +269,18 @@ fn has_put(txn: &TxnRequest) -> bool {
         Some(Request::RequestPut(_)) => true,
         Some(Request::RequestTxn(inner)) => has_put(inner),
         _ => false,
+    })
+}
+
+fn room_for_put(pending: &mut Pending<'_>, place: Place, put: &PutRequest) -> Result<()> {
+    if put.ignore_value { pending.room_for_copy(place.index, &put.key) } else { Ok(()) }
+}
+
+/// For both of its ways: it is asked before anything is decided.
+fn room_for_txn(pending: &mut Pending<'_>, place: Place, txn: &TxnRequest) -> Result<()> {
+    txn.success.iter().chain(&txn.failure).try_for_each(|op| match &op.request {
+        Some(Request::RequestPut(put)) => room_for_put(pending, place, put),
+        Some(Request::RequestTxn(inner)) => room_for_txn(pending, place, inner),
+        _ => Ok(()),
     })
 }

@@ -24,6 +24,8 @@ pub struct Change {
 const HELD_BYTES: usize = 32 << 20;
 /// Bytes of others that are stored together.
 const PART_BYTES: usize = 4 << 20;
+/// Bytes of values that the commands of one entry may write again without having brought them. All members must agree on this.
+const COPIED_BYTES: usize = 256 << 20;
 
 /// Rows of a run that make way for one more, at most.
 const MOVED_ROWS: usize = 32;
@@ -132,19 +134,43 @@ pub struct Pending<'v> {
     bytes: usize,
     held: usize,
     most_held: usize,
+    /// The entry that has copied values last, and how many bytes.
+    copied: (u64, usize),
+    most_copied: usize,
 }
 
 impl<'v> Pending<'v> {
     /// Nothing changed yet.
     #[must_use]
     pub fn new(base: &'v dyn View) -> Self {
-        Self { base, rows: Table::ALL.map(|_| Rows::Run(Vec::new())), bytes: 0, held: 0, most_held: HELD_BYTES }
+        Self {
+            base,
+            rows: Table::ALL.map(|_| Rows::Run(Vec::new())),
+            bytes: 0,
+            held: 0,
+            most_held: HELD_BYTES,
+            copied: (0, 0),
+            most_copied: COPIED_BYTES,
+        }
     }
 
     /// Holds no more than so many bytes of superseded records in memory.
     #[must_use]
     pub fn holding(self, bytes: usize) -> Self {
         Self { most_held: bytes, ..self }
+    }
+
+    /// Lets an entry copy no more than so many bytes of values.
+    #[must_use]
+    pub fn copying(self, bytes: usize) -> Self {
+        Self { most_copied: bytes, ..self }
+    }
+
+    /// Room for the entry at `index` to write the value of a key once more.
+    pub(crate) fn room_for_copy(&mut self, index: u64, key: &[u8]) -> Result<()> {
+        let before = if self.copied.0 == index { self.copied.1 } else { 0 };
+        self.copied = (index, before.saturating_add(self.get(Table::CURRENT, key)?.map_or(0, |row| row.len())));
+        if self.copied.1 > self.most_copied { Err(Error::RequestTooLarge) } else { Ok(()) }
     }
 
     /// Sets a row.

@@ -42,6 +42,11 @@ impl Identity {
             if engines.iter().any(|name| name == "raft") {
                 return Err(refuse(format!("there is a log but no {FILE}; restore the file, or restore the member from a snapshot")));
             }
+            if !engines.is_empty() {
+                return Err(refuse(format!(
+                    "there is a state but no {FILE}, as a restore leaves it that has not come to its end; empty the directory, and restore again"
+                )));
+            }
             return Ok(None);
         };
         let damaged = |reason: &dyn std::fmt::Display| {

@@ -152,7 +152,7 @@ impl Lessor {
         self.inner.lock().leases.keys().copied().collect()
     }
 
-    /// Leases whose time is up, at most `limit`; each is named until [`Lessor::retry`] or its end.
+    /// Leases whose time is up, at most `limit` and those first that are longest overdue; each is named until [`Lessor::retry`] or its end.
     pub fn take_expired(&self, limit: usize) -> Vec<Lease> {
         let now = Instant::now();
         let mut inner = self.inner.lock();
@@ -161,7 +161,10 @@ impl Lessor {
         }
         let due =
             inner.leases.values_mut().filter(|kept| kept.end != End::Proposed && kept.deadline.is_some_and(|deadline| deadline <= now));
-        due.take(limit)
+        let mut due: Vec<&mut Kept> = due.collect();
+        due.sort_by_key(|kept| kept.deadline);
+        due.into_iter()
+            .take(limit)
             .map(|kept| {
                 kept.end = End::Proposed;
                 kept.lease
@@ -231,6 +234,18 @@ mod tests {
         assert_eq!(lessor.renew(7), Renewal::Renewed { lease: Lease { remaining: 20, ..lease }, marked: true });
         lessor.changed(&[LeaseChange::Marked(lease)]);
         assert_eq!(lessor.renew(7), Renewal::Renewed { lease, marked: false });
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_is_longest_overdue_ends_first() {
+        let lessor = Lessor::default();
+        lessor.changed(
+            &[(1, 30), (2, 20), (3, 10), (4, 90)].map(|(id, granted)| LeaseChange::Granted(Lease { id, granted, remaining: 0, grant: 1 })),
+        );
+        lessor.lead(1);
+        tokio::time::advance(Duration::from_secs(40)).await;
+        let next = || lessor.take_expired(2).iter().map(|lease| lease.id).collect::<Vec<_>>();
+        assert_eq!([next(), next()], [vec![3, 2], vec![1]]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -54,6 +54,9 @@ pub struct Status {
     pub errors: Vec<String>,
 }
 
+/// Snapshots that clients get at once. Each takes a thread and up to some hundred megabytes, for as long as its client takes to read it.
+pub(crate) const SNAPSHOTS: usize = 4;
+
 /// A snapshot on its way.
 pub struct SnapshotStream {
     /// The revision it was taken at.
@@ -188,10 +191,12 @@ impl Store {
 
     async fn stream(&self, form: snapshot::Form) -> Result<SnapshotStream> {
         self.require_root().await?;
+        let place = tokio::time::timeout_at(self.node().deadline(), self.node().snapshots.clone().acquire_owned()).await;
+        let place = place.map_err(|_| Error::TooManyRequests)?.map_err(|_| Error::Stopped)?;
         if let Err(error) = self.node().read_barrier().await {
             tracing::warn!(%error, "a snapshot is sent though this member may be behind its group");
         }
-        let sent = snapshot::send(self.node().state.engine(), self.node().cluster_id, form).await;
+        let sent = snapshot::send(self.node().state.engine(), self.node().cluster_id, form, Some(place)).await;
         let (head, chunks) = sent.map_err(|error| Error::disk("read the state for a snapshot", &error))?;
         Ok(SnapshotStream { revision: head.revision, chunks })
     }

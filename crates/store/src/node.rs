@@ -54,6 +54,8 @@ pub(crate) struct Node {
     pub heard: watch::Sender<Instant>,
     pub permits: Arc<Semaphore>,
     pub max_proposals: usize,
+    /// Places for snapshots that go to clients.
+    pub snapshots: Arc<Semaphore>,
     /// Readers of this member.
     pub barriers: mpsc::Sender<Waiter<()>>,
     /// Members that ask this one, when it leads, how far a reader must have applied.

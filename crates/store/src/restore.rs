@@ -151,8 +151,7 @@ pub fn set_aside(dir: &Path, aside: &Path) -> std::io::Result<()> {
 /// Makes a member's directory, with what `content` puts into its engine and tells of it: the log entry that it goes up to.
 fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<(SnapshotInfo, Option<LogId>)>) -> Result<SnapshotInfo> {
     let disk = disk_of(&config.storage);
-    let listed = |error: std::io::Error| Error::disk(format!("look at {}", disk.location()), &error);
-    if Identity::read(disk.as_ref())?.is_some() || !disk.engines().map_err(listed)?.is_empty() {
+    if Identity::read(disk.as_ref())?.is_some() {
         let reason = "is not empty; restore into a fresh directory".to_owned();
         return Err(Error::DataDir { path: disk.location(), reason });
     }

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tricorn_mvcc::{Change, Reader, Table};
 use tricorn_proto::peer;
 
@@ -66,8 +66,13 @@ pub(crate) type Pass<'a> = &'a mut dyn FnMut(io::Result<Bytes>) -> io::Result<()
 pub(crate) type Form = fn(&dyn Engine, u64, Announce, Pass<'_>) -> io::Result<()>;
 
 /// Streams the state as it stands now. Returns once it is known what the snapshot covers; the rest is read by a
-/// thread of its own as fast as the receiver takes it.
-pub(crate) async fn send(engine: Arc<dyn Engine>, cluster_id: u64, form: Form) -> io::Result<(Head, mpsc::Receiver<io::Result<Bytes>>)> {
+/// thread of its own as fast as the receiver takes it, and which has `place` for so long.
+pub(crate) async fn send(
+    engine: Arc<dyn Engine>,
+    cluster_id: u64,
+    form: Form,
+    place: Option<OwnedSemaphorePermit>,
+) -> io::Result<(Head, mpsc::Receiver<io::Result<Bytes>>)> {
     let (chunks, receiver) = mpsc::channel(4);
     let (head_known, head) = tokio::sync::oneshot::channel();
     if Host::current().is_some() {
@@ -75,6 +80,7 @@ pub(crate) async fn send(engine: Arc<dyn Engine>, cluster_id: u64, form: Form) -
     } else {
         // The runtime knows of it, and waits for it before the process ends.
         let reading = tokio::task::spawn_blocking(move || {
+            let _place = place;
             let gone = |()| io::Error::new(io::ErrorKind::BrokenPipe, "nobody reads the snapshot");
             let mut begun = Instant::now();
             let mut pass = |chunk: io::Result<Bytes>| {

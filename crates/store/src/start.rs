@@ -231,6 +231,9 @@ async fn ask_who_i_am(config: &StoreConfig, transport: &dyn Transport, peers: &[
     Err(last)
 }
 
+/// The largest request, with room beside it for the other entries of a message.
+const REQUEST_BYTES: usize = crate::grpc::MESSAGE_BYTES - (4 << 20);
+
 /// Starts a member that reaches the others over gRPC.
 pub(crate) async fn start(config: StoreConfig) -> Result<Store> {
     let transport = Arc::new(GrpcTransport::new(config.peer_tls.as_ref().map(|tls| &tls.client)));
@@ -241,6 +244,11 @@ pub(crate) async fn start(config: StoreConfig) -> Result<Store> {
 pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transport>) -> Result<Store> {
     let disk = disk_of(&config.storage);
     let raft_config = Arc::new(raft_config(&config)?);
+    if config.limits.request_bytes > REQUEST_BYTES {
+        return Err(Error::Config(format!(
+            "--max-request-bytes may be {REQUEST_BYTES} at most: a larger write could not be sent to other members"
+        )));
+    }
     if config.force_new_cluster {
         let mine = Member { name: config.name.clone(), peer_urls: config.peer_urls.clone(), ..Member::default() };
         let disk = disk.clone();
@@ -315,6 +323,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         permits: Arc::new(Semaphore::new(config.timing.max_proposals)),
         barriers,
         indices,
+        snapshots: Arc::new(Semaphore::new(crate::maintenance::SNAPSHOTS)),
         marking: RwLock::default(),
         proposals,
         changing: Mutex::default(),

@@ -21,8 +21,8 @@ use parking_lot::Mutex;
 use prost::Message;
 use std::cell::RefCell;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tricorn_mvcc::{
     Access, Answers, AuthState, Counts, LeaseChange, Machine, Pending, Place, Reader, RightsCache, Table, TokenChange, View,
@@ -38,6 +38,10 @@ pub(crate) const RAFT: &[u8] = b"raft";
 const SWEEP_ROWS: usize = 64;
 /// Bytes of rows written together.
 const BATCH_BYTES: usize = 4 << 20;
+
+/// Bytes of answers to the commands of one entry: each of a thousand may have read megabytes. Short ones are given beyond that.
+pub(crate) const ANSWERS_BYTES: usize = 256 << 20;
+const SHORT_ANSWER: usize = 1 << 10;
 
 /// How far apply has come.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -265,6 +269,16 @@ impl State {
     }
 }
 
+/// An answer, if there is room for it. What its command has written stands either way.
+fn fitting(reply: Reply, room: &mut usize) -> tricorn_mvcc::Result<Reply> {
+    let (bytes, most) = (reply.encoded_len(), (*room).max(SHORT_ANSWER));
+    if bytes > most {
+        return Err(tricorn_mvcc::Error::AnswerTooLarge { bytes, most });
+    }
+    *room = room.saturating_sub(bytes);
+    Ok(reply)
+}
+
 fn packed(auth: AuthState) -> u64 {
     (auth.revision << 1) | u64::from(auth.enabled)
 }
@@ -310,6 +324,8 @@ pub(crate) struct Applier {
     position: Position,
     sweeping: bool,
     recent: RefCell<Recent>,
+    /// Engines that snapshots have replaced while somebody was reading them, with their names.
+    replaced: Vec<(String, Weak<dyn Engine>)>,
 }
 
 /// What commands bring about beside rows.
@@ -327,7 +343,7 @@ impl Applier {
         let view = engine.view()?;
         let machine = Machine::load(view.as_ref())?;
         let position = Position::read(view.as_ref())?;
-        Ok(Self { machine, position, sweeping: true, state: state.clone(), recent: RefCell::default() })
+        Ok(Self { machine, position, sweeping: true, state: state.clone(), recent: RefCell::default(), replaced: Vec::new() })
     }
 
     pub fn position(&self) -> &Position {
@@ -342,6 +358,7 @@ impl Applier {
     /// Applies in order; rows of many entries go to the engine as one write, with the position they lead to.
     pub fn apply(&mut self, batch: Batch) -> io::Result<()> {
         self.check_order(&batch)?;
+        self.remove_replaced();
         let mut rest = batch.into_iter();
         while rest.len() > 0 {
             self.apply_some(&mut rest)?;
@@ -431,9 +448,9 @@ impl Applier {
             Some(Op::Group(group)) => group,
             _ => return self.run_one(pending, &command, at, effects),
         };
-        let mut answers = Vec::with_capacity(group.commands.len());
+        let (mut answers, mut room) = (Vec::with_capacity(group.commands.len()), ANSWERS_BYTES);
         for command in group.commands {
-            let reply = match self.run_one(pending, &decode_command(command)?, at, effects)? {
+            let reply = match self.run_one(pending, &decode_command(command)?, at, effects)?.and_then(|reply| fitting(reply, &mut room)) {
                 Ok(reply) => reply,
                 Err(error) => Reply::Failure(Error::Refused(error).to_failure()),
             };
@@ -505,15 +522,19 @@ impl Applier {
         self.position = position;
         self.recent.borrow_mut().clear();
         self.sweeping = true;
-        let name = old.name.clone();
-        // Readers may still hold it; a directory that cannot go now goes at the next start.
-        if Arc::strong_count(&old) == 1 && Arc::strong_count(&old.engine) == 1 {
-            drop(old);
-            if let Err(error) = state.disk.remove(&name) {
+        self.replaced.push((old.name.clone(), Arc::downgrade(&old.engine)));
+        drop(old);
+        self.remove_replaced();
+        Ok(())
+    }
+
+    /// Removes what snapshots have replaced, once nobody reads it. A directory that cannot go now goes at the next start.
+    fn remove_replaced(&mut self) {
+        for (name, _) in self.replaced.extract_if(.., |(_, engine)| engine.strong_count() == 0) {
+            if let Err(error) = self.state.disk.remove(&name) {
                 tracing::warn!(engine = %name, %error, "could not remove the replaced state");
             }
         }
-        Ok(())
     }
 }
 
@@ -590,6 +611,19 @@ mod tests {
     }
 
     #[test]
+    fn a_replaced_state_goes_when_its_last_reader_has() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Arc::new(crate::engine::RocksDisk::new(dir.path(), crate::engine::RocksOptions::default()));
+        let state = Arc::new(State::open(disk.clone(), Arc::default(), Arc::default(), Tokens::new(Duration::from_secs(1))).unwrap());
+        let (mut applier, read) = (Applier::new(state.clone()).unwrap(), state.engine());
+        applier.install(state.stage().unwrap()).unwrap();
+        assert_eq!(disk.engines().unwrap().len(), 2);
+        drop(read);
+        applier.apply(Vec::new()).unwrap();
+        assert_eq!(disk.engines().unwrap(), ["state-2"]);
+    }
+
+    #[test]
     fn what_does_not_follow_is_not_applied() {
         let state = Arc::new(open(&Doubtful::default()));
         let mut applier = Applier::new(state.clone()).unwrap();
@@ -607,5 +641,16 @@ mod tests {
             assert_eq!(applier.apply(given.iter().map(blank).collect()).is_ok(), is_next, "{given:?}");
             assert_eq!(state.applied.borrow().index, applied, "{given:?}");
         }
+    }
+
+    #[test]
+    fn long_answers_leave_room_for_short_ones() {
+        let answer = |bytes| {
+            let prev_kv = Some(tricorn_proto::mvccpb::KeyValue { value: vec![0; bytes].into(), ..Default::default() });
+            Reply::Put(tricorn_proto::etcdserverpb::PutResponse { header: None, prev_kv })
+        };
+        let mut room = 10_000;
+        let given = [6000, 6000, 3500, 2000, 900, 900].map(|bytes| fitting(answer(bytes), &mut room).is_ok());
+        assert_eq!(given, [true, false, true, false, true, true]);
     }
 }

@@ -227,6 +227,28 @@ fn what_a_transaction_reads_beside_its_writes_has_a_bound() {
     assert_eq!(host.reader().range(&range("small", "")).unwrap().kvs[0].version, 2);
 }
 
+/// A few bytes of a request may stand for megabytes, and all that one entry writes is in memory at once.
+#[test]
+fn an_entry_copies_only_so_many_values() {
+    let mut host = Host::new();
+    host.put("k", &"x".repeat(1000));
+    let keep = PutRequest { ignore_value: true, ..put("k", "") };
+    let within =
+        Op::Txn(txn(vec![], vec![op(Request::RequestTxn(txn(vec![], vec![op(Request::RequestPut(keep.clone()))], vec![])))], vec![]));
+    let mut pending = Pending::new(&host.rows).copying(2500);
+    for (index, op, refusal) in [
+        (8, Op::Put(keep.clone()), None),
+        (8, within.clone(), None),
+        (8, within.clone(), Some(Error::RequestTooLarge)),
+        (8, Op::Put(keep), Some(Error::RequestTooLarge)),
+        (8, Op::Put(put("other", "x")), None),
+        (9, within, None),
+    ] {
+        let applied = host.machine.apply(&mut pending, &Command { op: Some(op), ..Command::default() }, Place { term: 1, index });
+        assert_eq!((applied.events.is_empty(), applied.answer.err()), (refusal.is_some(), refusal));
+    }
+}
+
 #[test]
 fn nobody_sees_that_much_is_being_deleted_before_it_is() {
     goes_at_once_and_is_not_held(Op::DeleteRange(DeleteRangeRequest { prev_kv: false, ..delete("k", "l") }));
@@ -345,6 +367,8 @@ fn requests_are_checked_before_they_are_proposed() {
     assert_eq!(deep(vec![inner(puts(&["a"]), puts(&["a"]))]), Ok(()), "branches exclude each other");
     assert_eq!(deep(vec![inner(puts(&["a"]), vec![]), op(Request::RequestPut(put("a", "")))]), Err(Error::DuplicateKey));
     assert_eq!(deep(vec![inner(puts(&["a"]), vec![]), inner(vec![], puts(&["a"]))]), Err(Error::DuplicateKey));
+    let square = |end| deep(vec![inner(vec![op(Request::RequestRange(range("a", end))); 64], vec![]); 64]);
+    assert_eq!([square(""), square("z")], [Ok(()), Err(Error::TooManyOps)]);
 }
 
 #[test]

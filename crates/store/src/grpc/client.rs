@@ -1,6 +1,6 @@
 //! The calling side.
 
-use super::{CLUSTER, CONNECTION_WINDOW, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, written};
+use super::{ANSWER_BYTES, CLUSTER, CONNECTION_WINDOW, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, written};
 use crate::link::{Lane, Link, LinkError, LinkResult, Transport};
 use async_trait::async_trait;
 use futures::stream::BoxStream;
@@ -111,7 +111,7 @@ impl GrpcTransport {
 
 fn client(channel: Channel, stamp: &Stamp) -> Client {
     let client = PeerClient::with_interceptor(channel, stamp.clone());
-    client.max_decoding_message_size(MESSAGE_BYTES).max_encoding_message_size(MESSAGE_BYTES)
+    client.max_decoding_message_size(ANSWER_BYTES).max_encoding_message_size(MESSAGE_BYTES)
 }
 
 async fn connect(uri: &Uri, secure: bool, tls: Option<Arc<rustls::ClientConfig>>) -> io::Result<Wire> {

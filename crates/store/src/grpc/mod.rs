@@ -11,6 +11,8 @@ use tonic::metadata::{Ascii, MetadataValue};
 
 /// Largest message taken: a batch of log entries, or one large entry.
 pub(crate) const MESSAGE_BYTES: usize = 64 << 20;
+/// Largest answer taken: that to a whole group of commands.
+const ANSWER_BYTES: usize = crate::state::ANSWERS_BYTES + MESSAGE_BYTES;
 /// A connection that does not answer for this long is given up.
 pub(crate) const SILENCE: Duration = Duration::from_secs(3);
 pub(crate) const STREAM_WINDOW: u32 = 4 << 20;

@@ -1,6 +1,6 @@
 //! The answering side.
 
-use super::{CLUSTER, CONNECTION_WINDOW, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, written};
+use super::{ANSWER_BYTES, CLUSTER, CONNECTION_WINDOW, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, written};
 use crate::handler::Handler;
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -56,7 +56,7 @@ pub(crate) fn serve(
     let (cluster, me) = (written(handler.cluster_id()), written(handler.member_id()));
     let service = PeerServer::new(Service { handler, cluster, me, warned: AtomicBool::new(false) })
         .max_decoding_message_size(MESSAGE_BYTES)
-        .max_encoding_message_size(MESSAGE_BYTES);
+        .max_encoding_message_size(ANSWER_BYTES);
     let server = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(SILENCE))
         .http2_keepalive_timeout(Some(SILENCE))

@@ -58,6 +58,11 @@ async fn a_snapshot_becomes_a_new_group() {
         assert_eq!(inspect(sealed.as_slice()).is_ok(), sound, "{padding} {sum}");
     }
 
+    // What is left of half a restore has some keys, and no users.
+    let disk = MemoryDisk::default();
+    assert!(restore(&bytes[..bytes.len() / 2], plan(&disk)).is_err());
+    assert!(matches!(Store::start(config(&disk)).await, Err(Error::DataDir { .. })));
+
     let disk = MemoryDisk::default();
     restore(bytes.as_slice(), plan(&disk)).unwrap();
     assert!(matches!(restore(bytes.as_slice(), plan(&disk)), Err(Error::DataDir { .. })));

@@ -136,6 +136,22 @@ async fn little_is_kept_for_a_watcher_that_does_not_listen_and_it_misses_nothing
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn few_snapshots_wait_for_their_readers_at_once() {
+    let store = alone(&Hands::default(), Timing::default()).await;
+    for n in 0..20 {
+        within(store.put(put(&format!("k{n}"), &"v".repeat(100_000)), None)).await.unwrap();
+    }
+    let mut unread = Vec::new();
+    for _ in 0..4 {
+        unread.push(within(store.snapshot()).await.unwrap());
+    }
+    assert!(matches!(within(store.snapshot()).await, Err(Error::TooManyRequests)));
+    drop(unread);
+    drop(within(store.snapshot()).await.unwrap());
+    within(store.shutdown()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn disks_that_stand_still_cost_nobody_the_leader() {
     let group = Group::of_three(false, Timing { request: Duration::from_secs(20), ..calm() }).await;
     let leader = group.leader().await;
@@ -172,4 +188,12 @@ async fn disks_that_stand_still_cost_nobody_the_leader() {
         }
     }
     group.shutdown().await;
+}
+
+/// Such a write would stand in the leader's log for ever, and all others behind it.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_may_be_larger_than_members_can_pass_on() {
+    let mut config = StoreConfig::new("a", "");
+    (config.storage, config.limits.request_bytes) = (Hands::default().on(&MemoryDisk::default()), 64 << 20);
+    assert!(matches!(Store::start(config).await, Err(Error::Config(_))));
 }
