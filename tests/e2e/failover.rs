@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::api::{Api, ListParams, ObjectMeta, PostParams};
+use kube::ResourceExt;
+use kube::api::{Api, ListParams, ObjectMeta, PostParams, WatchEvent};
 use parking_lot::Mutex;
 use tricorn_e2e::{Lab, binary, run, until};
 use tricorn_testbed::{cut, heal, kill, start};
@@ -87,6 +88,29 @@ impl Fault {
     }
 }
 
+/// What a server tells within a second of ConfigMaps that were made behind a revision, if that is anything: their revisions and names.
+async fn watched(lab: &Lab, server: &str, from: i64) -> Vec<(i64, String)> {
+    let line = format!(
+        "kubectl --kubeconfig={} --server=https://172.30.0.1{}:6443 get --raw /api/v1/namespaces/default/configmaps?watch=1&timeoutSeconds=1&resourceVersion={from}",
+        lab.cluster.kubeconfig().display(),
+        server.trim_start_matches('s'),
+    );
+    let told = until(&format!("{server} tells of something behind {from}"), SOON, async || {
+        let ran = lab.on("w1", &line).await;
+        if ran.code == Some(0) && !ran.out.is_empty() { Ok(ran.out) } else { Err(ran.err) }
+    })
+    .await;
+    let event = |line: &str| match serde_json::from_str(line).unwrap() {
+        WatchEvent::Added(map) => made(&map),
+        other => panic!("{other:?}"),
+    };
+    told.lines().map(event).collect()
+}
+
+fn made(map: &ConfigMap) -> (i64, String) {
+    (map.resource_version().unwrap().parse().unwrap(), map.name_any())
+}
+
 /// Has `server` lead, takes it away while a client writes, and looks at everything that was promised.
 async fn lose_the_leader(lab: &Lab, fault: Fault, server: &str) {
     let (leader, round) = (server.to_owned(), format!("{fault:?}-{server}").to_lowercase());
@@ -99,8 +123,11 @@ async fn lose_the_leader(lab: &Lab, fault: Fault, server: &str) {
         Err(format!("{}{}", moved.out, moved.err))
     })
     .await;
+    let api: Api<ConfigMap> = Api::namespaced(lab.client().await, "default");
+    let from: i64 = api.list(&ListParams::default().limit(1)).await.unwrap().metadata.resource_version.unwrap().parse().unwrap();
     let writer = Writer::start(lab.client().await, &format!("w{round}"));
     until("writes are acknowledged", SOON, async || if writer.count() > 20 { Ok(()) } else { Err(writer.count()) }).await;
+    let mut events = watched(lab, server, from).await;
     let struck = Instant::now();
     fault.strike(lab, &leader).await;
     // A write that was on its way when the leader went may still be acknowledged: what counts is after the fault was complete.
@@ -109,6 +136,8 @@ async fn lose_the_leader(lab: &Lab, fault: Fault, server: &str) {
     let gap = first.duration_since(struck);
     eprintln!("{fault:?} of {leader}: first write after {gap:?}");
     assert!(gap <= GAP, "{fault:?} of {leader}: writes went on after {gap:?} only");
+    // Who watched there goes on elsewhere.
+    events.extend(watched(lab, if server == "s1" { "s2" } else { "s1" }, events.last().unwrap().0).await);
     // Controllers act again: a new Deployment gets its pods from the new leader.
     let name = format!("after-{round}");
     lab.kubectl(&format!("create deployment {name} --image=tricorn.local/busybox:1 --replicas=1 -- sleep 3600")).await.ok();
@@ -121,8 +150,11 @@ async fn lose_the_leader(lab: &Lab, fault: Fault, server: &str) {
     let promised = writer.end().await;
     lab.caught_up().await;
     let api: Api<ConfigMap> = Api::namespaced(lab.client().await, "default");
-    let there: std::collections::HashSet<String> =
-        api.list(&ListParams::default()).await.unwrap().items.into_iter().filter_map(|object| object.metadata.name).collect();
+    let mut maps: Vec<(i64, String)> = api.list(&ListParams::default()).await.unwrap().iter().map(made).collect();
+    maps.sort();
+    let watchable = from + 1..=events.last().unwrap().0;
+    assert!(maps.iter().filter(|(revision, _)| watchable.contains(revision)).eq(&events), "{fault:?} of {leader}: {events:?} of {maps:?}");
+    let there: std::collections::HashSet<String> = maps.into_iter().map(|(_, name)| name).collect();
     let lost: Vec<_> = promised.iter().filter(|name| !there.contains(*name)).collect();
     assert!(lost.is_empty(), "{fault:?} of {leader}: {} of {} acknowledged writes are missing: {lost:?}", lost.len(), promised.len());
     members_agree(lab).await;

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
-use tricorn_e2e::{Lab, Ran, run, until, within};
+use tricorn_e2e::{Lab, Ran, run, until, upstream, within};
 
 use crate::kubectl::SOON;
 
@@ -24,7 +24,7 @@ const SHOWN_BYTES: usize = 2000;
 const EDITOR: &str = "#!/bin/sh\nexec sed -i -f \"$(dirname \"$0\")/edits\" \"$1\"\n";
 
 /// The clients to drive, by the second number of their versions: the one on the PATH and, of those that lie beside it as `kubectl.1.*`,
-/// the oldest and the newest.
+/// the oldest and the newest; where none does, conda-forge's.
 pub async fn installed() -> BTreeMap<u32, PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let usual = std::env::split_paths(&path).map(|dir| dir.join("kubectl")).find(|file| file.is_file()).expect("a kubectl on the PATH");
@@ -33,11 +33,18 @@ pub async fn installed() -> BTreeMap<u32, PathBuf> {
     let mut beside: Vec<(u32, PathBuf)> = beside.filter_map(|path| Some((numbered(&path)?, path))).collect();
     beside.sort();
     let mut all: BTreeMap<u32, PathBuf> = beside.first().into_iter().chain(beside.last()).cloned().collect();
-    let said = run(&usual, &["version", "--client", "-o", "json"], &[]).await.ok();
-    let said: Value = serde_json::from_str(&said).unwrap();
-    let minor = said["clientVersion"]["minor"].as_str().unwrap().trim_end_matches('+').parse().unwrap();
-    all.insert(minor, usual);
+    all.insert(minor_of(&usual).await, usual);
+    if all.len() == 1
+        && let Some(another) = upstream("kubectl").await
+    {
+        all.insert(minor_of(&another).await, another);
+    }
     all
+}
+
+async fn minor_of(kubectl: &Path) -> u32 {
+    let said: Value = serde_json::from_str(&run(kubectl, &["version", "--client", "-o", "json"], &[]).await.ok()).unwrap();
+    said["clientVersion"]["minor"].as_str().unwrap().trim_end_matches('+').parse().unwrap()
 }
 
 /// The 27 of `kubectl.1.27`.
