@@ -1,12 +1,17 @@
 //! A list and a watch of one kind that go on whatever fails.
 
+use std::borrow::Cow;
 use std::fmt::Debug;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
+use kube::api::ObjectMeta;
+use kube::core::DynamicResourceScope;
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Resource};
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -17,12 +22,14 @@ const RETRY_MAX_MS: u64 = 5_000;
 
 /// Hands `take` all objects and then their changes, until `shutdown`; and all objects again whenever changes have been missed. It runs on the watching
 /// task, and must not wait. Who wants to look objects up takes a [`Shared`](crate::Shared).
+///
+/// An object that is no `K` is left out with a warning: whoever may write one must not stop the work on all others.
 pub async fn follow<K>(api: Api<K>, config: watcher::Config, shutdown: CancellationToken, mut take: impl FnMut(Event<K>))
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
     let what = api.resource_url().to_owned();
-    let mut events = watcher(api, config).boxed();
+    let mut events = watcher(Api::<Read<K>>::all_with(api.into_client(), &what), config).boxed();
     let following = async {
         let mut failures = 0_u32;
         loop {
@@ -33,7 +40,18 @@ where
                         debug!(%what, failures, "watch recovered");
                     }
                     failures = 0;
-                    take(event);
+                    match event {
+                        Event::Init => take(Event::Init),
+                        Event::InitDone => take(Event::InitDone),
+                        Event::InitApply(Read::Whole(object)) => take(Event::InitApply(object)),
+                        Event::Apply(Read::Whole(object)) => take(Event::Apply(object)),
+                        Event::Delete(Read::Whole(object)) => take(Event::Delete(object)),
+                        Event::InitApply(Read::Not(meta, error))
+                        | Event::Apply(Read::Not(meta, error))
+                        | Event::Delete(Read::Not(meta, error)) => {
+                            warn!(%what, namespace = meta.namespace, name = meta.name, %error, "an object cannot be read, and is left out");
+                        }
+                    }
                 }
                 Err(error) => {
                     failures += 1;
@@ -48,4 +66,121 @@ where
         }
     };
     shutdown.run_until_cancelled(following).await;
+}
+
+/// An object, or which one could not be read and why.
+#[derive(Clone, Debug)]
+enum Read<K> {
+    Whole(K),
+    Not(Box<ObjectMeta>, String),
+}
+
+impl<'de, K: DeserializeOwned> Deserialize<'de> for Read<K> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = <&RawValue>::deserialize(deserializer)?.get();
+        serde_json::from_str(text)
+            .map(Self::Whole)
+            .or_else(|error| Ok(Self::Not(named(text).map_err(D::Error::custom)?, error.to_string())))
+    }
+}
+
+/// As much as a watch needs to go on behind an object.
+fn named(text: &str) -> Result<Box<ObjectMeta>, serde_json::Error> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Names {
+        namespace: Option<String>,
+        name: Option<String>,
+        resource_version: Option<String>,
+    }
+    #[derive(Deserialize)]
+    struct Named {
+        metadata: Names,
+    }
+    let Names { namespace, name, resource_version } = serde_json::from_str::<Named>(text)?.metadata;
+    Ok(Box::new(ObjectMeta { namespace, name, resource_version, ..ObjectMeta::default() }))
+}
+
+/// Known by the path of its list alone.
+impl<K: Resource> Resource for Read<K> {
+    type DynamicType = String;
+    type Scope = DynamicResourceScope;
+
+    fn url_path(path: &String, _namespace: Option<&str>) -> String {
+        path.clone()
+    }
+
+    fn kind(path: &String) -> Cow<'_, str> {
+        path.into()
+    }
+
+    fn group(path: &String) -> Cow<'_, str> {
+        path.into()
+    }
+
+    fn version(path: &String) -> Cow<'_, str> {
+        path.into()
+    }
+
+    fn plural(path: &String) -> Cow<'_, str> {
+        path.into()
+    }
+
+    fn metadata_api() -> bool {
+        K::metadata_api()
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        match self {
+            Self::Whole(object) => object.meta(),
+            Self::Not(meta, _) => meta,
+        }
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        match self {
+            Self::Whole(object) => object.meta_mut(),
+            Self::Not(meta, _) => meta,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use k8s_openapi::api::core::v1::ConfigMap;
+    use kube::ResourceExt;
+    use kube::client::Body;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn who_cannot_be_read_holds_up_no_others() {
+        let server = tower::service_fn(async |request: http::Request<Body>| {
+            assert_eq!(request.uri().path(), "/api/v1/namespaces/n/configmaps");
+            let maps = |last| {
+                [
+                    json!({"metadata": {"name": "bad", "resourceVersion": "1"}, "data": 1}),
+                    json!({"metadata": {"name": last, "resourceVersion": "2"}}),
+                ]
+            };
+            let text = match request.uri().query().unwrap().contains("watch") {
+                false => json!({"metadata": {"resourceVersion": "2"}, "items": maps("listed")}).to_string(),
+                true => maps("watched").map(|map| format!("{}\n", json!({"type": "ADDED", "object": map}))).concat(),
+            };
+            Ok::<_, std::convert::Infallible>(http::Response::new(Body::from(text.into_bytes())))
+        });
+        let (api, done, mut seen) =
+            (Api::<ConfigMap>::default_namespaced(crate::in_process(server, "n")), CancellationToken::new(), Vec::new());
+        let following = follow(api, watcher::Config::default(), done.clone(), |event| match event {
+            Event::InitApply(map) => seen.push(map.name_any()),
+            Event::Apply(map) => {
+                seen.push(map.name_any());
+                done.cancel();
+            }
+            _ => {}
+        });
+        tokio::time::timeout(Duration::from_secs(20), following).await.unwrap();
+        assert_eq!(seen[..2], ["listed", "watched"]);
+    }
 }

@@ -3,10 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Service;
-use kube::runtime::{WatchStreamExt, reflector, watcher};
+use kube::runtime::{reflector, watcher};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -64,7 +63,7 @@ impl Kubelet {
         images::import_pause(&socket).await?;
         preload(&socket, &config.images_dir).await;
         let machine = Machine::probe(&config);
-        let (services, writer) = reflector::store::<Service>();
+        let (services, mut writer) = reflector::store::<Service>();
         let (recorder, recording) = Recorder::start(client.clone(), config.node_name.clone());
         let context = Arc::new(Context {
             objects: ApiObjects::new(client.clone()),
@@ -82,21 +81,8 @@ impl Kubelet {
         tasks.spawn(node::run(context.clone(), stop.clone()));
         tasks.spawn(node::lease::run(context.clone(), stop.clone()));
         tasks.spawn(logs::rotate(context.clone(), stop.clone()));
-        let ended = stop.clone();
-        tasks.spawn(async move {
-            let watch = watcher(kube::Api::<Service>::all(client), watcher::Config::default()).default_backoff();
-            let mut changes = reflector::reflector(writer, watch).boxed();
-            loop {
-                tokio::select! {
-                    () = ended.cancelled() => return,
-                    change = changes.next() => match change {
-                        Some(Err(error)) => tracing::debug!(%error, "watch services"),
-                        Some(Ok(_)) => {}
-                        None => return,
-                    }
-                }
-            }
-        });
+        let keep = move |event| writer.apply_watcher_event(&event);
+        tasks.spawn(tricorn_client::follow(kube::Api::<Service>::all(client), watcher::Config::default(), stop.clone(), keep));
         Manager::new(context.clone(), pods, stop).run().await;
         while tasks.join_next().await.is_some() {}
         drop(context);
