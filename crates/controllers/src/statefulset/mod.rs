@@ -149,6 +149,11 @@ impl Controller {
         let present = set.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
         let mut failure = None;
         for (at, newest) in plan.create {
+            // What has refused one, a quota perhaps, would refuse the rest.
+            if failure.is_some() {
+                self.expectations.created(key);
+                continue;
+            }
             let (template, revision) = if newest { (&present, &revisions.update) } else { (old, &revisions.current) };
             let pod = new_pod(set, template, revision, at, controller_reference(set));
             let made = match self.ensure_claims(key, set, at).await {

@@ -16,6 +16,9 @@ const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 /// Label: the pod's ordinal.
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 
+/// Pods that are made in one turn.
+const BURST_PODS: usize = 500;
+
 /// What to do.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
@@ -60,10 +63,10 @@ impl Shape {
         Self {
             name: set.metadata.name.clone().unwrap_or_default(),
             first,
-            end: first + spec.replicas.unwrap_or(1),
+            end: first.saturating_add(spec.replicas.unwrap_or(1)),
             parallel: spec.pod_management_policy.as_deref() == Some("Parallel"),
             on_delete: strategy.type_.as_deref() == Some("OnDelete"),
-            partition: first + partition,
+            partition: first.saturating_add(partition),
             wait: spec.min_ready_seconds.unwrap_or(0),
         }
     }
@@ -87,7 +90,7 @@ pub(super) fn plan(set: &StatefulSet, owned: &[Arc<Pod>], revisions: &Revisions,
             Some(_) if shape.parallel => continue,
             Some(_) => return plan,
         }
-        if !shape.parallel {
+        if !shape.parallel || plan.create.len() == BURST_PODS {
             return plan;
         }
     }
@@ -237,6 +240,12 @@ mod tests {
     fn parallel_pods_come_at_once() {
         let set = set(json!({"replicas": 3, "podManagementPolicy": "Parallel", "ordinals": {"start": 5}}));
         assert_eq!(words(&set, &[], "r1"), ["+5", "+6", "+7"]);
+    }
+
+    #[test]
+    fn of_any_number_of_pods_only_so_many_come_at_once() {
+        let set = set(json!({"replicas": i32::MAX, "podManagementPolicy": "Parallel", "ordinals": {"start": 5}}));
+        assert_eq!(words(&set, &[], "r1").len(), BURST_PODS);
     }
 
     #[test]
