@@ -130,7 +130,7 @@ fn put_annotations(value: &mut Value, annotations: Map<String, Value>) {
 /// What an annotation says of a field of version 2. Anybody may have written it, and what is not of the field's type would make the object
 /// unreadable: it is left out.
 fn read(field: &str, text: &str) -> Option<Value> {
-    let mut kept = reworded(field, serde_json::from_str(text).ok()?, false);
+    let mut kept = reworded(field, tricorn_meta::json::parse(text.as_bytes()).ok()?, false);
     let autoscaler = catalog().resource("autoscaling", "v2", "horizontalpodautoscalers")?.schema()?;
     let node = field.split('.').try_fold(autoscaler, |node, name| node.field(name))?;
     prune(node, &mut kept);

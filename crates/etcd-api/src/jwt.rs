@@ -77,6 +77,7 @@ impl SignedTokens {
     /// What a token says, and up to which second, if it is ours and its time is not up.
     pub(crate) fn verify(&self, token: &str) -> Option<(Caller, u64)> {
         let claims = match &self.method {
+            _ if !tricorn_pki::has_short_header(token) => None,
             Method::Known { keys, validation, .. } => match jsonwebtoken::decode::<Claims>(token, &keys.checker, validation) {
                 Ok(token) => Some(token.claims),
                 Err(error) => {

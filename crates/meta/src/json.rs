@@ -85,6 +85,45 @@ pub fn nests_deeper(value: &Value, levels: usize) -> bool {
     }
 }
 
+/// To serde_json, a structure with this key stands for the JSON in the key's text, and levels are counted anew there: a few hundred kilobytes
+/// overflow any stack.
+const RAW_VALUE: &str = "$serde_json::private::RawValue";
+
+/// Reads JSON that a client has sent inside of something else, as in an annotation.
+///
+/// # Errors
+/// When it is no JSON, or names serde_json's own key anywhere.
+pub fn parse(text: &[u8]) -> Result<Value, serde_json::Error> {
+    let mut plain = String::new();
+    for (number, part) in String::from_utf8_lossy(text).split("\\u00").enumerate() {
+        let escaped = part.get(..2).filter(|_| number > 0).and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        plain.extend(escaped.map(char::from));
+        plain.push_str(if escaped.is_some() { &part[2..] } else { part });
+    }
+    if plain.contains(RAW_VALUE) {
+        Err(serde::de::Error::custom(format_args!("{RAW_VALUE:?} is reserved")))
+    } else {
+        serde_json::from_slice(text)
+    }
+}
+
+/// Why an object could not be read again once it is written down, if there is a reason.
+#[must_use]
+pub fn unreadable(object: &Value) -> Option<String> {
+    fn within(value: &Value, levels: usize) -> Option<String> {
+        match value {
+            Value::Array(_) | Value::Object(_) if levels == 0 => Some(format!("nests deeper than {MAX_DEPTH} levels")),
+            Value::Array(items) => items.iter().find_map(|item| within(item, levels - 1)),
+            Value::Object(fields) => fields.iter().find_map(|(key, field)| match key.as_str() {
+                RAW_VALUE => Some(format!("has the reserved key {RAW_VALUE:?}")),
+                _ => within(field, levels - 1),
+            }),
+            _ => None,
+        }
+    }
+    within(object, MAX_DEPTH)
+}
+
 /// A value as Go prints it with `%v`, which is how some of upstream's texts show it.
 #[must_use]
 pub fn printed(value: &Value) -> String {
@@ -121,5 +160,15 @@ mod tests {
         assert_eq!(remove(&mut v, "status.phase"), Some(json!("Active")));
         assert_eq!(remove(&mut v, "nothing.here"), None);
         assert_eq!(int(&v, "spec.replicas"), None);
+    }
+
+    #[test]
+    fn no_text_stands_for_the_json_in_it() {
+        for key in ["$serde_json::private::RawValue", r"\u0024serde_json\u003A\u003aprivate::RawValu\u0065"] {
+            let text = format!(r#"{{"{key}":"[1]"}}"#);
+            assert_eq!(serde_json::from_str::<Value>(&text).ok(), Some(serde_json::json!([1])), "so the library reads it");
+            assert!(parse(text.as_bytes()).is_err(), "{text}");
+        }
+        assert_eq!(parse(br#"{"$a":"\u00e9\\u00"}"#).ok(), Some(serde_json::json!({"$a": "é\\u00"})));
     }
 }

@@ -212,7 +212,7 @@ fn refuse_contested(entries: &[Entry], moves: &mut Moves<'_>, allowed: &FieldSet
 /// What client-side apply set and nobody has changed since: an apply by kubectl may take it over.
 fn applied_by_client(node: Node<'_>, live: &Value, writer: &Writer<'_>) -> Option<FieldSet> {
     let annotation = live.get("metadata")?.get("annotations")?.get(LAST_APPLIED)?.as_str()?;
-    let last: Value = serde_json::from_str(annotation).ok()?;
+    let last = tricorn_meta::json::parse(annotation.as_bytes()).ok()?;
     if last.get("apiVersion").and_then(Value::as_str) != Some(writer.api_version) {
         return None;
     }

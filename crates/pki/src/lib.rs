@@ -33,6 +33,12 @@ pub fn sha256_hex(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// Whether the header of a JSON web token may be read. That happens before anything is checked, into values whose depth serde_json does not always
+/// limit: a long one can overflow the stack.
+pub fn has_short_header(token: &str) -> bool {
+    token.find('.').is_some_and(|end| end <= 2048)
+}
+
 /// Whether two secrets are the same, in a time that tells nothing about where they differ.
 pub fn same_secret(left: &str, right: &str) -> bool {
     // Digests have one length and cannot be steered, so comparing them leaks nothing worth having.

@@ -189,6 +189,9 @@ impl Verifier {
     /// Checks signature, issuer, times and audience of `token`; `now` in Unix seconds. One of `audiences` must be among the
     /// token's. Whether service account, pod and node still exist is for the caller to look up.
     pub fn verify(&self, token: &str, now: i64, audiences: &[String]) -> Result<Claims, TokenError> {
+        if !crate::has_short_header(token) {
+            return Err(TokenError::NotOurs);
+        }
         let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::NotOurs)?;
         let issuer = unverified_issuer(token).ok_or(TokenError::NotOurs)?;
         if !self.issuers.contains(&issuer) {

@@ -295,3 +295,16 @@ fn keys_can_be_exchanged_and_are_published() {
     validation.validate_aud = false;
     jsonwebtoken::decode::<Claims>(old.sign(&claims()).unwrap(), &key, &validation).unwrap();
 }
+
+/// To serde_json each of these keys stands for the JSON in its text, with a new limit of depth. Anybody could end a server so.
+#[test]
+fn a_header_of_any_depth_overflows_no_stack() {
+    use base64::Engine;
+    let deeper = |inner: String, _| {
+        let inner = inner.replace('\\', r"\u005c").replace('"', r"\u0022");
+        format!(r#"{}{{"$serde_json::private::RawValue":"{inner}"}}{}"#, "[".repeat(120), "]".repeat(120))
+    };
+    let header = format!(r#"{{"alg":"ES256","x":{}}}"#, (0..200).fold("1".to_owned(), deeper));
+    let token = format!("{}.e30.x", base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(header));
+    assert_eq!(ServiceAccountKey::create().unwrap().verifier(Vec::new()).verify(&token, 0, &[]), Err(TokenError::NotOurs));
+}

@@ -12,8 +12,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use tricorn_meta::Status;
-use tricorn_meta::json::{MAX_DEPTH, nests_deeper};
+use tricorn_meta::{Status, json};
 use tricorn_proto::etcdserverpb::request_op::Request;
 use tricorn_proto::etcdserverpb::response_op::Response;
 use tricorn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse};
@@ -268,8 +267,8 @@ fn found(answer: TxnResponse) -> Option<KeyValue> {
 
 pub(crate) fn encode(key: &str, value: &Value) -> Result<Bytes, Status> {
     // One such object would make every list that it is in unreadable, to the scheduler and the controllers too.
-    if nests_deeper(value, MAX_DEPTH) {
-        return Err(Status::bad_request(format!("the object, with its managed fields, nests deeper than {MAX_DEPTH} levels")));
+    if let Some(why) = json::unreadable(value) {
+        return Err(Status::bad_request(format!("the object, with its managed fields, {why}")));
     }
     codec::encode(value).map_err(|error| unreadable(key, &error))
 }

@@ -166,8 +166,8 @@ async fn devices_of_others_are_for_namespaces_that_say_so() {
 async fn nothing_is_stored_that_could_not_be_listed() {
     let world = World::start().await;
     let revisions = "/apis/apps/v1/namespaces/default/controllerrevisions";
-    for (levels, expected) in [(110, 201), (125, 400)] {
-        let data = (0..levels).fold(json!(1), |below, _| json!({"a": below}));
+    for (levels, key, expected) in [(110, "a", 201), (125, "a", 400), (1, "$serde_json::private::RawValue", 400)] {
+        let data = (0..levels).fold(json!(1), |below, _| json!({key: below}));
         let (code, answer) = world.post(revisions, &json!({"metadata": {"generateName": "a-"}, "revision": 1, "data": data})).await;
         assert_eq!(code, expected, "{levels}: {}", answer["message"]);
     }
@@ -216,5 +216,15 @@ async fn nothing_is_stored_that_clients_with_types_cannot_read() {
     let secret = world.create(secrets, &json!({"metadata": {"name": "a"}, "data": {"k": "YWJj\r\nZA==\n"}})).await;
     assert_eq!(secret["data"]["k"], "YWJjZA==");
     assert!(serde_json::from_value::<Secret>(secret).is_ok());
+
+    world.create_pod("free", &json!({})).await;
+    let binding = json!({"metadata": {"name": "free", "annotations": {"a": null}}, "target": {"name": "n"}});
+    world.create(&format!("{pods}/free/binding"), &binding).await;
+    assert!(serde_json::from_value::<Pod>(world.get(&format!("{pods}/free"), "").await.1).is_ok());
+    let claim = json!({"kind": "claim", "metadata": {"name": "c"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}});
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": spec["containers"]}});
+    let set = json!({"metadata": {"name": "a"}, "spec": {"selector": {"matchLabels": {"a": "b"}}, "template": template, "volumeClaimTemplates": [claim]}});
+    let set = world.create("/apis/apps/v1/namespaces/default/statefulsets", &set).await;
+    assert!(serde_json::from_value::<k8s_openapi::api::apps::v1::StatefulSet>(set).is_ok());
     world.stop().await;
 }

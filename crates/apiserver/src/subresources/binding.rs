@@ -85,7 +85,7 @@ fn bound(target: Target<'_>, old: &Object, binding: &Value, node: &str) -> Resul
 fn copy_annotations(new: &mut Value, binding: &Value) {
     for part in ["annotations", "labels"] {
         for (key, value) in binding["metadata"][part].as_object().into_iter().flatten() {
-            new["metadata"][part][key.as_str()] = value.clone();
+            new["metadata"][part][key.as_str()] = value.as_str().unwrap_or_default().into();
         }
     }
 }

@@ -1,6 +1,7 @@
 //! One step of a field path, spelled as FieldsV1 spells it: `f:name`, `k:{"name":"a"}`, `v:"a"`, `i:3`.
 
 use serde_json::Value;
+use tricorn_meta::json::parse;
 
 /// The step into a struct field or a map key.
 pub(crate) fn field(name: &str) -> String {
@@ -37,10 +38,10 @@ pub(crate) fn canonical(step: &str) -> Option<String> {
     let (kind, rest) = step.split_once(':')?;
     match kind {
         "f" => Some(step.to_owned()),
-        "v" => Some(value(&serde_json::from_str(rest).ok()?)),
+        "v" => Some(value(&parse(rest.as_bytes()).ok()?)),
         "i" => rest.parse::<i64>().ok().map(|i| format!("i:{i}")),
         "k" => {
-            let keys: serde_json::Map<String, Value> = serde_json::from_str(rest).ok()?;
+            let Value::Object(keys) = parse(rest.as_bytes()).ok()? else { return None };
             let mut keys: Vec<(&str, &Value)> = keys.iter().map(|(k, v)| (k.as_str(), v)).collect();
             Some(index_of_keys(&mut keys))
         }
@@ -54,12 +55,12 @@ pub(crate) fn display(step: &str) -> String {
     match kind {
         "f" => format!(".{rest}"),
         "v" => format!("[={rest}]"),
-        "k" => match serde_json::from_str::<serde_json::Map<String, Value>>(rest) {
-            Ok(keys) => {
+        "k" => match parse(rest.as_bytes()) {
+            Ok(Value::Object(keys)) => {
                 let keys: Vec<String> = keys.iter().map(|(name, value)| format!("{name}={value}")).collect();
                 format!("[{}]", keys.join(","))
             }
-            Err(_) => format!("[{rest}]"),
+            _ => format!("[{rest}]"),
         },
         _ => format!("[{rest}]"),
     }

@@ -19,38 +19,41 @@ pub fn has_defaults(schema: &Value) -> bool {
     schema.get("default").is_some() || properties.chain(additional(schema)).chain(schema.get("items")).any(has_defaults)
 }
 
-/// Fills in what the schema has defaults for.
-pub fn default(schema: &Value, value: &mut Value) {
+/// Bytes of defaults that one object gets: more than any store takes. Lists of defaults within lists of defaults multiply.
+const FILLED_BYTES: usize = 3 << 20;
+
+/// Fills in what the schema has defaults for. False where that is too much, and it has stopped.
+pub fn default(schema: &Value, value: &mut Value) -> bool {
+    fill(schema, value, &mut { FILLED_BYTES }).is_some()
+}
+
+fn fill(schema: &Value, value: &mut Value, room: &mut usize) -> Option<()> {
     match value {
         Value::Object(fields) => {
             for (name, property) in schema["properties"].as_object().into_iter().flatten() {
                 if let Some(default) = filled(property, fields.get(name)) {
+                    *room = room.checked_sub(name.len() + default.to_string().len())?;
                     fields.insert(name.clone(), default.clone());
                 }
             }
-            for (name, field) in fields {
-                match (schema["properties"].get(name), additional(schema)) {
-                    (Some(property), _) => default(property, field),
-                    (None, Some(additional)) => item(additional, field),
-                    (None, None) => {}
-                }
-            }
+            fields.iter_mut().try_for_each(|(name, field)| match (schema["properties"].get(name), additional(schema)) {
+                (Some(property), _) => fill(property, field, room),
+                (None, Some(additional)) => item(additional, field, room),
+                (None, None) => Some(()),
+            })
         }
-        Value::Array(items) => {
-            if let Some(schema) = schema.get("items") {
-                items.iter_mut().for_each(|one| item(schema, one));
-            }
-        }
-        _ => {}
+        Value::Array(items) => schema.get("items").map_or(Some(()), |schema| items.iter_mut().try_for_each(|one| item(schema, one, room))),
+        _ => Some(()),
     }
 }
 
 /// One of many: it is there, and may be null.
-fn item(schema: &Value, value: &mut Value) {
+fn item(schema: &Value, value: &mut Value, room: &mut usize) -> Option<()> {
     if let Some(default) = filled(schema, Some(value)) {
+        *room = room.checked_sub(default.to_string().len())?;
         *value = default.clone();
     }
-    default(schema, value);
+    fill(schema, value, room)
 }
 
 /// Whether nothing is left to be filled in.
@@ -134,6 +137,14 @@ mod tests {
             (json!({"l": [{"y": 1}]}), false),
         ] {
             assert_eq!(is_pruned(&schema, &value), expected, "{value}");
+        }
+    }
+
+    #[test]
+    fn defaults_within_defaults_end() {
+        let level = |below: Value, _| json!({"properties": {"a": {"default": vec![json!({}); 10], "items": below}, "b": {"default": "x".repeat(1000)}}});
+        for (levels, ends) in [(3, true), (12, false)] {
+            assert_eq!(default(&(0..levels).fold(json!({}), level), &mut json!({})), ends, "{levels}");
         }
     }
 }

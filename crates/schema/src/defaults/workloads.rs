@@ -14,6 +14,11 @@ pub(super) fn deployment(object: &mut Value) {
 /// Only a set that names no strategy is given a whole one: beside a type that was named, nothing is made up.
 pub(super) fn stateful_set(object: &mut Value) {
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else { return };
+    // Whatever they were said to be.
+    for claim in spec.get_mut("volumeClaimTemplates").and_then(Value::as_array_mut).into_iter().flatten().filter(|claim| claim.is_object())
+    {
+        (claim["apiVersion"], claim["kind"]) = (json!("v1"), json!("PersistentVolumeClaim"));
+    }
     let Some(strategy) = spec.get_mut("updateStrategy").and_then(Value::as_object_mut) else { return };
     if strategy.get("type").and_then(Value::as_str).unwrap_or_default().is_empty() {
         missing(strategy, "rollingUpdate", || json!({}));

@@ -151,7 +151,7 @@ fn json_in(data: &At<'_>, key: &str, errors: &mut Errors) {
 
 /// Why these bytes are no JSON object, in the words that clients know. Nothing at all, said as `null`, passes for one.
 fn not_an_object(bytes: &[u8]) -> Option<String> {
-    let other = match serde_json::from_slice::<Value>(bytes) {
+    let other = match tricorn_meta::json::parse(bytes) {
         Ok(Value::Object(_) | Value::Null) => return None,
         Ok(Value::Array(_)) => "array",
         Ok(Value::String(_)) => "string",

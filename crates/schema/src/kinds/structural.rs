@@ -62,7 +62,9 @@ fn fits(schema: &At<'_>, errors: &mut Errors) {
     }
     // What is left open in it is filled in before it is looked at, as it will be in objects.
     let mut value = default.value.clone();
-    custom::default(schema.value, &mut value);
+    if !custom::default(schema.value, &mut value) {
+        return default.forbidden("must not come to more than an object may have, with the defaults within it", errors);
+    }
     Rules::new(schema.value.clone()).check_value(&value, &default.path, errors);
 }
 

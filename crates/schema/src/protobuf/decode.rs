@@ -214,7 +214,7 @@ impl Decoder {
         if bytes.is_empty() {
             return Ok(Value::Null);
         }
-        let value = serde_json::from_slice(bytes).map_err(|_| place.wrong(Problem::Json))?;
+        let value = tricorn_meta::json::parse(bytes).map_err(|_| place.wrong(Problem::Json))?;
         self.count(place, &value, depth)?;
         Ok(value)
     }
