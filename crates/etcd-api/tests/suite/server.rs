@@ -173,7 +173,7 @@ fn how_far() -> WatchRequest {
 #[tokio::test(flavor = "multi_thread")]
 async fn progress_is_never_behind_an_event() {
     let ours = Ours::start(|_| {}).await;
-    let asks = [watching("busy", 0), watching("quiet", 0)];
+    let asks = [watching("busy", 0), watching("busy", 0), watching("quiet", 0)];
     let (ask, asked) = tokio::sync::mpsc::channel(1);
     let asks = futures::stream::iter(asks).chain(tokio_stream::wrappers::ReceiverStream::new(asked));
     let mut stream = ours.clients().await.watch.watch(asks).await.unwrap().into_inner();
@@ -183,14 +183,16 @@ async fn progress_is_never_behind_an_event() {
         }
     };
     let listening = async {
-        let (mut last_event, mut answers, mut is_asked) = (0, 0, false);
+        let (mut told, mut answers, mut is_asked) = ([0; 3], 0, false);
         while answers < 200 {
             let answer = within(stream.message()).await.unwrap().unwrap();
+            let revision = answer.header.unwrap().revision;
             if answer.watch_id == -1 {
-                assert_eq!(answer.header.unwrap().revision, last_event, "every revision has an event");
+                assert_eq!(told[..2], [revision; 2], "every revision has an event");
                 (answers, is_asked) = (answers + 1, false);
-            } else if let Some(event) = answer.events.last() {
-                last_event = event.kv.as_ref().unwrap().mod_revision;
+            } else {
+                told[usize::try_from(answer.watch_id).unwrap()] =
+                    answer.events.last().map_or(revision, |event| event.kv.as_ref().unwrap().mod_revision);
                 if !std::mem::replace(&mut is_asked, true) {
                     ask.send(how_far()).await.unwrap();
                 }
