@@ -29,7 +29,8 @@ where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
     let what = api.resource_url().to_owned();
-    let mut events = watcher(Api::<Read<K>>::all_with(api.into_client(), &what), config).boxed();
+    let api = Api::<Read<K>>::all_with(api.into_client(), &what);
+    let mut events = watcher(api.clone(), config.clone()).boxed();
     let following = async {
         let mut failures = 0_u32;
         loop {
@@ -46,9 +47,9 @@ where
                         Event::InitApply(Read::Whole(object)) => take(Event::InitApply(object)),
                         Event::Apply(Read::Whole(object)) => take(Event::Apply(object)),
                         Event::Delete(Read::Whole(object)) => take(Event::Delete(object)),
-                        Event::InitApply(Read::Not(meta, error))
-                        | Event::Apply(Read::Not(meta, error))
-                        | Event::Delete(Read::Not(meta, error)) => {
+                        // It may have been readable once, and only a list can tell that it is gone.
+                        Event::Delete(Read::Not(..)) => events = watcher(api.clone(), config.clone()).boxed(),
+                        Event::InitApply(Read::Not(meta, error)) | Event::Apply(Read::Not(meta, error)) => {
                             warn!(%what, namespace = meta.namespace, name = meta.name, %error, "an object cannot be read, and is left out");
                         }
                     }
@@ -166,21 +167,26 @@ mod tests {
             };
             let text = match request.uri().query().unwrap().contains("watch") {
                 false => json!({"metadata": {"resourceVersion": "2"}, "items": maps("listed")}).to_string(),
-                true => maps("watched").map(|map| format!("{}\n", json!({"type": "ADDED", "object": map}))).concat(),
+                true => {
+                    let [bad, good] = maps("watched");
+                    [("ADDED", &bad), ("ADDED", &good), ("DELETED", &bad)]
+                        .map(|(kind, map)| format!("{}\n", json!({"type": kind, "object": map})))
+                        .concat()
+                }
             };
             Ok::<_, std::convert::Infallible>(http::Response::new(Body::from(text.into_bytes())))
         });
         let (api, done, mut seen) =
             (Api::<ConfigMap>::default_namespaced(crate::in_process(server, "n")), CancellationToken::new(), Vec::new());
-        let following = follow(api, watcher::Config::default(), done.clone(), |event| match event {
-            Event::InitApply(map) => seen.push(map.name_any()),
-            Event::Apply(map) => {
+        let following = follow(api, watcher::Config::default(), done.clone(), |event| {
+            if let Event::InitApply(map) | Event::Apply(map) = event {
                 seen.push(map.name_any());
+            }
+            if seen.len() >= 3 {
                 done.cancel();
             }
-            _ => {}
         });
         tokio::time::timeout(Duration::from_secs(20), following).await.unwrap();
-        assert_eq!(seen[..2], ["listed", "watched"]);
+        assert_eq!(seen[..3], ["listed", "watched", "listed"]);
     }
 }
