@@ -75,8 +75,9 @@ fn report(endpoint: &str, checks: &[Check], excluded: &[String]) -> (bool, Strin
         fine &= passes;
         report += &if *passes { format!("[+]{name} ok\n") } else { format!("[-]{name} failed: reason withheld\n") };
     }
-    let unknown: Vec<String> =
-        excluded.iter().filter(|name| !checks.iter().any(|(known, _)| known == name)).map(|name| format!("{name:?}")).collect();
+    // Anybody may ask, and is not to get a long answer.
+    let unknown = excluded.iter().filter(|name| !checks.iter().any(|(known, _)| known == name)).take(16);
+    let unknown: Vec<String> = unknown.map(|name| format!("{:?}", name.chars().take(128).collect::<String>())).collect();
     if !unknown.is_empty() {
         report += &format!("warn: some health checks cannot be excluded: no matches for {}\n", unknown.join(","));
     }

@@ -297,6 +297,15 @@ impl Status {
         self
     }
 
+    /// The same for somebody who may be anybody: it repeats little of a long request. An answer takes room for as long as it is not read.
+    #[must_use]
+    pub fn brief(self) -> Self {
+        match self.message.char_indices().nth(2048) {
+            Some((end, _)) => Self { message: format!("{}...", &self.message[..end]), details: None, ..self },
+            None => self,
+        }
+    }
+
     /// The HTTP status code.
     pub fn code(&self) -> u16 {
         self.code

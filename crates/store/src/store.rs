@@ -237,6 +237,10 @@ impl Store {
             let mut response = self.read(read).await?;
             return complete!(self, response);
         }
+        if !self.is_free() {
+            // Before a token that anybody can make up is waited for: a million empty operations take sixty times the room that they came in.
+            tricorn_mvcc::check_txn(&request, self.node().limits.txn_ops)?;
+        }
         let op = Op::Txn(request);
         self.node().admit_growth(&op).await?;
         match self.node().propose(&self.command(op, fence).await?).await? {

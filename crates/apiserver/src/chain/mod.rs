@@ -95,7 +95,7 @@ fn is_served(server: &Server, info: &RequestInfo) -> bool {
 async fn guarded(server: Arc<Server>, request: Request<Body>, caller: Caller, info: RequestInfo, query: Query) -> Response<Body> {
     let timeout = match deadline::of(&info, &query, server.config.request_timeout) {
         Ok(timeout) => timeout,
-        Err(refusal) => return respond::refusal(None, &refusal),
+        Err(refusal) => return respond::refusal(None, &refusal.brief()),
     };
     if !(info.is_mutating() && info.group.is_empty() && info.resource == "services" && info.subresource != "proxy") {
         return identified(server, request, caller, info, query, timeout).await;
@@ -137,7 +137,7 @@ async fn identified(
     match impersonate::impersonated(&server, &context) {
         Ok(Some(user)) => context.user = user,
         Ok(None) => {}
-        Err(refusal) => return respond::refusal(Some(&context), &refusal),
+        Err(refusal) => return respond::refusal(Some(&context), &refusal.brief()),
     }
     let mut response = match admitted(server, &context, request, timeout).await {
         Ok(response) => response,
@@ -161,7 +161,7 @@ async fn admitted(server: Arc<Server>, context: &Context, request: Request<Body>
     let work: BoxFuture<'_, Answer> = if context.info.path.starts_with(OWN_ROUTES) {
         own(&server, context, request).boxed()
     } else {
-        authorize(&server, context)?;
+        authorize(&server, context).map_err(Status::brief)?;
         dispatch::dispatch(&server, context, request).boxed()
     };
     let answer = match timeout {
@@ -240,6 +240,24 @@ mod tests {
     use crate::testing::{World, within};
     use http::Method;
     use serde_json::json;
+
+    /// A long answer would keep one of the places for requests, or its room, for as long as it is not read.
+    #[tokio::test]
+    async fn strangers_get_short_answers_to_long_requests() {
+        let (world, long) = (World::start().await, "%5C".repeat(20_000));
+        for (request, code) in [
+            (Request::get(format!("/livez?verbose&exclude={long}")), 200),
+            (Request::get(format!("/livez?verbose{}", "&exclude=a".repeat(6000))), 200),
+            (Request::get(format!("/api/v1/nodes/{long}")), 403),
+            (Request::get(format!("/api?timeout={long}")), 400),
+            (Request::get("/api").header("impersonate-user", &long), 403),
+        ] {
+            let answer = world.ask(tricorn_meta::UserInfo::anonymous(), request, Body::empty()).await;
+            assert_eq!(answer.status(), code);
+            assert!(axum::body::to_bytes(answer.into_body(), 10_000).await.is_ok(), "{code}");
+        }
+        world.stop().await;
+    }
 
     /// A deletion of many is never about one, as upstream has it.
     #[tokio::test]

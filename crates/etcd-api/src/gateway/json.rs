@@ -1,6 +1,6 @@
 //! Messages as JSON and as bytes, by their description: proto3's mapping, with fields under their names in the .proto files.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde_json::{Deserializer, Serializer};
@@ -35,7 +35,7 @@ pub(crate) fn append(kind: &MessageDescriptor, message: Bytes, into: &mut Vec<u8
 /// Finds where JSON objects end in text that comes in pieces, each byte looked at once.
 #[derive(Default)]
 pub(crate) struct Splitter {
-    held: Vec<u8>,
+    held: BytesMut,
     looked_at: usize,
     depth: usize,
     in_string: bool,
@@ -58,7 +58,7 @@ impl Splitter {
     }
 
     /// The next whole object.
-    pub fn next(&mut self) -> Result<Option<Vec<u8>>, Status> {
+    pub fn next(&mut self) -> Result<Option<BytesMut>, Status> {
         while let Some(byte) = self.held.get(self.looked_at) {
             self.looked_at += 1;
             if self.escaped {
@@ -73,9 +73,7 @@ impl Splitter {
                 b'}' | b']' if self.depth > 0 => {
                     self.depth -= 1;
                     if self.depth == 0 {
-                        let rest = self.held.split_off(self.looked_at);
-                        self.looked_at = 0;
-                        return Ok(Some(std::mem::replace(&mut self.held, rest)));
+                        return Ok(Some(self.held.split_to(std::mem::take(&mut self.looked_at))));
                     }
                 }
                 byte if self.depth > 0 || byte.is_ascii_whitespace() => {}
@@ -147,7 +145,7 @@ mod tests {
             for piece in text.as_bytes().chunks(size) {
                 splitter.push(piece);
                 while let Some(object) = splitter.next().unwrap() {
-                    found.push(String::from_utf8(object).unwrap().trim().to_owned());
+                    found.push(String::from_utf8(object.into()).unwrap().trim().to_owned());
                 }
             }
             assert_eq!(found, objects);

@@ -179,8 +179,10 @@ struct Requests {
 impl Requests {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
+            // One piece may hold a hundred thousand.
+            tokio::task::consume_budget().await;
             let object = self.splitter.next()?;
-            if object.as_ref().map_or(self.splitter.len(), Vec::len) > self.call.largest {
+            if object.as_ref().map_or(self.splitter.len(), |object| object.len()) > self.call.largest {
                 return Err(too_large());
             }
             if let Some(object) = object {
