@@ -80,10 +80,7 @@ impl Recorder {
     }
 
     fn record(&self, reference: ObjectReference, warning: bool, reason: &str, mut message: String) {
-        if message.len() > MESSAGE_LIMIT_BYTES {
-            let end = (0..=MESSAGE_LIMIT_BYTES).rev().find(|end| message.is_char_boundary(*end)).unwrap_or_default();
-            message.truncate(end);
-        }
+        message.truncate(tricorn_meta::field::beginning(&message, MESSAGE_LIMIT_BYTES).len());
         let key = Key {
             uid: reference.uid.clone().unwrap_or_default(),
             field: reference.field_path.clone(),

@@ -41,10 +41,14 @@ impl FieldPath {
     }
 }
 
+/// As many whole letters of a text as fit into so many bytes.
+pub fn beginning(text: &str, bytes: usize) -> &str {
+    (0..=bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+}
+
 /// As much of a name as a path has. Everything below the name has a path of its own, and a client may send a megabyte.
 fn shown(name: &str) -> &str {
-    const BYTES: usize = 1024;
-    if name.len() <= BYTES { name } else { (0..=BYTES).rev().find_map(|end| name.get(..end)).unwrap_or_default() }
+    beginning(name, 1024)
 }
 
 impl fmt::Display for FieldPath {

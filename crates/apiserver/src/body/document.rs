@@ -165,8 +165,7 @@ impl Reader<'_> {
 
     /// Puts a step before the paths that were noted since there were `before`.
     fn prefix(&mut self, before: usize, step: &str) {
-        let end = (0..=step.len().min(MAX_STEP_BYTES)).rev().find(|end| step.is_char_boundary(*end)).unwrap_or(0);
-        let step = &step[..end];
+        let step = tricorn_meta::field::beginning(step, MAX_STEP_BYTES);
         for path in self.twice.iter_mut().skip(before) {
             let dot = if path.starts_with('[') { "" } else { "." };
             *path = format!("{step}{dot}{path}");
