@@ -86,7 +86,8 @@ async fn stand_in_queue(caller: Caller, wish: Wish, mut answer: oneshot::Sender<
         place.leave().await;
     }
     let undelivered = answer.send(turn).is_err();
-    if undelivered && !failed {
+    // A turn that has come stays, unless nobody knows its lease.
+    if undelivered && !failed && place.granted {
         place.leave().await;
     }
 }

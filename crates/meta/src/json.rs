@@ -1,5 +1,6 @@
 //! Short ways into JSON objects.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
@@ -94,17 +95,23 @@ const RAW_VALUE: &str = "$serde_json::private::RawValue";
 /// # Errors
 /// When it is no JSON, or names serde_json's own key anywhere.
 pub fn parse(text: &[u8]) -> Result<Value, serde_json::Error> {
-    let mut plain = String::new();
-    for (number, part) in String::from_utf8_lossy(text).split("\\u00").enumerate() {
-        let escaped = part.get(..2).filter(|_| number > 0).and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        plain.extend(escaped.map(char::from));
-        plain.push_str(if escaped.is_some() { &part[2..] } else { part });
-    }
-    if plain.contains(RAW_VALUE) {
+    if unescaped(&String::from_utf8_lossy(text)).contains(RAW_VALUE) {
         Err(serde::de::Error::custom(format_args!("{RAW_VALUE:?} is reserved")))
     } else {
         serde_json::from_slice(text)
     }
+}
+
+/// A text with letters in the place of their escapes `\u00XX`. Most have none.
+fn unescaped(text: &str) -> Cow<'_, str> {
+    let Some((first, rest)) = text.split_once("\\u00") else { return text.into() };
+    let mut plain = first.to_owned();
+    for part in rest.split("\\u00") {
+        let escaped = part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        plain.extend(escaped.map(char::from));
+        plain.push_str(if escaped.is_some() { &part[2..] } else { part });
+    }
+    plain.into()
 }
 
 /// Why an object could not be read again once it is written down, if there is a reason.
