@@ -315,6 +315,10 @@ mod tests {
             let answer = world.request(Request::get(format!("/api/v1/namespaces/default/pods/p{name}/proxy")), Body::empty()).await;
             assert_eq!(answer.status(), expected, "{address}");
         }
+        let pods = world.server.any_version("", "pods").unwrap();
+        let target = Target { endpoint: &pods, subresource: "proxy", namespace: "default", name: "https:p0:8443" };
+        let Upstream { host, port, tls } = pod(&world.server, &pods, target).await.unwrap();
+        assert_eq!((host.as_str(), port, tls.is_some()), ("10.42.0.2", 8443, true));
         world.stop().await;
     }
 
