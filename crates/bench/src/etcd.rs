@@ -1,7 +1,6 @@
 //! A cluster on loopback of anything that takes etcd's flags.
 
 use std::ffi::OsString;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -11,6 +10,7 @@ use tricorn_proto::etcdserverpb::StatusRequest;
 use tricorn_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use crate::connect::Target;
+use crate::port::Port;
 
 /// How long the members may take to agree on a leader.
 const READY: Duration = Duration::from_secs(30);
@@ -19,6 +19,8 @@ const READY: Duration = Duration::from_secs(30);
 pub struct EtcdCluster {
     program: PathBuf,
     members: Vec<Member>,
+    /// They stay theirs while a member is off.
+    _ports: Vec<Port>,
 }
 
 struct Member {
@@ -31,20 +33,11 @@ impl EtcdCluster {
     /// Starts `count` members that keep their data under `dir`, and waits until they have a leader. `verb` comes before etcd's flags:
     /// nothing for etcd itself.
     pub async fn start(program: &Path, verb: &[&str], dir: &Path, count: usize) -> Result<Self> {
-        let mut ports = Vec::new();
-        // All are held until all are known, so that no port is given twice.
-        for _ in 0..count * 2 {
-            ports.push(TcpListener::bind("127.0.0.1:0").context("find a free port")?);
-        }
-        let urls: Vec<String> = ports
-            .iter()
-            .map(|listener| listener.local_addr().map(|address| format!("http://{address}")))
-            .collect::<std::io::Result<_>>()
-            .context("find a free port")?;
-        drop(ports);
+        let ports = (0..count * 2).map(|_| Port::reserve().context("find a free port")).collect::<Result<Vec<_>>>()?;
+        let urls: Vec<String> = ports.iter().map(Port::url).collect();
         let (clients, peers) = urls.split_at(count);
         let cluster = peers.iter().enumerate().map(|(n, url)| format!("m{n}={url}")).collect::<Vec<_>>().join(",");
-        let mut started = Self { program: program.to_owned(), members: Vec::new() };
+        let mut started = Self { program: program.to_owned(), members: Vec::new(), _ports: ports };
         for (n, (client, peer)) in clients.iter().zip(peers).enumerate() {
             let mut arguments: Vec<OsString> = verb.iter().map(OsString::from).collect();
             let name = format!("m{n}");

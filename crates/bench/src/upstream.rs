@@ -1,7 +1,6 @@
 //! Kubernetes' own API server on loopback, over any servers that speak etcd v3: what ours is measured against, and asked beside.
 
 use std::fs::File;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime};
@@ -39,7 +38,8 @@ pub struct KubeApiserver {
 impl KubeApiserver {
     /// Starts `program` on the store at `endpoints`, with more `flags` than it needs, and waits until it is ready. Keys and log lie in `dir`.
     pub async fn start(program: &Path, endpoints: &[String], flags: &[&str], dir: &Path) -> Result<Self> {
-        let port = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).context("find a free port")?.port();
+        let reserved = crate::Port::reserve().context("find a free port")?;
+        let port = reserved.address().port();
         furnish(dir, port).with_context(|| format!("make keys in {}", dir.display()))?;
         let log = File::create(dir.join("log")).context("make kube-apiserver's log")?;
         let mut command = Command::new(std::path::absolute(program)?);

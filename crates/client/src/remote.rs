@@ -327,9 +327,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_next_server_is_asked_when_the_first_refuses() {
-        let dead = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // Bound, so that it does not become anybody else's, and not listened on.
+        let dead = tokio::net::TcpSocket::new_v4().unwrap();
+        dead.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let dead_address = dead.local_addr().unwrap();
-        drop(dead);
         let live = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let live_address = live.local_addr().unwrap();
         let server = tokio::spawn(answering(live));

@@ -200,8 +200,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_joins_goes_on_asking_until_it_should_stop() {
-        // Whoever had this port has just given it back.
-        let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let port = tricorn_bench::Port::reserve().unwrap();
+        let nobody = port.address();
         let token = JoinToken { authority_hash: "ab".repeat(32), role: tricorn_pki::Role::Agent, secret: "s".into() };
         let (stop, later) = (CancellationToken::new(), Duration::from_secs(600));
         let begun = tokio::time::Instant::now();

@@ -11,7 +11,7 @@ async fn forced(group: &mut Group, n: usize) {
     let mut started = None;
     until("it starts", async || {
         // What was killed may not have let go of everything yet.
-        let Ok(listener) = TcpListener::bind(("127.0.0.1", group.seats[n].port)) else { return false };
+        let Ok(listener) = TcpListener::bind(group.seats[n].port.address()) else { return false };
         let mut config = group.config(n, PeerListen::Listener(listener));
         config.force_new_cluster = true;
         started = Store::start(config).await.ok();
@@ -24,7 +24,7 @@ async fn forced(group: &mut Group, n: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_member_goes_on_alone_with_all_it_has() {
-    let mut group = Group::of_three(true, Timing { request: Duration::from_secs(2), ..Timing::default() }).await;
+    let mut group = Group::of_three(true, Timing::default()).await;
     group.leader().await;
     for n in 0..50 {
         within(group.store(n % 3).put(put(&format!("k{n}"), "v"), None)).await.unwrap();

@@ -3,8 +3,8 @@
 use crate::group::disk::Trouble;
 use crate::group::{Group, calm, put, until, value, within};
 use futures::FutureExt;
-use std::net::TcpListener;
 use std::time::Duration;
+use tricorn_bench::Port;
 use tricorn_store::{End, Error, Store, Timing};
 
 /// So many heartbeats, ten a second, take longer than it does to notice that somebody does not answer.
@@ -89,7 +89,7 @@ async fn a_member_is_found_where_it_has_moved_to() {
     assert!(matches!(taken, Err(Error::PeerUrlExists)), "{taken:?}");
 
     group.kill(moves);
-    group.seats[moves].port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let _before = std::mem::replace(&mut group.seats[moves].port, Port::reserve().unwrap());
     within(group.store(other).member_update(id, vec![group.url(moves)])).await.unwrap();
     within(group.store(leader).put(put("k", "v"), None)).await.unwrap();
     group.revive(moves).await;

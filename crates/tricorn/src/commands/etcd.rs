@@ -363,7 +363,8 @@ mod tests {
         config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
         config.bootstrap = Bootstrap::Group { members: members("a=http://127.0.0.1:1,b=http://127.0.0.1:2"), token: String::new() };
         let store = Store::start(config).await.unwrap();
-        let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let port = tricorn_bench::Port::reserve().unwrap();
+        let address = port.address();
         let asked = async {
             let mut stream = loop {
                 match TcpStream::connect(address).await {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
+use tricorn_bench::Port;
 
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
@@ -82,6 +83,7 @@ pub fn url(listener: &TcpListener) -> String {
 
 /// The machine's etcd, killed when dropped.
 pub struct Theirs {
+    _ports: [Port; 2],
     child: Child,
     pub endpoint: String,
     dir: TempDir,
@@ -125,7 +127,8 @@ impl Theirs {
         let program = Self::program()?;
         let dir = tempfile::tempdir().unwrap();
         let (log, data) = (dir.path().join("log"), dir.path().join("data"));
-        let [client, peer] = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
+        let ports = [(); 2].map(|()| Port::reserve().unwrap());
+        let [client, peer] = ports.each_ref().map(Port::url);
         prepare(&data, &peer);
         let child = Command::new(program)
             .args(["--name", "t", "--data-dir", data.to_str().unwrap(), "--log-level", "error"])
@@ -136,7 +139,7 @@ impl Theirs {
             .stderr(std::fs::File::create(log).unwrap())
             .spawn()
             .unwrap();
-        Some(Self { child, endpoint: client, dir })
+        Some(Self { child, endpoint: client, dir, _ports: ports })
     }
 
     pub async fn clients(&self) -> Clients {
@@ -215,10 +218,6 @@ impl Trust {
         let clients = ClientAuth::Required(self.authority.certificate_pem().to_owned());
         Arc::new(server_config(RotatingIdentity::new(&self.server).unwrap(), &clients, &[]).unwrap())
     }
-}
-
-pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// Waits for `work`, but not for ever.

@@ -11,8 +11,8 @@ use rustls::server::WebPkiClientVerifier;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpSocket;
 use tokio::time::Instant;
+use tricorn_bench::Port;
 use tricorn_proto::etcdserverpb::{PutRequest, RangeRequest};
 use tricorn_store::{Bootstrap, Error, InitialMember, MemoryDisk, PeerListen, PeerTls, RocksOptions, Storage, Store, StoreConfig, Timing};
 
@@ -78,7 +78,8 @@ pub fn tls() -> PeerTls {
 
 pub struct Seat {
     pub name: String,
-    pub port: u16,
+    /// It stays the seat's while nobody sits there: who asks is told at once that nobody is at home.
+    pub port: Port,
     pub storage: Storage,
     pub memory: Option<MemoryDisk>,
     /// On its disk, when that is in memory.
@@ -105,16 +106,16 @@ impl Group {
     pub async fn of(founders: usize, real: bool, timing: Timing) -> Self {
         let dir = real.then(|| tempfile::tempdir().unwrap());
         let mut group = Self { seats: Vec::new(), tls: tls(), timing, founders, dir };
-        let sockets: Vec<TcpSocket> = (0..founders).map(|_| group.seat()).collect();
-        for (n, socket) in sockets.into_iter().enumerate() {
-            group.start(n, socket).await;
+        (0..founders).for_each(|_| group.seat());
+        for n in 0..founders {
+            group.start(n).await;
         }
         group
     }
 
     /// Has a member add one more, and starts that. It follows at first, and votes by itself as soon as it has caught up.
     pub async fn join(&mut self, through: usize) -> usize {
-        let socket = self.seat();
+        self.seat();
         let n = self.seats.len() - 1;
         let (name, url) = (self.seats[n].name.clone(), self.url(n));
         let id = within(self.store(through).member_add(name, vec![url], Vec::new(), false)).await.unwrap();
@@ -123,18 +124,15 @@ impl Group {
             listed.iter().any(|member| member.id == id && member.is_learner)
         })
         .await;
-        self.start(n, socket).await;
+        self.start(n).await;
         assert_eq!(self.store(n).member_id(), id);
         until("it votes", async || !self.store(n).status().is_learner).await;
         n
     }
 
-    /// One more place. Its port is taken, and not listened on yet: who asks there is told at once that nobody is at home.
-    fn seat(&mut self) -> TcpSocket {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.set_reuseaddr(true).unwrap();
-        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let port = socket.local_addr().unwrap().port();
+    /// One more place.
+    fn seat(&mut self) {
+        let port = Port::reserve().unwrap();
         let (name, hands) = (format!("s{}", self.seats.len() + 1), Hands::default());
         let memory = self.dir.is_none().then(MemoryDisk::default);
         let storage = match (&self.dir, &memory) {
@@ -143,17 +141,16 @@ impl Group {
             (None, None) => unreachable!(),
         };
         self.seats.push(Seat { name, port, storage, memory, hands, store: None });
-        socket
     }
 
-    async fn start(&mut self, n: usize, socket: TcpSocket) {
-        let listener = socket.listen(128).unwrap().into_std().unwrap();
+    async fn start(&mut self, n: usize) {
+        let listener = TcpListener::bind(self.seats[n].port.address()).unwrap();
         let store = Store::start(self.config(n, PeerListen::Listener(listener))).await.unwrap();
         self.seats[n].store = Some(store);
     }
 
     pub fn url(&self, n: usize) -> String {
-        format!("https://127.0.0.1:{}", self.seats[n].port)
+        format!("https://{}", self.seats[n].port.address())
     }
 
     pub fn config(&self, n: usize, listen: PeerListen) -> StoreConfig {
@@ -216,7 +213,7 @@ impl Group {
     pub async fn revive(&mut self, n: usize) {
         let mut fresh = None;
         until("the member comes back", async || {
-            let Ok(listener) = TcpListener::bind(("127.0.0.1", self.seats[n].port)) else { return false };
+            let Ok(listener) = TcpListener::bind(self.seats[n].port.address()) else { return false };
             match Store::start(self.config(n, PeerListen::Listener(listener))).await {
                 Ok(store) => fresh = Some(store),
                 // The old one may not have let go of its files yet.
