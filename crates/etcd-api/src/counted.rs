@@ -1,9 +1,9 @@
-//! A connection that counts what goes through it, and ends if that is too little at first.
+//! A connection that counts what goes through it, ends if that is too little at first, and lets its last words be heard.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -13,6 +13,9 @@ use crate::metrics::Metrics;
 
 /// As many as the preface of HTTP/2 has. Until they have come, hyper may not know what is spoken, and has no deadline of its own.
 const FIRST_BYTES: usize = 24;
+/// So long a client is listened to when all has been said. A socket that is closed answers whatever still comes with a reset, and what it
+/// had not sent by then is lost (RFC 9112, section 9.6).
+const LINGER: Duration = Duration::from_secs(1);
 
 /// Adds the bytes that pass to the metrics.
 pub(crate) struct Counted<T> {
@@ -20,12 +23,14 @@ pub(crate) struct Counted<T> {
     metrics: Arc<Metrics>,
     /// How many of the first bytes are missing, and until when they are waited for.
     first: Option<(usize, Pin<Box<Sleep>>)>,
+    /// Once all has been said: until when the client's end is waited for.
+    last: Option<Pin<Box<Sleep>>>,
 }
 
 impl<T> Counted<T> {
     /// The client has to begin within `patience`.
     pub fn new(inner: T, metrics: Arc<Metrics>, patience: Duration) -> Self {
-        Self { inner, metrics, first: Some((FIRST_BYTES, Box::pin(sleep(patience)))) }
+        Self { inner, metrics, first: Some((FIRST_BYTES, Box::pin(sleep(patience)))), last: None }
     }
 }
 
@@ -47,7 +52,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Counted<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Counted<T> {
+impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Counted<T> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.inner).poll_write(context, bytes);
         if let Poll::Ready(Ok(written)) = &polled {
@@ -73,7 +78,19 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Counted<T> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_shutdown(context)
+        let Self { inner, last, .. } = &mut *self;
+        if last.is_none() {
+            ready!(Pin::new(&mut *inner).poll_shutdown(context))?;
+        }
+        let deadline = last.get_or_insert_with(|| Box::pin(sleep(LINGER)));
+        while deadline.as_mut().poll(context).is_pending() {
+            let mut unheard = [0; 1024];
+            let mut buffer = ReadBuf::new(&mut unheard);
+            if ready!(Pin::new(&mut *inner).poll_read(context, &mut buffer)).is_err() || buffer.filled().is_empty() {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -94,6 +111,24 @@ mod tests {
                 server.read_u8().await.unwrap();
             }
             assert_eq!(tokio::time::timeout(patience * 2, server.read_u8()).await.is_err(), stays, "{said}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_end_waits_for_the_clients_and_not_for_long() {
+        for (ends, waited) in [(true, LINGER / 2), (false, LINGER)] {
+            let (mut client, server) = duplex(64);
+            let mut server = Counted::new(server, Arc::new(Metrics::new()), LINGER * 10);
+            let begun = tokio::time::Instant::now();
+            let talks = async {
+                sleep(LINGER / 2).await;
+                client.write_all(&[0; 1000]).await.unwrap();
+                if ends {
+                    client.shutdown().await.unwrap();
+                }
+            };
+            tokio::join!(server.shutdown(), talks).0.unwrap();
+            assert_eq!(begun.elapsed(), waited);
         }
     }
 }

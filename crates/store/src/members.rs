@@ -180,9 +180,14 @@ impl Node {
         if voters.is_empty() {
             return Err(Error::Unhealthy("the last voter cannot be removed".into()));
         }
-        let reachable = self.reachable();
-        let left = voters.iter().filter(|voter| reachable.contains(voter)).count();
-        if left < voters.len() / 2 + 1 {
+        let (heard, quorum) = (|| self.reachable().intersection(&voters).count(), voters.len() / 2 + 1);
+        // Who has just begun to lead has not heard of everybody yet.
+        let patience = Instant::now() + self.election_timeout;
+        while heard() < quorum && Instant::now() < patience {
+            tokio::time::sleep(self.election_timeout / 10).await;
+        }
+        let left = heard();
+        if left < quorum {
             let text = format!("without member {id:x} only {left} of {} voters would be reachable", voters.len());
             return Err(Error::Unhealthy(text));
         }
