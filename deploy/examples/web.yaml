@@ -43,7 +43,7 @@ spec:
               containerPort: 8080
           env:
             - name: DRAIN # seconds to go on serving after SIGTERM
-              value: "2"
+              value: "5"
           readinessProbe:
             httpGet:
               path: /healthz

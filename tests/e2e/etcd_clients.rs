@@ -160,8 +160,8 @@ async fn members(client: &mut Client) {
     let added = client.member_add(["http://127.0.0.1:9"], Some(MemberAddOptions::new().with_is_learner())).await.unwrap();
     let id = added.member().unwrap().id();
     assert!(said(client.member_promote(id).await).contains("can only promote a learner member which is in sync with leader"));
-    client.member_update(id, ["http://127.0.0.1:10".to_owned()]).await.unwrap();
-    let listed = client.member_list().await.unwrap();
+    // This client's own list may come from a member that is behind.
+    let listed = client.member_update(id, ["http://127.0.0.1:10".to_owned()]).await.unwrap();
     let learner = listed.members().iter().find(|member| member.id() == id).unwrap();
     assert_eq!((learner.is_learner(), learner.peer_urls()), (true, &["http://127.0.0.1:10".to_owned()][..]));
     assert_eq!(client.member_remove(id).await.unwrap().members().len(), 3);

@@ -75,6 +75,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_busy_stream_is_held_and_a_rested_one_is_not() {
         let gap = MS * 8;
+        // It may be of another test's clock, and lie ahead of this one's.
+        tokio::time::sleep_until(*EPOCH).await;
         let mut pacing = Pacing::new(gap);
         let begun = Instant::now();
         pacing.rest().await;

@@ -115,8 +115,11 @@ async fn run(k: &Kubectl) {
     let failed = k.run(&format!("run failing {IMAGE} --rm -i --command -- sh -c 'exit 5'")).await;
     k.judge(failed, 5, &["pod \"failing\" deleted"]);
     k.fails("get pod eater", &["NotFound"]).await;
-    k.says(&format!("run shown {IMAGE} --attach --rm --command -- sh -c 'sleep 1; echo shown'"), &["shown"]).await;
-    let said = k.on_terminal(&format!("run terminal {IMAGE} --rm -it --command -- sh -c \"sleep 1; tty\"")).await;
+    // More than once: kubectl may attach at any moment, and hears only what comes after it.
+    k.says(&format!("run shown {IMAGE} --attach --rm --command -- sh -c 'for n in 1 2 3 4; do sleep 1; echo aloud; done'"), &["aloud"])
+        .await;
+    let said =
+        k.on_terminal(&format!("run terminal {IMAGE} --rm -it --command -- sh -c \"for n in 1 2 3 4; do sleep 1; tty; done\"")).await;
     k.judge(said, 0, &["/dev/"]);
     k.says("run served --image=tricorn.local/web:v1 --port=8080 --expose", &["service/served created", "pod/served created"]).await;
     k.is("get service served -o jsonpath='{.spec.ports[0].port} {.spec.selector.run}'", "8080 served").await;
@@ -133,7 +136,7 @@ async fn debug(k: &Kubectl) {
     k.until("logs talker -c lens", &["sleep 3600"]).await;
     k.says("describe pod talker", &["Ephemeral Containers:", "lens:"]).await;
     // Its input stays open: where that ends, attaching does, since the container may be attached to again.
-    let mut debugging = k.start(&format!("debug talker {IMAGE} -i --quiet -- sh -c 'read w; echo \"read $w\"; sleep 1'"));
+    let mut debugging = k.start(&format!("debug talker {IMAGE} -i --quiet -- sh -c 'read w; sleep 1; echo \"read $w\"; sleep 1'"));
     debugging.say("hello\n").await;
     debugging.line("read hello").await;
     k.fails(&format!("debug talker -c first {IMAGE}"), &["first"]).await;

@@ -24,7 +24,8 @@ spec:
     image: tricorn.local/busybox:1
     stdin: true
     stdinOnce: true
-    command: [sh, -c, 'while read w; do echo "heard $w"; done; echo over']
+    # What is said before the runtime has begun to listen is lost.
+    command: [sh, -c, 'while read w; do sleep 1; echo "heard $w"; done; echo over']
 "#;
 
 pub async fn all(k: &Kubectl) {

@@ -286,8 +286,8 @@ async fn a_lock_has_one_holder_at_a_time() {
 async fn a_turn_ends_with_its_lease() {
     let ours = Ours::start(|_| {}).await;
     let mut client = Client::of(&ours).await;
-    client.grant(1, 1).await;
     client.grant(2, 100).await;
+    client.grant(1, 4).await;
     within(client.locking("l", 1)).await.unwrap().unwrap();
     within(client.campaigning("e", 1, "v")).await.unwrap().unwrap();
     let (lock, election) = (client.locking("l", 2), client.campaigning("e", 2, "w"));

@@ -241,6 +241,8 @@ async fn leases(c: &mut Clients, t: &mut Transcript) {
     t.note("grant again", c.lease.lease_grant(LeaseGrantRequest { ttl: 600, id }).await);
     t.note("too long", c.lease.lease_grant(LeaseGrantRequest { ttl: 9_000_000_001, id: 1 }).await);
     t.note("very short", c.lease.lease_grant(LeaseGrantRequest { ttl: 1, id: 7_001 }).await);
+    // At once, or it might run out on one side only.
+    t.note("short goes too", c.lease.lease_revoke(LeaseRevokeRequest { id: 7_001 }).await);
     t.note("attach", c.kv.put(PutRequest { lease: id, ..put("l/1", "x") }).await);
     t.note("attach", c.kv.put(PutRequest { lease: id, ..put("l/2", "x") }).await);
     t.note("keep lease", c.kv.put(PutRequest { ignore_lease: true, ..put("l/2", "y") }).await);
@@ -252,7 +254,6 @@ async fn leases(c: &mut Clients, t: &mut Transcript) {
     t.note("revoke", c.lease.lease_revoke(LeaseRevokeRequest { id }).await);
     t.note("revoke again", c.lease.lease_revoke(LeaseRevokeRequest { id }).await);
     t.note("keys after", c.kv.range(range("l/", "l0")).await);
-    t.note("short goes too", c.lease.lease_revoke(LeaseRevokeRequest { id: 7_001 }).await);
     t.note("none left", c.lease.lease_leases(LeaseLeasesRequest {}).await);
     t.note("renewable", c.lease.lease_grant(LeaseGrantRequest { ttl: 300, id: 7_002 }).await);
     let asks = futures::stream::iter([7_002, 99, 7_002].map(|id| LeaseKeepAliveRequest { id })).chain(futures::stream::pending());
