@@ -14,6 +14,11 @@ pub const DEPTH_MAX: usize = 100;
 
 /// The last moment that clients in Rust can read. Scheduler, controllers and kubelet are such, and one object that they cannot read spoils its whole list.
 const LAST_SECOND: i64 = 253_402_207_200;
+/// The first one that protobuf carries.
+const FIRST_SECOND: i64 = -62_135_596_800;
+
+/// The type of a schema in a definition. Those whose names go on from there are a schema or something else.
+const SCHEMA: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
 
 /// A value that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +52,7 @@ struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     fn at(&mut self, node: Node<'_>, value: &'a Value, depth: usize) -> ControlFlow<Mismatch> {
+        let node = if node.kind() == Kind::Any { meant(node, value).unwrap_or(node) } else { node };
         let too_deep = depth > DEPTH_MAX;
         let is_read = !self.only_metadata || self.path == "metadata" || self.path.starts_with("metadata.");
         let wrong = if too_deep { Some("json: exceeded max depth".to_owned()) } else { is_read.then(|| self.wrong(node, value)).flatten() };
@@ -114,6 +120,18 @@ impl<'a> Walk<'a> {
             (Kind::Quantity, value) => not_a_quantity(value),
             (_, value) => unfit(type_of(node), json_type(value).to_owned()),
         }
+    }
+}
+
+/// Which of its types a value has that may be a schema or something else; `None`: it is a boolean where it may be, or no such value at all.
+fn meant(node: Node<'_>, value: &Value) -> Option<Node<'static>> {
+    let other = node.type_name()?.strip_prefix(SCHEMA)?;
+    let schema = crate::definitions().node(SCHEMA)?;
+    match (other, value) {
+        ("OrBool", Value::Bool(_)) => None,
+        ("OrArray", Value::Array(_)) => schema.field("allOf"),
+        ("OrStringArray", Value::Array(_)) => schema.field("required"),
+        _ => Some(schema),
     }
 }
 
@@ -198,6 +216,7 @@ fn not_of_format(format: &str, text: &str) -> Option<String> {
         "date-time" => match Timestamp::parse(text) {
             None => Some(not_a_time(text)),
             Some(time) if time.seconds() > LAST_SECOND => Some(format!("parsing time {text:?}: later than 9999-12-30T22:00:00Z")),
+            Some(time) if time.seconds() < FIRST_SECOND => Some(format!("parsing time {text:?}: earlier than 0001-01-01T00:00:00Z")),
             Some(_) => {
                 let fraction = text.split_once('.').map_or(0, |(_, rest)| rest.bytes().take_while(u8::is_ascii_digit).count());
                 (fraction > 9).then(|| format!("parsing time {text:?}: finer than nanoseconds"))
@@ -287,6 +306,10 @@ mod tests {
                 json!({"metadata": {"creationTimestamp": "yesterday"}}),
                 "parsing time \"yesterday\" as \"2006-01-02T15:04:05Z07:00\": cannot parse \"yesterday\" as \"2006\"".to_owned(),
             ),
+            (
+                json!({"metadata": {"creationTimestamp": "0001-01-01T00:00:00+01:00"}}),
+                "parsing time \"0001-01-01T00:00:00+01:00\": earlier than 0001-01-01T00:00:00Z".to_owned(),
+            ),
         ] {
             assert_eq!(said("apps", "deployments", value.clone()), expected, "{value}");
         }
@@ -313,6 +336,22 @@ mod tests {
             (json!({"spec": {"template": {"spec": {"containers": {}}}}}), "cannot restore slice from map"),
         ] {
             assert_eq!(mismatch(node, &value).map(|one| one.conversion).unwrap_or_default(), expected, "{value}");
+        }
+    }
+
+    #[test]
+    fn what_may_be_a_schema_or_something_else_has_types_too() {
+        let Some(node) = crate::definitions().node(SCHEMA) else { panic!("{SCHEMA}") };
+        for (schema, path) in [
+            (json!({"items": {"maxLength": 5}, "additionalProperties": true, "dependencies": {"a": ["b"]}}), None),
+            (json!({"items": [{"maxLength": 5}], "additionalProperties": {"items": null}}), None),
+            (json!({"items": {"items": {"maxLength": "5"}}}), Some("items.items.maxLength")),
+            (json!({"items": [{"maxLength": "5"}]}), Some("items[0].maxLength")),
+            (json!({"items": true}), Some("items")),
+            (json!({"additionalProperties": "true"}), Some("additionalProperties")),
+            (json!({"dependencies": {"a": [1]}}), Some("dependencies.a[0]")),
+        ] {
+            assert_eq!(mismatch(node, &schema).map(|one| one.path).as_deref(), path, "{schema}");
         }
     }
 

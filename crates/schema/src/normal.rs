@@ -1,9 +1,9 @@
-//! The one way to write what an object says, which is how it comes back from any client in Go: amounts in their canonical form, no zeros where
+//! The one way to write what an object says, which is how it comes back from any client in Go: amounts and times in their canonical form, no zeros where
 //! leaving the field out says the same, and zeros where the field cannot be left out ([`Written`]). Without it, equal objects would differ: a
 //! write would look like a change, and one of what is immutable be refused.
 
 use serde_json::{Map, Value};
-use tricorn_meta::{GroupVersionKind, Quantity};
+use tricorn_meta::{GroupVersionKind, Quantity, Timestamp};
 
 use crate::node::{Kind, Node, Written};
 use crate::{Resource, catalog};
@@ -24,6 +24,13 @@ pub fn normalize(node: Node<'_>, value: &mut Value) {
         }
         // As `base64` writes it. Go reads that, and clients in Rust do not.
         Value::String(text) if node.format() == Some("byte") && text.contains(['\n', '\r']) => text.retain(|c| !matches!(c, '\n' | '\r')),
+        // One that Go cannot read would spoil every list that it is in.
+        Value::String(text) if node.format() == Some("date-time") => {
+            if let Some(time) = Timestamp::parse(text) {
+                let is_micro = node.type_name().is_some_and(|name| name.ends_with(".MicroTime"));
+                *text = if is_micro { time.rfc3339_micro() } else { time.rfc3339() };
+            }
+        }
         _ => {}
     }
 }
@@ -50,12 +57,15 @@ pub fn normalize_custom(value: &mut Value) {
     }
 }
 
-/// Takes what says nothing out of the metadata of an object of a custom kind, which has the type of everybody's. An empty list of managed
-/// fields does say something.
+/// Takes what says nothing out of the metadata of an object of a custom kind, which has the type of everybody's, and writes its managers' times
+/// as Go does. An empty list of managed fields does say something.
 pub fn normalize_metadata(object: &mut Value) {
     let node = crate::definitions().node("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta");
     let (Some(node), Some(metadata)) = (node, object.get_mut("metadata").and_then(Value::as_object_mut)) else { return };
     metadata.retain(|key, value| key == "managedFields" || node.field(key).is_none_or(|of| !says_nothing(of, value)));
+    if let (Some(of), Some(managers)) = (node.field("managedFields"), metadata.get_mut("managedFields")) {
+        normalize(of, managers);
+    }
 }
 
 /// An item of a list or a value of a map, which cannot be nothing.
@@ -157,6 +167,18 @@ mod tests {
             json!({"metadata": {"name": "a", "generateName": "", "labels": {}, "finalizers": [], "managedFields": []}, "spec": {}});
         normalize_metadata(&mut value);
         assert_eq!(value, json!({"metadata": {"name": "a", "managedFields": []}, "spec": {}}));
+    }
+
+    #[test]
+    fn times_are_written_as_go_reads_them() {
+        for sent in ["2026-01-02T03:04:05Z", "2026-01-02 04:04:05+01:00", "2026-01-02t03:04:05.0000001z"] {
+            let mut event = json!({"apiVersion": "v1", "kind": "Event", "eventTime": sent, "lastTimestamp": sent});
+            normalize_builtin(&mut event);
+            assert_eq!([&event["eventTime"], &event["lastTimestamp"]], ["2026-01-02T03:04:05.000000Z", "2026-01-02T03:04:05Z"], "{sent}");
+            let mut custom = json!({"metadata": {"managedFields": [{"time": sent}, {}]}});
+            normalize_metadata(&mut custom);
+            assert_eq!(custom["metadata"]["managedFields"], json!([{"time": "2026-01-02T03:04:05Z"}, {}]), "{sent}");
+        }
     }
 
     #[test]

@@ -69,14 +69,12 @@ fn item(value: &Value, out: &mut Vec<u8>) {
 }
 
 fn number(number: &Number, out: &mut Vec<u8>) {
-    if let Some(positive) = number.as_u64() {
-        push(out, Header::Positive(positive));
-    } else if let Some(negative) = number.as_i64() {
+    match number.as_i64() {
+        Some(positive @ 0..) => push(out, Header::Positive(positive as u64)),
         // CBOR counts down from -1.
-        push(out, Header::Negative(!(negative as u64)));
-    } else {
-        // The shortest of the three widths that keeps the value.
-        push(out, Header::Float(number.as_f64().unwrap_or_default()));
+        Some(negative) => push(out, Header::Negative(!(negative as u64))),
+        // The shortest of the three widths that keeps the value. Clients in Go refuse larger whole numbers, and with them a whole list.
+        None => push(out, Header::Float(number.as_f64().unwrap_or_default())),
     }
 }
 

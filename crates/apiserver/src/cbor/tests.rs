@@ -18,6 +18,7 @@ fn what_is_written_is_what_upstream_writes() {
         (json!([-1, -24, -25, i64::MIN]), "84 20 37 3818 3b7fffffffffffffff"),
         // In the shortest width that keeps them: 16, 32 and 64 bits.
         (json!([1.5, 100000.0, 1.1]), "83 f93e00 fa47c35000 fb3ff199999999999a"),
+        (json!([i64::MAX, u64::MAX]), "82 1b7fffffffffffffff fa5f800000"),
         (json!("aé"), "43 61c3a9"),
         // Shorter keys come first, then those whose bytes are less.
         (json!({"bb": 1, "a": 2, "ab": 3}), "a3 4161 02 426162 03 426262 01"),

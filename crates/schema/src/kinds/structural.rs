@@ -201,6 +201,7 @@ fn combined(schema: &At<'_>, any_type: bool, errors: &mut Errors) {
 /// One of them. `typed`: it may name a type; `any_type`: those in it may.
 fn part(schema: &At<'_>, typed: bool, any_type: bool, errors: &mut Errors) {
     const UNDEFINED: &str = "must be undefined to be structural";
+    unsupported(schema, errors);
     for key in ["title", "description"] {
         if !schema.get(key).is_empty() {
             schema.get(key).forbidden("must be empty to be structural", errors);

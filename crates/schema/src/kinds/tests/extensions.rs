@@ -82,6 +82,7 @@ fn definitions() {
         (schema(json!({"type": "string", "pattern": "("})), &format!("{SPEC}.pattern: Invalid value: \"(\": must be a valid regular expression")),
         (schema(json!({"type": "array"})), &format!("{SPEC}.items: Required value: must be specified")),
         (schema(json!({"type": "thing"})), &format!("{SPEC}.type: Unsupported value: \"thing\": supported values: \"array\", \"boolean\"")),
+        (schema(json!({"type": "object", "allOf": [{"$ref": "x"}]})), &format!("{SPEC}.allOf[0].$ref: Forbidden: $ref is not supported")),
         (schema(json!({"type": "object", "$ref": "#/x"})), &format!("{SPEC}.$ref: Forbidden: $ref is not supported")),
         (
             schema(json!({"type": "object", "properties": {"a": {"type": "string"}}, "additionalProperties": {"type": "string"}})),
