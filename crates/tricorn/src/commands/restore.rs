@@ -77,6 +77,10 @@ impl Args {
             members.push(InitialMember { name: self.name.clone(), peer_urls: here(&self.initial_advertise_peer_urls) });
         }
         let bump = self.bump_revision.map_or(0, i64::from);
+        if bump > 0 && !self.mark_compacted {
+            // As etcdutl has it. A file of etcd's tells a revision that has no key by its compaction alone, so the next snapshot would lose it.
+            bail!("--bump-revision needs --mark-compacted: clients that watch must learn that history has changed");
+        }
         self.fill(dir, self.name.clone(), members, bump, self.mark_compacted)
     }
 
