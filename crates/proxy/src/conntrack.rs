@@ -16,9 +16,8 @@ pub(crate) fn stale(old: &[ServicePort], new: &[ServicePort]) -> Vec<Vec<String>
     let mut commands = Vec::new();
     for (name, before) in &old {
         let now = new.get(name);
-        let remain: BTreeSet<Ipv4Addr> = now.iter().flat_map(|p| &p.endpoints).filter(|e| e.serving).map(|e| e.ip).collect();
-        let gone: BTreeSet<Ipv4Addr> = before.endpoints.iter().map(|e| e.ip).filter(|ip| !remain.contains(ip)).collect();
-        for endpoint in gone {
+        // One that took no flows before is not gone again with every change.
+        for endpoint in in_use(before).difference(&now.map(in_use).unwrap_or_default()) {
             for address in addresses(before) {
                 commands.push(words(&["--orig-dst", &address.to_string(), "--dst-nat", &endpoint.to_string()]));
             }
@@ -41,6 +40,10 @@ pub(crate) fn stale(old: &[ServicePort], new: &[ServicePort]) -> Vec<Vec<String>
         }
     }
     commands
+}
+
+fn in_use(port: &ServicePort) -> BTreeSet<Ipv4Addr> {
+    port.endpoints.iter().filter(|e| e.serving || e.ready).map(|e| e.ip).collect()
 }
 
 fn addresses(port: &ServicePort) -> impl Iterator<Item = Ipv4Addr> {
@@ -67,5 +70,32 @@ pub(crate) async fn forget(commands: Vec<Vec<String>>) {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use serde_json::{from_value, json};
+    use std::sync::Arc;
+
+    /// A Service of UDP with one endpoint.
+    fn dns(serving: bool) -> Vec<ServicePort> {
+        let ports = json!([{ "port": 53, "protocol": "UDP" }]);
+        let service = json!({ "metadata": { "namespace": "a", "name": "dns" }, "spec": { "clusterIP": "10.43.0.10", "ports": ports } });
+        let slice = json!({
+            "metadata": { "namespace": "a", "labels": { "kubernetes.io/service-name": "dns" } }, "addressType": "IPv4", "ports": ports,
+            "endpoints": [{ "addresses": ["10.42.0.2"], "conditions": { "ready": serving, "serving": serving } }],
+        });
+        crate::service_ports(&[Arc::new(from_value(service).unwrap())], &[Arc::new(from_value(slice).unwrap())], "w1")
+    }
+
+    #[test]
+    fn flows_are_forgotten_when_an_endpoint_goes_or_the_first_comes_and_only_then() {
+        let forgotten = |before, now| stale(&dns(before), &dns(now)).concat().join(" ");
+        assert_eq!(forgotten(true, false), "--orig-dst 10.43.0.10 --dst-nat 10.42.0.2");
+        assert_eq!(forgotten(false, true), "--orig-dst 10.43.0.10 --orig-port-dst 53");
+        assert_eq!([forgotten(true, true), forgotten(false, false)], ["", ""]);
     }
 }

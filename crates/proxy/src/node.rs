@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Node;
 
 use crate::error::{Result, run};
@@ -12,24 +13,25 @@ use crate::error::{Result, run};
 const OWNER: &str = "184";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// Where each other node's pods are: range to node address.
-pub(crate) fn wanted_routes(nodes: &[Arc<Node>], own: &str) -> BTreeMap<String, Ipv4Addr> {
-    let mut routes = BTreeMap::new();
-    for node in nodes.iter().filter(|n| n.metadata.name.as_deref() != Some(own)) {
+/// Where each other node's pods are: range to node address. A node may say its own range, so one counts only within `cluster`, the range of all
+/// pods, and where no older node has a part of it.
+pub(crate) fn wanted_routes(nodes: &[Arc<Node>], own: &str, cluster: &str) -> BTreeMap<String, Ipv4Addr> {
+    let (mut routes, mut taken) = (BTreeMap::new(), Vec::<Ipv4Net>::new());
+    let Ok(cluster) = cluster.parse::<Ipv4Net>() else { return routes };
+    let mut nodes: Vec<_> = nodes.iter().collect();
+    nodes.sort_by_key(|node| (&node.metadata.creation_timestamp, &node.metadata.name));
+    for node in nodes {
+        let mut ranges = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr));
+        let Some(range) = ranges.find_map(|range| range.parse::<Ipv4Net>().ok()) else { continue };
+        if !cluster.contains(&range) || taken.iter().any(|other| other.contains(&range) || range.contains(other)) {
+            continue;
+        }
+        taken.push(range);
         let addresses = node.status.as_ref().and_then(|s| s.addresses.as_ref()).into_iter().flatten();
         let internal = addresses.filter(|a| a.type_ == "InternalIP").find_map(|a| a.address.parse().ok());
-        let Some(address) = internal else { continue };
-        let Some(spec) = &node.spec else { continue };
-        let ranges = spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr);
-        for range in ranges.filter(|r| is_v4_range(r)) {
-            routes.insert(range.clone(), address);
-        }
+        routes.extend(internal.filter(|_| node.metadata.name.as_deref() != Some(own)).map(|address| (range.trunc().to_string(), address)));
     }
     routes
-}
-
-fn is_v4_range(text: &str) -> bool {
-    text.split_once('/').is_some_and(|(ip, bits)| ip.parse::<Ipv4Addr>().is_ok() && bits.parse::<u8>().is_ok_and(|b| b <= 32))
 }
 
 /// The zone of the node called `own`.
@@ -94,9 +96,17 @@ mod tests {
     #[test]
     fn routes_lead_to_other_nodes_only() {
         let nodes = [node("w1", "172.30.0.21", "10.42.0.0/24"), node("w2", "172.30.0.22", "10.42.1.0/24")];
-        let routes = wanted_routes(&nodes, "w1");
+        let routes = wanted_routes(&nodes, "w1", "10.42.0.0/16");
         assert_eq!(routes, BTreeMap::from([("10.42.1.0/24".to_owned(), Ipv4Addr::new(172, 30, 0, 22))]));
         assert_eq!(zone(&nodes, "w1").as_deref(), Some("zone-w1"));
-        assert!(wanted_routes(&[node("w3", "", "10.42.2.0/24"), node("w4", "172.30.0.4", "fd00::/64")], "w1").is_empty());
+        assert!(wanted_routes(&[node("w3", "", "10.42.2.0/24"), node("w4", "172.30.0.4", "fd00::/64")], "w1", "10.42.0.0/16").is_empty());
+    }
+
+    #[test]
+    fn no_node_draws_to_itself_what_is_not_free_for_pods() {
+        for range in ["0.0.0.0/0", "172.30.0.0/24", "10.42.0.128/25", "10.42.0.0/17"] {
+            let nodes = [node("w2", "172.30.0.22", range), node("w1", "172.30.0.21", "10.42.0.0/24")];
+            assert_eq!(wanted_routes(&nodes, "w1", "10.42.0.0/16"), BTreeMap::new(), "{range}");
+        }
     }
 }

@@ -23,6 +23,8 @@ use crate::{conntrack, node, sysctl};
 const GATHER: Duration = Duration::from_millis(10);
 /// At least so long between two writes.
 const SPACING: Duration = Duration::from_millis(50);
+/// So long the next change of any Service may wait while flows are forgotten, with one process for each address and endpoint.
+const FORGETTING: Duration = Duration::from_secs(10);
 /// How often it is looked whether the rules are still there.
 const VERIFY: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(1);
@@ -184,7 +186,9 @@ impl Worker {
         self.health.synced();
         let ports = service_ports(&services, &slices, own);
         if changed {
-            conntrack::forget(conntrack::stale(&self.known, &ports)).await;
+            if tokio::time::timeout(FORGETTING, conntrack::forget(conntrack::stale(&self.known, &ports))).await.is_err() {
+                tracing::warn!("too many UDP endpoints have changed: some flows stay until they time out");
+            }
             tracing::debug!(services = services.len(), took = ?begin.elapsed(), "Services are in the kernel");
         }
         self.checks.update(&ports, stop).await;
@@ -209,7 +213,7 @@ async fn keep_routes(config: &ProxyConfig, informers: &Informers, stop: &Cancell
     }
     let mut applied = None;
     loop {
-        let wanted = node::wanted_routes(&nodes.all(), &config.node_name);
+        let wanted = node::wanted_routes(&nodes.all(), &config.node_name, &config.cluster_cidr);
         // Node objects change with every heartbeat; routes rarely.
         let outcome: Result<(), Error> = if applied.as_ref() == Some(&wanted) { Ok(()) } else { node::apply_routes(&wanted).await };
         let pause = match outcome {

@@ -11,6 +11,8 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// Services with this label belong to another proxy.
 const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
 const HEADLESS: &str = "service.kubernetes.io/headless";
+/// Pairs of a port and an address or endpoint that one Service may have. Each is a few rules, and one manifest could ask for millions.
+const MOST_PAIRS: usize = 100_000;
 
 /// A transport protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -163,6 +165,12 @@ pub fn service_ports(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], n
         let slices = of_service.get(&key).map_or(&[][..], Vec::as_slice);
         ports.extend(ports_of(service, &key, slices, node));
     }
+    // Whoever may make a Service could otherwise take over any other's address.
+    let taken: BTreeSet<Ipv4Addr> = ports.iter().map(|port| port.cluster_ip).collect();
+    for port in &mut ports {
+        port.external_ips.retain(|ip| !taken.contains(ip));
+        port.load_balancer_ips.retain(|ip| !taken.contains(ip));
+    }
     ports.sort_by(|a, b| (&a.name, a.protocol).cmp(&(&b.name, b.protocol)));
     ports
 }
@@ -177,6 +185,14 @@ fn ports_of(service: &Service, key: &str, slices: &[&EndpointSlice], node: &str)
     let loaded = spec.type_.as_deref() == Some("LoadBalancer");
     let outside = loaded || spec.type_.as_deref() == Some("NodePort");
     let has_external = outside || spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty());
+    let targets = slices.iter().map(|slice| slice.endpoints.as_ref().map_or(0, Vec::len)).sum::<usize>();
+    let (load_balancer_ips, source_ranges) = (if loaded { load_balancer_ips(service) } else { Vec::new() }, source_ranges(spec, loaded));
+    let external_ips = v4(spec.external_ips.iter().flatten());
+    let of_a_port = 1 + targets + external_ips.len() + load_balancer_ips.len() * (1 + source_ranges.len()) + source_ranges.len();
+    if spec.ports.as_ref().map_or(0, Vec::len) * of_a_port > MOST_PAIRS {
+        tracing::warn!(service = key, "a Service is left out: its ports times its addresses and endpoints are more than {MOST_PAIRS}");
+        return Vec::new();
+    }
     let ports = spec.ports.iter().flatten().filter_map(|port| {
         let protocol = Protocol::parse(port.protocol.as_deref())?;
         let port_name = port.name.clone().unwrap_or_default();
@@ -188,9 +204,9 @@ fn ports_of(service: &Service, key: &str, slices: &[&EndpointSlice], node: &str)
             cluster_ip,
             port: u16::try_from(port.port).ok()?,
             node_port: port.node_port.filter(|p| outside && *p > 0).and_then(|p| u16::try_from(p).ok()),
-            external_ips: v4(spec.external_ips.iter().flatten()),
-            load_balancer_ips: if loaded { load_balancer_ips(service) } else { Vec::new() },
-            source_ranges: source_ranges(spec, loaded),
+            external_ips: external_ips.clone(),
+            load_balancer_ips: load_balancer_ips.clone(),
+            source_ranges: source_ranges.clone(),
             external_local: has_external && spec.external_traffic_policy.as_deref() == Some("Local"),
             internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
             affinity: affinity(spec),

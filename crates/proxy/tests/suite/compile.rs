@@ -5,7 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
-use tricorn_proxy::{CompileConfig, Ruleset, compile, endpoint_chain, service_chain};
+use tricorn_proxy::{CompileConfig, Ruleset, compile, endpoint_chain, service_chain, service_ports};
 
 fn config() -> CompileConfig {
     CompileConfig { node_name: "w1".into(), zone: Some("a".into()), cluster_cidr: "10.42.0.0/16".into(), localhost_node_ports: true }
@@ -217,4 +217,22 @@ fn one_endpoint_less_touches_two_chains() {
     let declared: Vec<&str> = text.lines().filter(|l| l.starts_with(':')).collect();
     assert_eq!(declared, [format!(":{} - [0:0]", svc("KUBE-SVC-")), format!(":{} - [0:0]", sep("10.42.1.2"))]);
     assert!(text.contains(&format!("-X {}", sep("10.42.1.2"))));
+}
+
+#[test]
+fn no_service_takes_the_cluster_ip_of_another() {
+    let mut thief =
+        Service::clone(&web(json!({ "clusterIP": "10.43.0.6", "clusterIPs": ["10.43.0.6"], "externalIPs": ["10.43.0.5", "192.0.2.1"] })));
+    thief.metadata.name = Some("thief".into());
+    let ports = service_ports(&[web(json!({})), thief.into()], &[], "w1");
+    assert_eq!(ports.iter().flat_map(|port| &port.external_ips).map(ToString::to_string).collect::<Vec<_>>(), ["192.0.2.1"]);
+}
+
+#[test]
+fn a_service_that_would_take_millions_of_rules_is_left_out() {
+    let ports: Vec<Value> = (1..=1000).map(|port| json!({ "name": format!("p{port}"), "port": port })).collect();
+    for (addresses, served) in [(99, 1000), (100, 0)] {
+        let addresses: Vec<String> = (0..addresses).map(|n| format!("192.0.2.{n}")).collect();
+        assert_eq!(service_ports(&[web(json!({ "ports": ports, "externalIPs": addresses }))], &[], "w1").len(), served);
+    }
 }
