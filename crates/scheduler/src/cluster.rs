@@ -59,8 +59,12 @@ impl NodeInfo {
         let Some(at) = self.pods.iter().position(same) else { return };
         let known = self.pods.swap_remove(at);
         self.caring.retain(|other| !same(other));
-        self.requested.subtract(&known.requests);
-        self.estimated.subtract(&known.estimate);
+        // Summed anew: a sum that has reached the largest number does not come back by taking away.
+        (self.requested, self.estimated) = Default::default();
+        for pod in &self.pods {
+            self.requested.add(&pod.requests);
+            self.estimated.add(&pod.estimate);
+        }
         for port in &known.ports {
             if let Some(at) = self.ports.iter().position(|taken| taken == port) {
                 self.ports.swap_remove(at);

@@ -207,3 +207,13 @@ fn removing_a_pod_gives_back_what_it_took() {
     assert!(info.ports.is_empty() && info.pods.is_empty());
     assert_eq!(info.requested.milli_cpu, 0);
 }
+
+#[test]
+fn pods_that_ask_for_more_than_can_be_summed_leave_no_room_behind_that_is_not_there() {
+    let bound = |name: &str, memory: &str| json!({"metadata": {"name": name}, "spec": {"nodeName": "w1", "containers": [{"name": "a", "resources": {"requests": {"memory": memory}}}]}});
+    let mut cluster = cluster(json!([node("w1")]), json!([bound("a", "1Gi"), bound("b", "7Ei"), bound("c", "7Ei")]));
+    for name in ["b", "c"] {
+        assert!(cluster.remove_pod(&tricorn_client::Key::new("default", name)));
+    }
+    assert_eq!(cluster.nodes().next().unwrap().requested.memory, 1 << 30);
+}

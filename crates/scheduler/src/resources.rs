@@ -52,11 +52,6 @@ impl Resources {
         self.combine(other, i64::saturating_add);
     }
 
-    /// Takes away.
-    pub(crate) fn subtract(&mut self, other: &Self) {
-        self.combine(other, i64::saturating_sub);
-    }
-
     /// Raises each amount to at least the other's.
     fn raise(&mut self, other: &Self) {
         self.combine(other, i64::max);
@@ -139,11 +134,15 @@ fn total(pod: &Pod, of_container: impl Fn(&Container) -> Resources) -> Resources
     let mut sidecars = Resources::default();
     let mut peak = Resources::default();
     for container in spec.init_containers.iter().flatten() {
-        let mut at_once = sidecars.clone();
-        at_once.add(&of_container(container));
-        peak.raise(&at_once);
+        let own = of_container(container);
         if container.restart_policy.as_deref() == Some("Always") {
-            sidecars = at_once;
+            sidecars.add(&own);
+        } else {
+            // What only the sidecars ask for is in the sum.
+            let others = own.others.keys().filter_map(|name| Some((name.clone(), *sidecars.others.get(name)?))).collect();
+            let mut at_once = Resources { others, ..sidecars };
+            at_once.add(&own);
+            peak.raise(&at_once);
         }
     }
     sum.add(&sidecars);

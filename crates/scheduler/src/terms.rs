@@ -26,21 +26,13 @@ pub(crate) struct AffinityTerm {
 impl AffinityTerm {
     /// Reads a term of `pod`.
     pub(crate) fn of(term: &PodAffinityTerm, pod: &Pod) -> Self {
-        let mut selector = term.label_selector.clone();
-        let empty = BTreeMap::new();
-        let labels = pod.metadata.labels.as_ref().unwrap_or(&empty);
-        // The server puts these keys into the selector when the pod is made; older objects may lack that.
-        if let Some(selector) = &mut selector {
-            let expressions = selector.match_expressions.get_or_insert_with(Vec::new);
-            add_keys(expressions, labels, term.match_label_keys.as_deref(), "In");
-            add_keys(expressions, labels, term.mismatch_label_keys.as_deref(), "NotIn");
-        }
+        // The server has put `matchLabelKeys` into the selector when the pod was made.
         let mut namespaces: BTreeSet<String> = term.namespaces.iter().flatten().cloned().collect();
         if namespaces.is_empty() && term.namespace_selector.is_none() {
             namespaces.extend(pod.metadata.namespace.clone());
         }
         Self {
-            selector: selector_of(selector.as_ref()),
+            selector: selector_of(term.label_selector.as_ref()),
             namespaces,
             namespace_selector: selector_of(term.namespace_selector.as_ref()),
             topology_key: term.topology_key.clone(),
@@ -57,25 +49,5 @@ impl AffinityTerm {
         };
         let labels = pod.metadata.labels.as_ref().unwrap_or(&empty);
         self.selector.as_ref().is_some_and(|selector| selector.matches(labels)) && (self.namespaces.contains(namespace) || by_label())
-    }
-}
-
-fn add_keys(
-    expressions: &mut Vec<k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelectorRequirement>,
-    labels: &BTreeMap<String, String>,
-    keys: Option<&[String]>,
-    operator: &str,
-) {
-    for key in keys.unwrap_or_default() {
-        if let Some(value) = labels.get(key) {
-            let requirement = k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelectorRequirement {
-                key: key.clone(),
-                operator: operator.to_owned(),
-                values: Some(vec![value.clone()]),
-            };
-            if !expressions.contains(&requirement) {
-                expressions.push(requirement);
-            }
-        }
     }
 }

@@ -141,4 +141,8 @@ async fn sets(k: &Kubectl) {
     k.fails("scale daemonset roll-set --replicas=2", &["the server could not find the requested resource"]).await;
     k.says("get controllerrevisions -l app=DaemonSet", &["NAME CONTROLLER REVISION AGE roll-set-", "daemonset.apps/roll-set"]).await;
     k.says("delete daemonset,statefulset roll-set", &["\"roll-set\" deleted"]).await;
+    // The controller gives this label a value of its own: it would make pods without end.
+    k.apply(&set("DaemonSet", "").replace("roll-set", "endless").replace("app:", "controller-revision-hash:")).await;
+    k.until("get events --field-selector involvedObject.name=endless", &["FailedCreate", "selector does not match"]).await;
+    k.says("delete daemonset endless", &["deleted"]).await;
 }

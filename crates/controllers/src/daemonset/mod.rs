@@ -106,6 +106,12 @@ impl Controller {
         };
         let hash = history::hash(&owner);
         let template = daemon_template(&set, &hash);
+        if !template.metadata.as_ref().and_then(|metadata| metadata.labels.as_ref()).is_some_and(|labels| selector.matches(labels)) {
+            // Each pod would be let go as soon as it is made, and another one made in its place.
+            let text = "The selector does not match the labels that this daemon set's pods are given.";
+            self.hands.recorder.event(set.as_ref(), EventKind::Warning, "FailedCreate", text);
+            return Ok(Next::Done);
+        }
         let mut failure = None;
         if settled && set.metadata.deletion_timestamp.is_none() {
             let known = history::owned(&self.revisions, &owner.reference.uid);
