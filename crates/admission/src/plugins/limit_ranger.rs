@@ -41,7 +41,10 @@ impl Plugin for LimitRanger {
     fn validates(&self, request: &Request<'_>) -> bool {
         match request.operation {
             Operation::Create => is_pod(request) || is_claim(request),
-            Operation::Update => is_claim(request),
+            // What is on its way out must be able to lose its finalizers, whatever the limits have become.
+            Operation::Update => {
+                is_claim(request) && request.stored().pointer("/metadata/deletionTimestamp").is_none() || request.is("", "pods", "resize")
+            }
             _ => false,
         }
     }
@@ -64,7 +67,7 @@ impl Plugin for LimitRanger {
         for range in objects.list("", "limitranges", request.namespace).await?.items {
             let mut errors = Vec::new();
             for item in items(&range) {
-                match (kind(item), is_pod(request)) {
+                match (kind(item), !is_claim(request)) {
                     ("Container", true) => {
                         containers(request.new_object()).for_each(|(_, c)| check(item, &requests(c), &limits(c), &mut errors))
                     }

@@ -66,6 +66,7 @@ impl Plugin for NodeRestriction {
             ("", "persistentvolumeclaims", _) => Err(request.forbidden("may only update PVC status")),
             ("", "serviceaccounts", "token") => token(request, objects, node).await,
             ("coordination.k8s.io", "leases", _) => lease(request, node),
+            ("certificates.k8s.io", "certificatesigningrequests", _) => super::certificates::of_node(request),
             ("storage.k8s.io", "csinodes", _) => csi_node(request, node),
             ("resource.k8s.io", "resourceslices", _) => slice(request, node),
             _ => Ok(()),

@@ -75,13 +75,14 @@ impl ResourceQuota {
         if !known.items.iter().any(|quota| concerns(quota, request)) {
             return Ok(Charges { as_of: Some(known.revision), ..Charges::default() });
         }
+        let (whole, more) = wanted(request);
         let timed_out = |_| Status::internal("resource quota evaluation timed out");
         let turn = timeout(MAX_WAIT, self.queue(request.namespace).lock_owned()).await.map_err(timed_out)?;
         // Whoever was before in the queue has charged them meanwhile.
         let known = objects.list("", "resourcequotas", request.namespace).await?;
-        let (wanted, mut charged) = (wanted(request), Vec::new());
+        let mut charged = Vec::new();
         for quota in known.items.iter().filter(|quota| concerns(quota, request)) {
-            charged.extend(charge(request, objects, quota, &wanted).await?);
+            charged.extend(charge(request, objects, quota, if has_counted(quota, request) { &more } else { &whole }).await?);
         }
         let turn = (!charged.is_empty()).then_some(turn);
         Ok(Charges { quotas: charged, turn, as_of: Some(known.revision), ..Charges::default() })
@@ -104,17 +105,21 @@ fn concerns(quota: &Value, request: &Request<'_>) -> bool {
     usage::matches(quota, &request.resource.group, &request.resource.resource, request.new_object())
 }
 
-/// What the request uses more than before.
-fn wanted(request: &Request<'_>) -> Amounts {
+/// Whether the object was in the quota's scope before the request too.
+fn has_counted(quota: &Value, request: &Request<'_>) -> bool {
+    request.operation == Operation::Update && usage::matches(quota, &request.resource.group, &request.resource.resource, request.stored())
+}
+
+/// What the object uses after the request, and how much more that is than before.
+fn wanted(request: &Request<'_>) -> (Amounts, Amounts) {
     let used = |object: &Value| usage::usage(&request.resource.group, &request.resource.resource, object, None);
-    let mut wanted = used(request.new_object());
-    if request.operation == Operation::Update {
-        for (name, before) in used(request.stored()) {
-            let now = wanted.get(&name).copied().unwrap_or(Quantity::ZERO);
-            wanted.insert(name, now - before);
-        }
+    let whole = used(request.new_object());
+    let mut more = whole.clone();
+    for (name, before) in used(request.stored()) {
+        let now = whole.get(&name).copied().unwrap_or(Quantity::ZERO);
+        more.insert(name, now - before);
     }
-    wanted
+    (whole, more)
 }
 
 /// Charges one quota. What this server knows of it may be old: enough to charge it, since old charges are not stored, but not to refuse anybody.
@@ -143,6 +148,13 @@ fn check(request: &Request<'_>, quota: &Value, wanted: &Amounts) -> Result<Optio
         wanted.iter().filter(|(name, amount)| hard.contains_key(*name) && !amount.is_zero()).map(|(n, a)| (n.clone(), *a)).collect();
     if concerned.is_empty() {
         return Ok(None);
+    }
+    if request.subresource == "resize"
+        && request.stored().pointer("/spec/nodeName").is_some()
+        && concerned.values().any(|more| *more < Quantity::ZERO)
+    {
+        // Its containers would keep what the quota gives to others then.
+        return Err(request.forbidden(format!("failed quota: {}: making a pod on a node smaller is not implemented", name(quota))));
     }
     let unknown: Vec<&str> = concerned.keys().filter(|name| !used.contains_key(*name)).map(String::as_str).collect();
     if !unknown.is_empty() {

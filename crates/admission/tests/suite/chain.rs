@@ -156,6 +156,7 @@ fn limits_are_set_and_held() {
     );
     let mut large = pod("p");
     large["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "2"}, "requests": {"cpu": "2"}});
+    assert!(refused(&world, Ask::update("", "pods", "resize", done, large.clone())).contains("maximum cpu usage per Container is 1"));
     assert_eq!(
         refused(&world, Ask::create("", "pods", large)),
         "pods \"p\" is forbidden: maximum cpu usage per Container is 1, but limit is 2"
@@ -178,6 +179,9 @@ fn pod_security_by_namespace_label() {
             "pods \"p\" is forbidden: violates PodSecurity \"baseline:latest\": privileged (container \"c\" must not set securityContext.privileged=true)"
         );
     }
+    let mut prying = pod("p");
+    prying["spec"]["containers"][0]["readinessProbe"] = json!({"tcpSocket": {"host": "127.0.0.1", "port": 22}});
+    assert!(refused(&world, Ask::create("", "pods", prying)).ends_with(r#"(container "c" uses probe or lifecycle host "127.0.0.1")"#));
     let (_, warnings) = admit(&world, Ask::create("", "pods", pod("p"))).unwrap();
     assert!(warnings[0].starts_with("would violate PodSecurity \"restricted:latest\": allowPrivilegeEscalation != false"), "{warnings:?}");
     let deployment =
@@ -272,6 +276,40 @@ fn quotas_are_charged_and_held() {
     );
     admit(&world, sized("p3", "100m")).unwrap();
     assert!(refused(&world, sized("p4", "1m")).contains("exceeded quota: q, requested: pods=1, used: pods=2, limited: pods=2"));
+}
+
+#[test]
+fn no_update_gets_round_a_quota() {
+    let world = World::new();
+    let quota = |name: &str, scope: &str, hard: Value| {
+        let spec = json!({"hard": hard, "scopes": [scope]});
+        json!({"metadata": {"name": name, "namespace": "a", "resourceVersion": 1}, "spec": spec, "status": {"hard": hard, "used": hard}})
+    };
+    world.put("", "resourcequotas", quota("brief", "Terminating", json!({"pods": "0"})));
+    world.put("", "resourcequotas", quota("lasting", "NotTerminating", json!({"requests.cpu": "2"})));
+    let with = |cpu: &str, field: &str, value: Value| {
+        let mut pod = pod("p");
+        pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": cpu}});
+        pod["spec"][field] = value;
+        pod
+    };
+    let ends = Ask::update("", "pods", "", with("2", "hostname", "h".into()), with("2", "activeDeadlineSeconds", 9.into()));
+    assert!(refused(&world, ends).contains("exceeded quota: brief, requested: pods=1"));
+    let shrinks = |field| told(&world, Ask::update("", "pods", "resize", with("2", field, "w1".into()), with("1", field, "w1".into())));
+    assert!(shrinks("nodeName").ends_with("not implemented"));
+    assert_eq!(shrinks("hostname"), "");
+}
+
+#[test]
+fn a_claim_beyond_the_limits_can_still_go() {
+    let world = World::new();
+    let limits = json!([{"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}}]);
+    world.put("", "limitranges", json!({"metadata": {"name": "l", "namespace": "a"}, "spec": {"limits": limits}}));
+    let mut claim = json!({"metadata": {"name": "c", "namespace": "a"}, "spec": {"resources": {"requests": {"storage": "10Gi"}}}});
+    let updated = |claim: &Value| told(&world, Ask::update("", "persistentvolumeclaims", "", claim.clone(), claim.clone()));
+    assert!(updated(&claim).contains("maximum storage usage"));
+    claim["metadata"]["deletionTimestamp"] = "2026-01-02T03:04:05Z".into();
+    assert_eq!(updated(&claim), "");
 }
 
 #[test]
@@ -434,18 +472,27 @@ fn certificates_need_permission_for_the_signer() {
     assert!(refused(&world, sign).contains("user not permitted to sign requests with signerName"));
 }
 
+fn signing(signer: &str, part: rcgen::DnType, value: rcgen::DnValue) -> Ask<'static> {
+    use base64::Engine;
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name.push(part, value);
+    let pem = params.serialize_request(&key).unwrap().pem().unwrap();
+    let encoded = base64::engine::general_purpose::STANDARD.encode(pem);
+    let csr = json!({"metadata": {"name": "c"}, "spec": {"signerName": signer, "request": encoded}});
+    Ask::create("certificates.k8s.io", "certificatesigningrequests", csr)
+}
+
+#[test]
+fn a_node_asks_for_no_other_nodes_certificate() {
+    let asks = |signer, name: &str| told(&World::new(), signing(signer, rcgen::DnType::CommonName, name.into()).by(node("w1")));
+    assert_eq!([asks("kubernetes.io/kubelet-serving", "system:node:w1"), asks("example.com/s", "system:node:w2")], ["", ""]);
+    assert!(asks("kubernetes.io/kubelet-serving", "system:node:w2").ends_with("can only create a node CSR with CN=system:node:w1"));
+}
+
 #[test]
 fn no_superusers_by_certificate() {
-    use base64::Engine;
-    let request = |organization: rcgen::DnValue| {
-        let key = rcgen::KeyPair::generate().unwrap();
-        let mut params = rcgen::CertificateParams::default();
-        params.distinguished_name.push(rcgen::DnType::OrganizationName, organization);
-        let pem = params.serialize_request(&key).unwrap().pem().unwrap();
-        let encoded = base64::engine::general_purpose::STANDARD.encode(pem);
-        let csr = json!({"metadata": {"name": "c"}, "spec": {"signerName": "kubernetes.io/kube-apiserver-client", "request": encoded}});
-        Ask::create("certificates.k8s.io", "certificatesigningrequests", csr)
-    };
+    let request = |organization| signing("kubernetes.io/kube-apiserver-client", rcgen::DnType::OrganizationName, organization);
     assert!(admit(&World::new(), request("devs".into())).is_ok());
     assert!(
         refused(&World::new(), request("system:masters".into()))

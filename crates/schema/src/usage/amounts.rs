@@ -49,11 +49,11 @@ pub fn containers_total(pod: &Value, part: &str) -> Amounts {
         if container.get("restartPolicy").and_then(Value::as_str) == Some("Always") {
             add(&mut total, &now);
             add(&mut sidecars, &now);
-            now = sidecars.clone();
         } else {
-            add(&mut now, &sidecars);
+            // What only the sidecars ask for is in the total.
+            now.iter_mut().for_each(|(name, amount)| *amount = sidecars.get(name).map_or(*amount, |beside| *amount + *beside));
+            raise(&mut peak, &now);
         }
-        raise(&mut peak, &now);
     }
     raise(&mut total, &peak);
     total

@@ -138,21 +138,21 @@ fn host_ports(pod: &Pod<'_>) -> Option<Violation> {
 }
 
 fn host_probes(pod: &Pod<'_>) -> Option<Violation> {
-    const PLACES: &[&str] = &["/livenessProbe", "/readinessProbe", "/startupProbe", "/lifecycle/postStart", "/lifecycle/preStop"];
-    let host = |c: &Value, place: &str| {
-        ["httpGet", "tcpSocket"].iter().any(|action| {
-            let host = c.pointer(&format!("{place}/{action}/host")).and_then(Value::as_str).unwrap_or_default();
-            !matches!(host, "" | "127.0.0.1" | "::1")
-        })
-    };
-    let bad = pod.bad_containers(|c| PLACES.iter().any(|place| host(c, place)));
+    // Loopback too: it is the node's, from where the kubelet dials.
+    fn hosts(container: &Value) -> impl Iterator<Item = &str> {
+        let places = ["/livenessProbe", "/readinessProbe", "/startupProbe", "/lifecycle/postStart", "/lifecycle/preStop"];
+        let actions = places.into_iter().flat_map(|place| ["httpGet", "tcpSocket"].map(|action| format!("{place}/{action}/host")));
+        actions.filter_map(|action| container.pointer(&action)?.as_str()).filter(|host| !host.is_empty())
+    }
+    let bad = pod.bad_containers(|c| hosts(c).next().is_some());
     if bad.is_empty() {
         return None;
     }
+    let used: Vec<&str> = pod.containers().flat_map(hosts).collect::<std::collections::BTreeSet<_>>().into_iter().collect();
     violation(
         "hostProbesAndHostLifecycle",
         "probe or lifecycle host",
-        format!("{} must not set a host in probes or lifecycle handlers", containers(&bad)),
+        format!("{} {} {}", containers(&bad), if bad.len() == 1 { "uses" } else { "use" }, several("probe or lifecycle host", &used)),
     )
 }
 
