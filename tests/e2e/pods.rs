@@ -1,5 +1,6 @@
 //! What a worker does with pods, what the controllers do with what owns them, and who may do what.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -40,6 +41,7 @@ async fn a_worker_runs_whatever_a_pod_asks_for() {
     endings(&lab, &host).await;
     hurried(&lab).await;
     excuses(&lab).await;
+    fences(&lab).await;
     jobs(&lab).await;
     owners(&lab).await;
     accounts(&lab).await;
@@ -185,6 +187,25 @@ async fn excuses(lab: &Lab) {
     // It starts once what it needs is there.
     lab.kubectl("create configmap nowhere --from-literal=A=b").await.ok();
     until_object(lab, "pod unknown-config", |pod| reason(pod) != "CreateContainerConfigError").await;
+}
+
+/// What keeps pods from the node, and the node's users from pods.
+async fn fences(lab: &Lab) {
+    let root = lab.cluster.dir().join("w1/agent");
+    assert_eq!(root.join("pods").metadata().unwrap().mode() & 0o777, 0o750);
+    let profile = json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": ["sync"], "action": "SCMP_ACT_KILL"}]});
+    std::fs::create_dir(root.join("seccomp")).unwrap();
+    std::fs::write(root.join("seccomp/own.json"), profile.to_string()).unwrap();
+    let confined = json!({"seccompProfile": {"type": "Localhost", "localhostProfile": "own.json"}});
+    for (name, field, value) in [("confined", "securityContext", confined), ("foreign", "os", json!({"name": "windows"}))] {
+        let containers = json!([{"name": "c", "image": "tricorn.local/busybox:1", "command": ["sync"]}]);
+        let spec = json!({"restartPolicy": "Never", "containers": containers, field: value});
+        lab.apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}).to_string()).await.ok();
+    }
+    // By SIGSYS.
+    until_object(lab, "pod confined", |pod| container(pod, "c")["state"]["terminated"]["exitCode"] == 128 + 31).await;
+    until_object(lab, "pod foreign", |pod| pod["status"]["phase"] == "Failed" && pod["status"]["reason"] == "PodOSNotSupported").await;
+    lab.kubectl("delete pod confined foreign").await.ok();
 }
 
 async fn jobs(lab: &Lab) {

@@ -105,7 +105,17 @@ impl KubeletConfig {
 
     /// Directory of one pod: volumes, hosts file, termination messages.
     pub fn pod_dir(&self, uid: &str) -> PathBuf {
-        self.root_dir.join("pods").join(uid)
+        self.pods_dir().join(uid)
+    }
+
+    /// Where the directories of all pods are.
+    pub fn pods_dir(&self) -> PathBuf {
+        self.root_dir.join("pods")
+    }
+
+    /// Where the administrator puts the seccomp profiles that pods name as `Localhost`.
+    pub fn seccomp_dir(&self) -> PathBuf {
+        self.root_dir.join("seccomp")
     }
 
     /// Log directory of one pod.

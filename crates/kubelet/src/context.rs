@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::runtime::reflector::Store;
+use tokio::sync::watch;
 
 use crate::config::KubeletConfig;
 use crate::cri::Cri;
@@ -50,6 +51,8 @@ pub struct Context {
     pub objects: ApiObjects,
     /// All Services, for environment variables.
     pub services: Store<Service>,
+    /// Whether they have been listed. The store itself would wake only one of those who wait for that.
+    pub services_listed: watch::Receiver<bool>,
     /// What the machine has.
     pub machine: Machine,
 }

@@ -37,8 +37,10 @@ impl Kubelet {
     }
 
     async fn work(config: KubeletConfig, client: kube::Client, stop: CancellationToken) -> Result<()> {
-        for path in [&config.root_dir, &config.pod_logs_dir] {
+        for path in [&config.pods_dir(), &config.pod_logs_dir] {
             std::fs::create_dir_all(path).map_err(Error::io("create", path))?;
+            // What is in there is open to whichever user a container runs as: Secrets and tokens too.
+            crate::volumes::set_mode(path, 0o750).map_err(Error::io("close to other users", path))?;
         }
         cgroup::ensure(&config.cgroup_root(), cgroup::Limits::default())?;
         for class in ["burstable", "besteffort"] {
@@ -65,6 +67,7 @@ impl Kubelet {
         let machine = Machine::probe(&config);
         let (services, mut writer) = reflector::store::<Service>();
         let (recorder, recording) = Recorder::start(client.clone(), config.node_name.clone());
+        let (listed, services_listed) = tokio::sync::watch::channel(false);
         let context = Arc::new(Context {
             objects: ApiObjects::new(client.clone()),
             config,
@@ -72,6 +75,7 @@ impl Kubelet {
             client: client.clone(),
             recorder,
             services,
+            services_listed,
             machine,
         });
         let pods = Pods::default();
@@ -81,7 +85,12 @@ impl Kubelet {
         tasks.spawn(node::run(context.clone(), stop.clone()));
         tasks.spawn(node::lease::run(context.clone(), stop.clone()));
         tasks.spawn(logs::rotate(context.clone(), stop.clone()));
-        let keep = move |event| writer.apply_watcher_event(&event);
+        let keep = move |event| {
+            writer.apply_watcher_event(&event);
+            if matches!(event, watcher::Event::InitDone) {
+                listed.send_replace(true);
+            }
+        };
         tasks.spawn(tricorn_client::follow(kube::Api::<Service>::all(client), watcher::Config::default(), stop.clone(), keep));
         Manager::new(context.clone(), pods, stop).run().await;
         while tasks.join_next().await.is_some() {}

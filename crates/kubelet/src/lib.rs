@@ -17,7 +17,8 @@ pub mod objects;
 pub mod pod;
 pub mod probe;
 pub mod recorder;
-pub mod runtime;
+pub mod room;
+mod runtime;
 pub mod server;
 pub mod volumes;
 

@@ -251,7 +251,7 @@ fn remove_surplus(path: &Path) -> std::io::Result<()> {
 }
 
 /// What was put aside of a log, oldest first.
-fn old_files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+pub fn old_files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     let prefix = format!("{}.", path.file_name().unwrap_or_default().to_string_lossy());
     let Some(directory) = path.parent() else { return Ok(Vec::new()) };
     let mut old: Vec<PathBuf> = std::fs::read_dir(directory)?

@@ -11,6 +11,7 @@ use super::spec::{self, Member, Role};
 use super::{env, labels, resources, security};
 use crate::config::KubeletConfig;
 use crate::error::{Error, Result};
+use crate::room::Room;
 use crate::volumes::{self, Paths, subpath};
 
 /// The host's resolver configuration.
@@ -202,7 +203,10 @@ pub fn termination_file(config: &KubeletConfig, uid: &str, container: &str, atte
 pub fn container_config(parts: &Ingredients<'_>) -> Result<cri::ContainerConfig> {
     let container = &parts.member.container;
     let known: BTreeMap<String, String> = parts.environment.iter().cloned().collect();
-    let expand = |list: &Option<Vec<String>>| list.iter().flatten().map(|text| env::expand(text, &known)).collect::<Vec<_>>();
+    let mut room = Room::COMMAND;
+    let mut expand = |list: &Option<Vec<String>>| {
+        list.iter().flatten().map(|text| env::expand(text, &known, &mut room).map_err(Error::Invalid)).collect::<Result<Vec<_>>>()
+    };
     let mut labels = pod_labels(parts.pod);
     labels.insert(labels::CONTAINER_NAME.into(), container.name.clone());
     let log_path = format!("{}/{}.log", container.name, parts.attempt);
@@ -211,8 +215,8 @@ pub fn container_config(parts: &Ingredients<'_>) -> Result<cri::ContainerConfig>
     Ok(cri::ContainerConfig {
         metadata: Some(cri::ContainerMetadata { name: container.name.clone(), attempt: parts.attempt }),
         image: Some(cri::ImageSpec { image: parts.image.id.clone(), ..Default::default() }),
-        command: expand(&container.command),
-        args: expand(&container.args),
+        command: expand(&container.command)?,
+        args: expand(&container.args)?,
         working_dir: container.working_dir.clone().unwrap_or_default(),
         envs: parts.environment.iter().map(|(key, value)| cri::KeyValue { key: key.clone(), value: value.clone() }).collect(),
         mounts: mounts(parts, &known)?,
@@ -224,7 +228,13 @@ pub fn container_config(parts: &Ingredients<'_>) -> Result<cri::ContainerConfig>
         tty: container.tty == Some(true),
         linux: Some(cri::LinuxContainerConfig {
             resources: Some(resources::container_resources(parts.pod, container, parts.node_memory_bytes)),
-            security_context: Some(security::container(parts.pod, parts.member, parts.image, parts.target.clone())?),
+            security_context: Some(security::container(
+                parts.pod,
+                parts.member,
+                parts.image,
+                parts.target.clone(),
+                &parts.config.seccomp_dir(),
+            )?),
         }),
         ..Default::default()
     })
@@ -293,7 +303,8 @@ fn source(parts: &Ingredients<'_>, index: usize, mount: &VolumeMount, known: &BT
     let (container, name) = (&parts.member.container.name, &mount.name);
     let missing = || Error::Invalid(format!("cannot find volume \"{name}\" to mount into container \"{container}\""));
     let volume = parts.volumes.get(name).ok_or_else(missing)?;
-    let expanded = mount.sub_path_expr.as_ref().map(|text| env::expand(text, known));
+    let expanded =
+        mount.sub_path_expr.as_ref().map(|text| env::expand(text, known, &mut { Room::SUB_PATH })).transpose().map_err(Error::Invalid)?;
     let Some(sub_path) = expanded.as_deref().or(mount.sub_path.as_deref()).filter(|sub_path| !sub_path.is_empty()) else {
         return Ok(volume.clone());
     };

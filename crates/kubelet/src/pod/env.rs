@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{Container, EnvVar, Pod, Service};
 
 use super::resources;
 use super::spec;
+use crate::room::Room;
 
 /// Objects that an environment refers to: data of ConfigMaps and Secrets by name, as text. None stands for one that
 /// does not exist.
@@ -19,7 +20,7 @@ pub struct Sources {
 }
 
 /// Facts about the node and the pod that fields may name.
-#[derive(Debug, Clone)]
+#[derive(Debug, Default, Clone)]
 pub struct Facts {
     /// The pod's addresses.
     pub pod_ips: Vec<String>,
@@ -58,13 +59,16 @@ pub fn environment(
 ) -> Result<Vec<(String, String)>, String> {
     let mut known: BTreeMap<String, String> = BTreeMap::new();
     let mut order: Vec<String> = Vec::new();
+    let mut room = Room::ENVIRONMENT;
     let mut set = |known: &mut BTreeMap<String, String>, name: String, value: String| {
+        room.take(name.len() + value.len())?;
         if known.insert(name.clone(), value).is_none() {
             order.push(name);
         }
+        Ok::<(), String>(())
     };
     for (name, value) in services {
-        set(&mut known, name.clone(), value.clone());
+        set(&mut known, name.clone(), value.clone())?;
     }
     for from in container.env_from.iter().flatten() {
         let prefix = from.prefix.clone().unwrap_or_default();
@@ -76,14 +80,14 @@ pub fn environment(
             continue;
         };
         match data.and_then(Option::as_ref) {
-            Some(data) => data.iter().for_each(|(key, value)| set(&mut known, format!("{prefix}{key}"), value.clone())),
+            Some(data) => data.iter().try_for_each(|(key, value)| set(&mut known, format!("{prefix}{key}"), value.clone()))?,
             None if optional == Some(true) => {}
             None => return Err(format!("{kind} \"{name}\" not found")),
         }
     }
     for variable in container.env.iter().flatten() {
         if let Some(value) = value(pod, container, variable, &known, sources, facts)? {
-            set(&mut known, variable.name.clone(), value);
+            set(&mut known, variable.name.clone(), value)?;
         }
     }
     Ok(order.into_iter().map(|name| (name.clone(), known.remove(&name).unwrap_or_default())).collect())
@@ -98,7 +102,7 @@ fn value(
     facts: &Facts,
 ) -> Result<Option<String>, String> {
     let Some(from) = &variable.value_from else {
-        return Ok(Some(expand(variable.value.as_deref().unwrap_or_default(), known)));
+        return expand(variable.value.as_deref().unwrap_or_default(), known, &mut { Room::ENVIRONMENT }).map(Some);
     };
     if let Some(reference) = &from.field_ref {
         return field(pod, &reference.field_path, facts).map(Some);
@@ -139,15 +143,15 @@ pub fn field(pod: &Pod, path: &str, facts: &Facts) -> Result<String, String> {
         map.as_ref().and_then(|map| map.get(key.trim_end_matches(']').trim_matches('\'').trim_matches('"'))).cloned().unwrap_or_default()
     };
     let metadata = &pod.metadata;
-    let pod_spec = pod.spec.clone().unwrap_or_default();
+    let pod_spec = pod.spec.as_ref();
     Ok(match path {
         "metadata.name" => spec::name(pod).to_owned(),
         "metadata.namespace" => spec::namespace(pod).to_owned(),
         "metadata.uid" => spec::uid(pod).to_owned(),
         "metadata.labels" => lines(&metadata.labels),
         "metadata.annotations" => lines(&metadata.annotations),
-        "spec.nodeName" => pod_spec.node_name.unwrap_or_default(),
-        "spec.serviceAccountName" => pod_spec.service_account_name.unwrap_or_default(),
+        "spec.nodeName" => pod_spec.and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
+        "spec.serviceAccountName" => pod_spec.and_then(|spec| spec.service_account_name.clone()).unwrap_or_default(),
         "status.hostIP" | "status.hostIPs" => facts.host_ip.clone(),
         "status.podIP" => facts.pod_ips.first().cloned().unwrap_or_default(),
         "status.podIPs" => facts.pod_ips.join(","),
@@ -181,8 +185,8 @@ pub fn resource(container: &Container, path: &str, divisor_milli: Option<i64>, f
     Ok((value / divisor + i64::from(value % divisor > 0)).to_string())
 }
 
-/// Replaces `$(NAME)` by known values; `$$` is a dollar sign; unknown names stay as they are.
-pub fn expand(text: &str, known: &BTreeMap<String, String>) -> String {
+/// Replaces `$(NAME)` by known values; `$$` is a dollar sign; unknown names stay as they are. What is put in takes from `room`.
+pub fn expand(text: &str, known: &BTreeMap<String, String>, room: &mut Room) -> Result<String, String> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('$') {
@@ -193,7 +197,7 @@ pub fn expand(text: &str, known: &BTreeMap<String, String>) -> String {
             rest = after;
         } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|inner| inner.split_once(')')) {
             match known.get(name) {
-                Some(value) => out.push_str(value),
+                Some(value) => room.take(value.len()).map(|()| out.push_str(value))?,
                 None => {
                     out.push_str("$(");
                     out.push_str(name);
@@ -206,7 +210,7 @@ pub fn expand(text: &str, known: &BTreeMap<String, String>) -> String {
         }
     }
     out.push_str(rest);
-    out
+    Ok(out)
 }
 
 /// The variables that tell of Services: those of the pod's namespace when it wants links, `kubernetes` of the default
@@ -257,7 +261,19 @@ mod tests {
     fn references_expand_and_doubled_dollars_do_not() {
         let known = BTreeMap::from([("A".to_owned(), "1".to_owned())]);
         for (text, expanded) in [("$(A)-$(B)", "1-$(B)"), ("$$(A)", "$(A)"), ("a$", "a$"), ("$(A", "$(A"), ("x$(A)$(A)", "x11")] {
-            assert_eq!(expand(text, &known), expanded);
+            assert_eq!(expand(text, &known, &mut { Room::COMMAND }).as_deref(), Ok(expanded));
+        }
+    }
+
+    #[test]
+    fn an_environment_that_doubles_or_repeats_itself_comes_to_an_end() {
+        let variable = |n: usize, value: String| EnvVar { name: format!("A{n}"), value: Some(value), ..Default::default() };
+        let doubling = (1..28).map(|n| variable(n, format!("$(A{})", n - 1).repeat(2)));
+        let repeating = (1..1000).map(|n| variable(n, "$(A0)".into()));
+        for (first, rest) in [(1, doubling.collect::<Vec<_>>()), (100_000, repeating.collect())] {
+            let container = Container { env: Some([vec![variable(0, "x".repeat(first))], rest].concat()), ..Default::default() };
+            let made = environment(&Pod::default(), &container, &Sources::default(), &Facts::default(), &[]);
+            assert_eq!(made.err().as_deref(), Some("the environment comes to more than 6 MiB"));
         }
     }
 }

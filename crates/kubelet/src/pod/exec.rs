@@ -27,6 +27,8 @@ use crate::volumes::{self, Paths};
 const TERMINATION_MESSAGE_LIMIT_BYTES: usize = 4096;
 /// Termination message taken from the log: lines and bytes.
 const FALLBACK_LINES: usize = 80;
+/// So long a start waits for the first list of Services.
+const SERVICES_LIMIT: Duration = Duration::from_secs(30);
 const FALLBACK_LIMIT_BYTES: usize = 2048;
 
 /// A failed start, with what its status shows.
@@ -322,6 +324,10 @@ impl Start<'_> {
         let container = &self.member.container;
         let sources = self.sources().await?;
         let links = self.pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
+        // A container keeps the variables that it has begun with, and finds the API by them.
+        if !matches!(tokio::time::timeout(SERVICES_LIMIT, context.services_listed.clone().wait_for(|listed| *listed)).await, Ok(Ok(_))) {
+            return Err("services have not yet been read at least once, cannot construct envvars".into());
+        }
         let services = context.services.state();
         let services = env::service_variables(services.iter().map(|service| &**service), spec::namespace(self.pod), links);
         let facts = context.facts(&sandbox.addresses, self.pod);
@@ -409,11 +415,28 @@ pub async fn kill(context: &Context, pod: &Pod, member: Option<&Member>, id: &st
     }
 }
 
+/// Does what takes as long as a pod has left files, on a thread that may wait.
+pub async fn aside(removal: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
+    tokio::task::spawn_blocking(removal).await.map_err(|error| Error::Invalid(format!("remove a pod's files: {error}")))?
+}
+
+/// Removes a container that has ended, with its logs and last words: one that crashes for ever would fill the disk with them.
+pub async fn remove_container(context: &Context, pod: &Pod, instance: &Instance) -> Result<()> {
+    let request = cri::RemoveContainerRequest { container_id: instance.id.clone() };
+    context.cri.remove_container(&instance.id, request).await?;
+    let log = Path::new(&instance.log_path);
+    let last_words = container::termination_file(&context.config, spec::uid(pod), &instance.name, instance.attempt);
+    for file in crate::logs::old_files(log).unwrap_or_default().iter().map(AsRef::as_ref).chain([log, &last_words]) {
+        // What stays goes with the pod.
+        let _ = std::fs::remove_file(file);
+    }
+    Ok(())
+}
+
 /// Removes everything the pod has on the node: containers, sandboxes, logs, volumes, cgroup.
 pub async fn remove(context: &Context, pod: &Pod, observed: &Observed) -> Result<()> {
     for instance in &observed.containers {
-        let request = cri::RemoveContainerRequest { container_id: instance.id.clone() };
-        context.cri.remove_container(&instance.id, request).await?;
+        remove_container(context, pod, instance).await?;
     }
     for sandbox in &observed.sandboxes {
         let request = cri::RemovePodSandboxRequest { pod_sandbox_id: sandbox.id.clone() };
@@ -421,8 +444,7 @@ pub async fn remove(context: &Context, pod: &Pod, observed: &Observed) -> Result
     }
     let uid = spec::uid(pod);
     let pod_dir = context.config.pod_dir(uid);
-    volumes::tear_down(&pod_dir)?;
-    volumes::remove(&pod_dir)?;
+    aside(move || volumes::tear_down(&pod_dir).and_then(|()| volumes::remove(&pod_dir))).await?;
     let logs = context.config.pod_log_dir(spec::namespace(pod), spec::name(pod), uid);
     let _ = std::fs::remove_dir_all(&logs);
     cgroup::remove(&resources::pod_cgroup(&context.config.cgroup_root(), pod));

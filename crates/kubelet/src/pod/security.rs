@@ -1,7 +1,10 @@
 //! Security contexts of pods and containers, as the runtime wants them.
 
+use std::path::Path;
+
 use k8s_openapi::api::core::v1::{Pod, PodSecurityContext, SeccompProfile, SecurityContext};
 use tricorn_proto::cri;
+use tricorn_proto::cri::security_profile::ProfileType;
 
 use super::spec::{self, Member};
 use crate::error::{Error, Result};
@@ -23,14 +26,14 @@ fn number(value: Option<i64>) -> Option<cri::Int64Value> {
     value.map(|value| cri::Int64Value { value })
 }
 
-fn profile(own: Option<&SeccompProfile>) -> cri::SecurityProfile {
-    use cri::security_profile::ProfileType;
-    let (kind, reference) = match own.map(|profile| (profile.type_.as_str(), profile.localhost_profile.clone())) {
-        Some(("RuntimeDefault", _)) => (ProfileType::RuntimeDefault, None),
-        Some(("Localhost", reference)) => (ProfileType::Localhost, reference),
-        _ => (ProfileType::Unconfined, None),
+/// `directory` has the profiles of the node. The runtime reads whatever path it is given.
+fn profile(own: Option<&SeccompProfile>, directory: &Path) -> cri::SecurityProfile {
+    let (kind, localhost_ref) = match own.map(|profile| (profile.type_.as_str(), profile.localhost_profile.as_deref())) {
+        Some(("RuntimeDefault", _)) => (ProfileType::RuntimeDefault, String::new()),
+        Some(("Localhost", name)) => (ProfileType::Localhost, format!("{}/{}", directory.display(), name.unwrap_or_default())),
+        _ => (ProfileType::Unconfined, String::new()),
     };
-    cri::SecurityProfile { profile_type: kind as i32, localhost_ref: reference.unwrap_or_default() }
+    cri::SecurityProfile { profile_type: kind as i32, localhost_ref }
 }
 
 fn pod_context(pod: &Pod) -> PodSecurityContext {
@@ -53,7 +56,7 @@ pub fn sandbox(pod: &Pod) -> cri::LinuxSandboxSecurityContext {
         privileged: spec::members(pod)
             .iter()
             .any(|member| member.container.security_context.as_ref().is_some_and(|context| context.privileged == Some(true))),
-        seccomp: Some(profile(Some(&SeccompProfile { type_: "RuntimeDefault".into(), localhost_profile: None }))),
+        seccomp: Some(cri::SecurityProfile { profile_type: ProfileType::RuntimeDefault as i32, ..Default::default() }),
         ..Default::default()
     }
 }
@@ -76,8 +79,14 @@ const MASKED: [&str; 9] = [
 ];
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// A container's security context; `image` tells whose user it runs as when the pod does not.
-pub fn container(pod: &Pod, member: &Member, image: &cri::Image, target: Option<String>) -> Result<cri::LinuxContainerSecurityContext> {
+/// A container's security context; `image` tells whose user it runs as when the pod does not, and `profiles` is where those of seccomp lie.
+pub fn container(
+    pod: &Pod,
+    member: &Member,
+    image: &cri::Image,
+    target: Option<String>,
+    profiles: &Path,
+) -> Result<cri::LinuxContainerSecurityContext> {
     let of_pod = pod_context(pod);
     let own: SecurityContext = member.container.security_context.clone().unwrap_or_default();
     let privileged = own.privileged == Some(true);
@@ -94,7 +103,7 @@ pub fn container(pod: &Pod, member: &Member, image: &cri::Image, target: Option<
         no_new_privs: own.allow_privilege_escalation == Some(false),
         supplemental_groups: groups(&of_pod),
         run_as_group: number(own.run_as_group.or(of_pod.run_as_group)),
-        seccomp: Some(profile(own.seccomp_profile.as_ref().or(of_pod.seccomp_profile.as_ref()))),
+        seccomp: Some(profile(own.seccomp_profile.as_ref().or(of_pod.seccomp_profile.as_ref()), profiles)),
         capabilities: own.capabilities.map(|capabilities| cri::Capability {
             add_capabilities: capabilities.add.unwrap_or_default(),
             drop_capabilities: capabilities.drop.unwrap_or_default(),
@@ -130,4 +139,15 @@ fn refuse_root(pod: &Pod, member: &Member, asked: Option<i64>, context: &cri::Li
         _ => return Ok(()),
     };
     Err(Error::Invalid(message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_profile_is_one_of_the_nodes_whatever_it_is_called() {
+        let own = SeccompProfile { type_: "Localhost".into(), localhost_profile: Some("localhost//dev/zero".into()) };
+        assert_eq!(profile(Some(&own), Path::new("/node/seccomp")).localhost_ref, "/node/seccomp/localhost//dev/zero");
+    }
 }

@@ -448,8 +448,9 @@ impl Worker {
                 Ok(Next::Again)
             }
             Action::RemoveContainer { id } => {
-                let request = tricorn_proto::cri::RemoveContainerRequest { container_id: id.clone() };
-                context.cri.remove_container(id, request).await?;
+                if let Some(instance) = self.observed.containers.iter().find(|instance| instance.id == *id) {
+                    exec::remove_container(&context, pod, instance).await?;
+                }
                 Ok(Next::Again)
             }
             Action::RemoveSandbox { id } => {
@@ -524,7 +525,8 @@ impl Worker {
 
     async fn finish(&mut self, pod: &Arc<Pod>, deleted: bool) -> Result<Next> {
         if !deleted {
-            crate::volumes::tear_down(&self.context.config.pod_dir(spec::uid(pod)))?;
+            let pod_dir = self.context.config.pod_dir(spec::uid(pod));
+            exec::aside(move || crate::volumes::tear_down(&pod_dir)).await?;
             self.memory.cleaned = true;
             self.refreshed = None;
             return Ok(Next::Wait(Instant::now()));

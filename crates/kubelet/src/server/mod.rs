@@ -3,6 +3,7 @@
 mod auth;
 mod metrics;
 mod reply;
+mod strangers;
 mod stream;
 
 use std::convert::Infallible;
@@ -26,6 +27,7 @@ use crate::logs::{self, Wanted};
 use crate::manager::{self, Pods};
 use crate::pod::{labels, spec};
 use reply::{Body, text};
+use strangers::{Stranger, Strangers};
 
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 const HEADER_LIMIT: Duration = Duration::from_secs(30);
@@ -57,19 +59,20 @@ impl Server {
 
     /// Serves until cancelled; open connections are cut then.
     pub async fn run(self, stop: CancellationToken) {
-        let connections = TaskTracker::new();
+        let (connections, mut strangers) = (TaskTracker::new(), Strangers::default());
         loop {
             let accepted = tokio::select! {
                 () = stop.cancelled() => break,
                 accepted = self.listener.accept() => accepted,
             };
             match accepted {
-                Ok((stream, _)) => {
+                Ok((stream, from)) => {
+                    let stranger = strangers.admit(from.ip());
                     let (tls, shared, stop) = (self.tls.clone(), self.shared.clone(), stop.clone());
                     connections.spawn(async move {
                         tokio::select! {
                             () = stop.cancelled() => {}
-                            () = serve(stream, tls, shared, stop.clone()) => {}
+                            () = serve(stream, stranger, tls, shared, stop.clone()) => {}
                         }
                     });
                 }
@@ -84,18 +87,27 @@ impl Server {
     }
 }
 
-async fn serve(stream: TcpStream, tls: TlsAcceptor, shared: Arc<Shared>, stop: CancellationToken) {
+async fn serve(stream: TcpStream, mut stranger: Stranger, tls: TlsAcceptor, shared: Arc<Shared>, stop: CancellationToken) {
     keep_alive(&stream);
-    let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_LIMIT, tls.accept(stream)).await else { return };
+    let greeted = tokio::select! {
+        _ = &mut stranger => return,
+        greeted = tokio::time::timeout(HANDSHAKE_LIMIT, tls.accept(stream)) => greeted,
+    };
+    let Ok(Ok(stream)) = greeted else { return };
     let peer = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).and_then(|certificate| auth::subject(certificate));
+    // A token is good for one request, and says nothing of the connection.
+    let stranger = peer.is_none().then_some(stranger);
     let service = hyper::service::service_fn(move |request| {
         let (shared, peer, stop) = (shared.clone(), peer.clone(), stop.clone());
         async move { Ok::<_, Infallible>(Box::pin(handle(shared, peer, request, stop)).await) }
     });
     let mut server = hyper::server::conn::http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADER_LIMIT);
-    if let Err(error) = server.serve_connection(TokioIo::new(stream), service).with_upgrades().await {
-        tracing::debug!(%error, "connection to the kubelet's port");
+    tokio::select! {
+        Some(_) = futures::future::OptionFuture::from(stranger) => {}
+        ended = server.serve_connection(TokioIo::new(stream), service).with_upgrades() => if let Err(error) = ended {
+            tracing::debug!(%error, "connection to the kubelet's port");
+        },
     }
 }
 

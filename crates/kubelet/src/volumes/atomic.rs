@@ -30,14 +30,8 @@ pub fn write(directory: &Path, files: &Files, group: Option<i64>) -> std::io::Re
     let fresh = format!("{stamp}.{:09}", rand::random::<u32>() % 1_000_000_000);
     let target = directory.join(&fresh);
     std::fs::create_dir(&target)?;
-    std::fs::set_permissions(&target, std::fs::Permissions::from_mode(0o755))?;
-    for (path, file) in files {
-        let full = target.join(path);
-        if let Some(parent) = full.parent() {
-            std::fs::create_dir_all(parent)?;
-        }
-        write_file(&full, file, group)?;
-    }
+    // It is tried again and again, and each time would leave a copy.
+    fill(&target, files, group).inspect_err(|_| drop(std::fs::remove_dir_all(&target)))?;
     let old = std::fs::read_link(directory.join(DATA)).ok();
     let next = directory.join("..data_tmp");
     let _ = std::fs::remove_file(&next);
@@ -47,6 +41,18 @@ pub fn write(directory: &Path, files: &Files, group: Option<i64>) -> std::io::Re
     // A link that is not from here may name any directory of the host.
     if let Some(old) = old.filter(|old| is_dated(old)) {
         std::fs::remove_dir_all(directory.join(old))?;
+    }
+    Ok(())
+}
+
+fn fill(target: &Path, files: &Files, group: Option<i64>) -> std::io::Result<()> {
+    std::fs::set_permissions(target, std::fs::Permissions::from_mode(0o755))?;
+    for (path, file) in files {
+        let full = target.join(path);
+        if let Some(parent) = full.parent() {
+            std::fs::create_dir_all(parent)?;
+        }
+        write_file(&full, file, group)?;
     }
     Ok(())
 }
@@ -161,5 +167,12 @@ mod tests {
         assert_eq!(std::fs::read_to_string(path.join("a")).unwrap(), "2");
         assert!(host.path().join("kept").exists());
         assert!(path.join("missing").exists());
+    }
+
+    #[test]
+    fn files_that_cannot_be_written_leave_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        write(directory.path(), &files(&[("z", "1"), ("z/b", "2")]), None).unwrap_err();
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 }

@@ -14,6 +14,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use crate::error::{Error, Result};
 use crate::pod::env::Facts;
 use crate::pod::resources;
+use crate::room::Room;
 use payload::Objects;
 
 /// Directory names of the plugins, as upstream has them below a pod's directory.
@@ -41,16 +42,16 @@ pub fn failed(volume: &str, error: impl std::fmt::Display) -> Error {
 
 /// Makes all volumes, or brings those with contents up to date.
 pub async fn set_up(pod: &Pod, pod_dir: &Path, objects: &dyn Objects, facts: &Facts) -> Result<Paths> {
-    let mut paths = Paths::new();
+    let (mut paths, mut room) = (Paths::new(), Room::FILES);
     let Some(pod_spec) = &pod.spec else { return Ok(paths) };
     for volume in pod_spec.volumes.iter().flatten() {
-        let path = set_up_one(pod, pod_dir, volume, objects, facts).await?;
+        let path = set_up_one(pod, pod_dir, volume, objects, facts, &mut room).await?;
         paths.insert(volume.name.clone(), path);
     }
     Ok(paths)
 }
 
-async fn set_up_one(pod: &Pod, pod_dir: &Path, volume: &Volume, objects: &dyn Objects, facts: &Facts) -> Result<PathBuf> {
+async fn set_up_one(pod: &Pod, pod_dir: &Path, volume: &Volume, objects: &dyn Objects, facts: &Facts, room: &mut Room) -> Result<PathBuf> {
     let name = &volume.name;
     if let Some(host_path) = &volume.host_path {
         let path = PathBuf::from(&host_path.path);
@@ -69,7 +70,7 @@ async fn set_up_one(pod: &Pod, pod_dir: &Path, volume: &Volume, objects: &dyn Ob
         own_by_group(&path, group).map_err(|error| failed(name, error))?;
         return Ok(path);
     }
-    let Some(files) = payload::files(pod, volume, objects, facts).await.map_err(|error| failed(name, error))? else {
+    let Some(files) = payload::files(pod, volume, objects, facts, room).await.map_err(|error| failed(name, error))? else {
         return Err(failed(name, format!("volume type of \"{name}\" is not implemented")));
     };
     std::fs::create_dir_all(&path).map_err(|error| failed(name, error))?;
@@ -83,7 +84,8 @@ async fn set_up_one(pod: &Pod, pod_dir: &Path, volume: &Volume, objects: &dyn Ob
     Ok(path)
 }
 
-fn set_mode(path: &Path, mode: u32) -> std::io::Result<()> {
+/// Gives a file these permissions, unless it has them.
+pub fn set_mode(path: &Path, mode: u32) -> std::io::Result<()> {
     if std::fs::metadata(path)?.mode() & 0o7777 != mode {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
     }
@@ -157,10 +159,31 @@ pub fn remove(directory: &Path) -> Result<()> {
     for path in crate::runtime::cleanup::mounts_below(directory) {
         umount2(&path, MntFlags::MNT_DETACH).map_err(|error| Error::io("unmount", &path)(error.into()))?;
     }
-    match std::fs::remove_dir_all(directory) {
+    match remove_tree(directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::io("remove", directory)(error)),
         _ => Ok(()),
     }
+}
+
+/// Removes what containers that have ended left. It may be as deep as they liked, so it is not descended into, which takes stack and a
+/// descriptor for each level: what lies further down is moved to the top.
+fn remove_tree(top: &Path) -> std::io::Result<()> {
+    while std::fs::read_dir(top)?.next().is_some() {
+        for entry in std::fs::read_dir(top)? {
+            remove_or(entry?, |directory| {
+                for inner in std::fs::read_dir(directory)? {
+                    remove_or(inner?, |deeper| std::fs::rename(deeper, top.join(format!("{:x}", rand::random::<u128>()))))?;
+                }
+                std::fs::remove_dir(directory)
+            })?;
+        }
+    }
+    std::fs::remove_dir(top)
+}
+
+/// Removes a file or a link; a directory is left to `otherwise`.
+fn remove_or(entry: std::fs::DirEntry, otherwise: impl FnOnce(&Path) -> std::io::Result<()>) -> std::io::Result<()> {
+    if entry.file_type()?.is_dir() { otherwise(&entry.path()) } else { std::fs::remove_file(entry.path()) }
 }
 
 #[cfg(test)]
@@ -187,5 +210,23 @@ mod tests {
             assert_eq!(read_only(&pod, "one"), only, "{source}");
             assert!(!read_only(&pod, "other"));
         }
+    }
+
+    #[test]
+    fn a_tree_goes_however_deep_it_is_and_what_its_links_name_stays() {
+        let directory = tempfile::tempdir().unwrap();
+        let [tree, above, other] = ["tree", "above", "other"].map(|name| directory.path().join(name));
+        std::fs::create_dir_all(other.join("kept")).unwrap();
+        std::fs::create_dir(&tree).unwrap();
+        std::os::unix::fs::symlink(&other, tree.join("link")).unwrap();
+        for _ in 0..2000 {
+            std::fs::create_dir(&above).unwrap();
+            std::fs::rename(&tree, above.join("below")).unwrap();
+            std::fs::rename(&above, &tree).unwrap();
+        }
+        // On a stack that has no room for so many levels.
+        let removing = std::thread::Builder::new().stack_size(64 << 10).spawn(move || remove(&tree).map(|()| tree.exists()));
+        assert!(!removing.unwrap().join().unwrap().unwrap());
+        assert!(other.join("kept").exists());
     }
 }

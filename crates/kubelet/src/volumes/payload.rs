@@ -9,8 +9,11 @@ use k8s_openapi::api::core::v1::{
 use super::atomic::{File, Files};
 use crate::pod::env::{self, Facts};
 use crate::pod::{resources, spec};
+use crate::room::Room;
 
 const DEFAULT_MODE: i32 = 0o644;
+/// What the smallest file takes.
+const PAGE_BYTES: usize = 4096;
 
 /// Where objects come from: the API, with a memory.
 #[async_trait::async_trait]
@@ -39,9 +42,9 @@ pub fn secret_data(secret: Secret) -> Data {
 }
 
 /// The files of a volume; none when the volume's type is not one of these.
-pub async fn files(pod: &Pod, volume: &Volume, objects: &dyn Objects, facts: &Facts) -> Result<Option<Files>, String> {
+pub async fn files(pod: &Pod, volume: &Volume, objects: &dyn Objects, facts: &Facts, room: &mut Room) -> Result<Option<Files>, String> {
     let maker = Maker { pod, objects, facts };
-    let mut out = Files::new();
+    let mut out = Filling { files: Files::new(), room };
     if let Some(source) = &volume.config_map {
         let mode = source.default_mode.unwrap_or(DEFAULT_MODE);
         maker.config_map(&source.name, source.items.as_deref(), source.optional, mode, &mut out).await?;
@@ -60,7 +63,21 @@ pub async fn files(pod: &Pod, volume: &Volume, objects: &dyn Objects, facts: &Fa
     } else {
         return Ok(None);
     }
-    Ok(Some(out))
+    Ok(Some(out.files))
+}
+
+/// A volume's files so far.
+struct Filling<'a> {
+    files: Files,
+    room: &'a mut Room,
+}
+
+impl Filling<'_> {
+    fn add(&mut self, path: String, file: File) -> Result<(), String> {
+        self.room.take(file.bytes.len().max(PAGE_BYTES))?;
+        self.files.insert(path, file);
+        Ok(())
+    }
 }
 
 struct Maker<'a> {
@@ -76,7 +93,7 @@ impl Maker<'_> {
         items: Option<&[KeyToPath]>,
         optional: Option<bool>,
         mode: i32,
-        out: &mut Files,
+        out: &mut Filling<'_>,
     ) -> Result<(), String> {
         let data = match self.objects.config_map(self.pod, name).await? {
             Some(found) => config_map_data(found),
@@ -92,7 +109,7 @@ impl Maker<'_> {
         items: Option<&[KeyToPath]>,
         optional: Option<bool>,
         mode: i32,
-        out: &mut Files,
+        out: &mut Filling<'_>,
     ) -> Result<(), String> {
         let data = match self.objects.secret(self.pod, name).await? {
             Some(found) => secret_data(found),
@@ -102,7 +119,7 @@ impl Maker<'_> {
         select(data, items, optional, mode, "secret", out)
     }
 
-    fn downward<'f>(&self, items: impl Iterator<Item = &'f DownwardAPIVolumeFile>, mode: i32, out: &mut Files) -> Result<(), String> {
+    fn downward<'f>(&self, items: impl Iterator<Item = &'f DownwardAPIVolumeFile>, mode: i32, out: &mut Filling<'_>) -> Result<(), String> {
         for item in items {
             let text = if let Some(reference) = &item.field_ref {
                 env::field(self.pod, &reference.field_path, self.facts)?
@@ -116,12 +133,12 @@ impl Maker<'_> {
                 continue;
             };
             let file = File { bytes: text.into_bytes(), mode: item.mode.unwrap_or(mode) as u32, owner: None };
-            out.insert(item.path.clone(), file);
+            out.add(item.path.clone(), file)?;
         }
         Ok(())
     }
 
-    async fn projection(&self, projection: &VolumeProjection, mode: i32, out: &mut Files) -> Result<(), String> {
+    async fn projection(&self, projection: &VolumeProjection, mode: i32, out: &mut Filling<'_>) -> Result<(), String> {
         if let Some(source) = &projection.config_map {
             self.config_map(&source.name, source.items.as_deref(), source.optional, mode, out).await
         } else if let Some(source) = &projection.secret {
@@ -138,27 +155,33 @@ impl Maker<'_> {
         }
     }
 
-    async fn token(&self, source: &ServiceAccountTokenProjection, mode: i32, out: &mut Files) -> Result<(), String> {
+    async fn token(&self, source: &ServiceAccountTokenProjection, mode: i32, out: &mut Filling<'_>) -> Result<(), String> {
         let seconds = source.expiration_seconds.unwrap_or(3600);
         let token = self.objects.token(self.pod, source.audience.as_deref(), seconds).await?;
         // A token belongs to the one user all containers run as, when there is one.
         let context = self.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
         let owner = context.and_then(|context| context.run_as_user).map(|user| user as u32);
         let mode = if owner.is_some() { 0o600 } else { mode as u32 };
-        out.insert(source.path.clone(), File { bytes: token.into_bytes(), mode, owner });
-        Ok(())
+        out.add(source.path.clone(), File { bytes: token.into_bytes(), mode, owner })
     }
 }
 
-fn select(data: Data, items: Option<&[KeyToPath]>, optional: Option<bool>, mode: i32, kind: &str, out: &mut Files) -> Result<(), String> {
+fn select(
+    data: Data,
+    items: Option<&[KeyToPath]>,
+    optional: Option<bool>,
+    mode: i32,
+    kind: &str,
+    out: &mut Filling<'_>,
+) -> Result<(), String> {
     match items.filter(|items| !items.is_empty()) {
-        None => out.extend(data.into_iter().map(|(key, bytes)| (key, File { bytes, mode: mode as u32, owner: None }))),
+        None => data.into_iter().try_for_each(|(key, bytes)| out.add(key, File { bytes, mode: mode as u32, owner: None }))?,
         Some(items) => {
             for item in items {
                 match data.get(&item.key) {
                     Some(bytes) => {
                         let file = File { bytes: bytes.clone(), mode: item.mode.unwrap_or(mode) as u32, owner: None };
-                        out.insert(item.path.clone(), file);
+                        out.add(item.path.clone(), file)?;
                     }
                     None if optional == Some(true) => {}
                     None => return Err(format!("{kind} references non-existent config key: {}", item.key)),
@@ -167,4 +190,18 @@ fn select(data: Data, items: Option<&[KeyToPath]>, optional: Option<bool>, mode:
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_key_under_ever_more_names_comes_to_an_end() {
+        let items: Vec<_> = (0..200).map(|n| KeyToPath { key: "k".into(), path: n.to_string(), mode: None }).collect();
+        let mut out = Filling { files: Files::new(), room: &mut { Room::FILES } };
+        let refused = select(Data::from([("k".into(), vec![0; 1 << 20])]), Some(&items), None, DEFAULT_MODE, "secret", &mut out);
+        assert!(refused.is_err_and(|why| why.ends_with("more than 128 MiB")));
+        assert_eq!(out.files.len(), 128);
+    }
 }
