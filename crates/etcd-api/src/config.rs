@@ -41,6 +41,8 @@ pub struct EtcdApiConfig {
     pub max_learners: usize,
     /// Largest request, in bytes. Answers to watches that allow it are cut into pieces of this size.
     pub max_request_bytes: usize,
+    /// Bytes that all requests together may have while they come in; further large ones are "too many requests".
+    pub max_arriving_bytes: usize,
     /// Requests and streams under way at once on one connection.
     pub max_concurrent_streams: u32,
     /// How long a connection may be quiet before its client is asked whether it is there, if ever.
@@ -72,6 +74,7 @@ impl Default for EtcdApiConfig {
             origins: Vec::new(),
             max_learners: 1,
             max_request_bytes: 1_572_864,
+            max_arriving_bytes: 512 << 20,
             max_concurrent_streams: 10_000,
             ping_interval: Some(Duration::from_secs(30)),
             ping_timeout: Duration::from_secs(20),

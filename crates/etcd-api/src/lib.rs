@@ -2,6 +2,7 @@
 //! clients and an upstream kube-apiserver work unchanged. It turns requests into calls of the store and errors into
 //! etcd's codes and texts; it must never know how the store keeps its data, nor anything of Kubernetes.
 
+mod arriving;
 mod auth;
 mod authority;
 mod bounded;

@@ -36,6 +36,7 @@ use tricorn_proto::v3electionpb::election_server::ElectionServer;
 use tricorn_proto::v3lockpb::lock_server::LockServer;
 use tricorn_store::{Store, outbox};
 
+use crate::arriving::{Arriving, is_endless};
 use crate::authority::Mended;
 use crate::bounded::Bounded;
 use crate::config::EtcdApiConfig;
@@ -111,6 +112,7 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
     let tls = config.tls.as_ref().map(|tls| acceptor(tls));
     // Who reaches the port for metrics, which anybody may, takes no client's place.
     let [of_clients, of_metrics] = [(); 2].map(|()| Arc::new(Semaphore::new(config.max_connections)));
+    let room = Arc::new(Semaphore::new(config.max_arriving_bytes));
     let (mut addresses, mut metrics_addresses) = (Vec::new(), Vec::new());
     for (service, app, all) in [
         (Service::Clients, clients, &config.listen),
@@ -132,6 +134,7 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
                 config: config.clone(),
                 metrics: metrics.clone(),
                 connections: if service == Service::Metrics { of_metrics.clone() } else { of_clients.clone() },
+                room: room.clone(),
                 shutdown: shutdown.clone(),
             };
             tasks.spawn(door.accept(listener));
@@ -250,6 +253,8 @@ struct Door {
     config: Arc<EtcdApiConfig>,
     metrics: Arc<Metrics>,
     connections: Arc<Semaphore>,
+    /// For requests while they come in.
+    room: Arc<Semaphore>,
     shutdown: CancellationToken,
 }
 
@@ -340,10 +345,11 @@ impl Door {
         if let Some(refusal) = self.pages.refuse(&request) {
             return refusal.map(Either::Long);
         }
+        let arriving = |body| Arriving::new(body, self.room.clone());
         if let (Some(shared), Some(call)) = (&self.short, Call::of(&request)) {
             let method = self.metrics.started(request.uri().path());
             let begun = Instant::now();
-            let (response, code) = call.answer(shared, request, largest_message(&self.config)).await;
+            let (response, code) = call.answer(shared, request.map(arriving), largest_message(&self.config)).await;
             if let Some(method) = method {
                 self.metrics.handled(method, code as usize, begun.elapsed());
             }
@@ -354,7 +360,8 @@ impl Door {
             // The browser asks before a page may: the headers are the answer.
             Response::new(Body::empty())
         } else {
-            let Ok(response) = self.app.clone().oneshot(request.map(Body::new)).await;
+            let request = if is_endless(request.uri().path()) { request.map(Body::new) } else { request.map(arriving).map(Body::new) };
+            let Ok(response) = self.app.clone().oneshot(request).await;
             response
         };
         if let Some(reader) = reader {

@@ -10,12 +10,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Frame, SizeHint};
 use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 use tricorn_proto::etcdserverpb::kv_server::Kv;
 
+use crate::arriving::Arriving;
 use crate::error::status_of;
 use crate::shared::Shared;
 
@@ -49,7 +50,7 @@ impl Call {
     }
 
     /// Answers a request, and says how that went. A message has at most `largest` bytes.
-    pub async fn answer(self, shared: &Shared, request: Request<Incoming>, largest: usize) -> (Response<Answer>, Code) {
+    pub async fn answer(self, shared: &Shared, request: Request<Arriving>, largest: usize) -> (Response<Answer>, Code) {
         let (parts, body) = request.into_parts();
         let answered = async {
             let message = read(body, largest).await?;
@@ -97,15 +98,11 @@ fn framed<M: Message>(message: M, rest: Vec<Bytes>) -> Result<Answer, Status> {
 
 /// Reads the one message of a request. Where there is none to be had, that is said in the words of tonic, and in those of Go's gRPC when it
 /// is too large: clients know them.
-async fn read(mut body: Incoming, largest: usize) -> Result<Bytes, Status> {
+async fn read(mut body: Arriving, largest: usize) -> Result<Bytes, Status> {
     let mut whole = Bytes::new();
     while !body.is_end_stream() {
-        let frame = match poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-            None => break,
-            Some(Err(error)) => return Err(Status::from_error(Box::new(error))),
-            Some(Ok(frame)) => frame,
-        };
-        let Ok(data) = frame.into_data() else { continue };
+        let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await else { break };
+        let Ok(data) = frame?.into_data() else { continue };
         if whole.is_empty() {
             whole = data;
         } else {

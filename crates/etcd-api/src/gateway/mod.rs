@@ -11,7 +11,6 @@ mod table;
 mod text;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::body::{Body, BodyDataStream, to_bytes};
@@ -38,8 +37,6 @@ use crate::kv::has_pages;
 
 /// Where the paths begin. The older name is a fact of etcd's API as well.
 const BASES: [&str; 2] = ["/v3", "/v3beta"];
-/// A request must have come in after this long.
-const BODY_DEADLINE: Duration = Duration::from_secs(60);
 /// JSON takes more than the message it stands for: bytes grow by a third, and fields have names.
 const JSON_FACTOR: usize = 2;
 /// The call that answers with a range at once, and the one that does so in parts.
@@ -127,10 +124,8 @@ impl Call {
 
     /// The one message in a body.
     async fn message(&self, body: Body) -> Result<Bytes, Status> {
-        let text = tokio::time::timeout(BODY_DEADLINE, to_bytes(body, self.largest)).await;
-        let text = text.map_err(|_| Status::deadline_exceeded("the request did not come in in time"))?;
-        // An error of the connection is heard by nobody.
-        json::to_message(&self.method.input(), &text.map_err(|_| too_large())?)
+        let text = to_bytes(body, self.largest).await;
+        json::to_message(&self.method.input(), &text.map_err(|error| Status::try_from_error(error.into()).unwrap_or_else(|_| too_large()))?)
     }
 
     /// The messages in a body, one JSON object after the other. The first is read before the call is made, so that a bad one is refused

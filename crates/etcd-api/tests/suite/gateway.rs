@@ -293,6 +293,14 @@ async fn requests_have_limits() {
 }
 
 #[tokio::test]
+async fn a_request_that_finds_no_room_is_told_so() {
+    let ours = Ours::start(|config| config.max_arriving_bytes = 0).await;
+    let (_, text) = post(&ours.address.to_string(), "/v3/kv/put", &format!(r#"{{"key":"{}"}}"#, "A".repeat(20_000))).await.whole().await;
+    assert!(text.contains("etcdserver: too many requests"), "{text}");
+    ours.stop().await;
+}
+
+#[tokio::test]
 async fn a_snapshot_comes_as_it_does_over_grpc() {
     let ours = Ours::start(|_| {}).await;
     ours.clients().await;

@@ -341,6 +341,25 @@ async fn what_is_too_large_is_refused_as_by_etcd() {
 }
 
 #[tokio::test]
+async fn requests_share_room_while_they_come_in_and_streams_take_none() {
+    let ours = Ours::start(|config| config.max_arriving_bytes = 100_000).await;
+    let mut clients = ours.clients().await;
+    let put = |bytes: usize| PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..PutRequest::default() };
+    let user = AuthUserAddRequest { name: "n".repeat(200_000), ..AuthUserAddRequest::default() };
+    for refused in [clients.kv.put(put(200_000)).await.unwrap_err(), clients.auth.user_add(user).await.unwrap_err()] {
+        assert_eq!(refused.message(), "etcdserver: too many requests");
+    }
+    let request = WatchCreateRequest { key: vec![7; 200_000].into(), ..WatchCreateRequest::default() };
+    let asks = futures::stream::iter([WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }]);
+    let mut stream = clients.watch.watch(asks.chain(futures::stream::pending())).await.unwrap().into_inner();
+    assert!(within(stream.message()).await.unwrap().unwrap().created);
+    for _ in 0..3 {
+        clients.kv.put(put(100_000)).await.unwrap();
+    }
+    ours.stop().await;
+}
+
+#[tokio::test]
 async fn a_stop_ends_streams_and_refuses_nothing_silently() {
     let ours = Ours::start(|_| {}).await;
     let mut clients = ours.clients().await;

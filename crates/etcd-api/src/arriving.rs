@@ -1,0 +1,107 @@
+//! Requests that have begun and are not yet whole. Each has a limit to its size, but one connection carries thousands: so they share some room,
+//! and none may take long.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Sleep, sleep};
+use tonic::Status;
+use tricorn_store::Error;
+
+use crate::error::status_of;
+
+/// A request must have come in after this long.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// So much of each takes no room, as its headers take none: usual requests get through whatever others hold.
+const FREE_BYTES: usize = 16 << 10;
+
+/// Whether the client of a call goes on sending for as long as it likes.
+pub(crate) fn is_endless(path: &str) -> bool {
+    ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive", "/watch", "/lease/keepalive"].iter().any(|end| path.ends_with(end))
+}
+
+/// A request's body. It ends with an error when it finds no room or is late. It does not wait for room: what it left unread would fill the
+/// connection's window, and those that have room could not end.
+pub(crate) struct Arriving<B = Incoming> {
+    body: B,
+    /// A permit for each byte.
+    room: Arc<Semaphore>,
+    free: usize,
+    taken: Option<OwnedSemaphorePermit>,
+    /// From when it is first waited for.
+    deadline: Option<Pin<Box<Sleep>>>,
+}
+
+impl<B> Arriving<B> {
+    pub fn new(body: B, room: Arc<Semaphore>) -> Self {
+        Self { body, room, free: FREE_BYTES, taken: None, deadline: None }
+    }
+
+    fn take(&mut self, bytes: usize) -> Option<()> {
+        let free = self.free.min(bytes);
+        self.free -= free;
+        if bytes > free {
+            let more = self.room.clone().try_acquire_many_owned(u32::try_from(bytes - free).ok()?).ok()?;
+            match &mut self.taken {
+                Some(taken) => taken.merge(more),
+                None => self.taken = Some(more),
+            }
+        }
+        Some(())
+    }
+}
+
+impl<B: Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static> + Unpin> Body for Arriving<B> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+            ready!(self.deadline.get_or_insert_with(|| Box::pin(sleep(PATIENCE))).as_mut().poll(context));
+            return Poll::Ready(Some(Err(Status::deadline_exceeded("the request did not come in in time"))));
+        };
+        Poll::Ready(frame.map(|frame| {
+            let frame = frame.map_err(|error| Status::from_error(Box::new(error)))?;
+            self.take(frame.data_ref().map_or(0, Bytes::len)).ok_or_else(|| status_of(&Error::TooManyRequests))?;
+            Ok(frame)
+        }))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use futures::StreamExt;
+    use http_body_util::BodyExt;
+    use tonic::Code;
+
+    #[tokio::test(start_paused = true)]
+    async fn who_stops_halfway_holds_room_for_a_while_and_keeps_no_small_request_out() {
+        let room = Arc::new(Semaphore::new(100));
+        let stalled = |bytes: usize| {
+            let first = futures::stream::iter([Ok::<_, Status>(vec![0; bytes])]);
+            Arriving::new(axum::body::Body::from_stream(first.chain(futures::stream::pending())), room.clone())
+        };
+        let mut holder = stalled(FREE_BYTES + 100);
+        holder.frame().await.unwrap().unwrap();
+        stalled(FREE_BYTES).frame().await.unwrap().unwrap();
+        assert_eq!(stalled(FREE_BYTES + 1).frame().await.unwrap().unwrap_err().message(), "etcdserver: too many requests");
+        let begun = tokio::time::Instant::now();
+        assert_eq!(holder.collect().await.unwrap_err().code(), Code::DeadlineExceeded);
+        assert_eq!((begun.elapsed(), room.available_permits()), (PATIENCE, 100));
+    }
+}
