@@ -180,6 +180,17 @@ pub fn is_read_only(txn: &TxnRequest) -> bool {
     })
 }
 
+/// Whether it compares or reads more than single keys.
+#[must_use]
+pub fn has_ranges(txn: &TxnRequest) -> bool {
+    txn.compare.iter().any(|compare| !compare.range_end.is_empty())
+        || txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+            Some(Request::RequestRange(range)) => !range.range_end.is_empty(),
+            Some(Request::RequestTxn(inner)) => has_ranges(inner),
+            _ => false,
+        })
+}
+
 /// Whether every read in it is content with what this member has.
 #[must_use]
 pub fn is_serializable(txn: &TxnRequest) -> bool {

@@ -151,6 +151,9 @@ pub enum Error {
         /// The term of the entry.
         term: u64,
     },
+    /// Nobody waits for the answer any more.
+    #[error("context canceled")]
+    Abandoned,
     /// The rows could not be read, or are not what they should be.
     #[error("etcdserver: state: {0}")]
     State(String),
@@ -198,7 +201,7 @@ impl Error {
             Self::NoSpace | Self::AnswerTooLarge { .. } => Code::ResourceExhausted,
             Self::PermissionDenied => Code::PermissionDenied,
             Self::InvalidAuthToken => Code::Unauthenticated,
-            Self::NoPasswordUser | Self::PasswordTooLong => Code::Unknown,
+            Self::NoPasswordUser | Self::PasswordTooLong | Self::Abandoned => Code::Unknown,
             Self::State(_) => Code::Internal,
             Self::Corrupt => Code::DataLoss,
         }

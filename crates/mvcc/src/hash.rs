@@ -105,6 +105,7 @@ impl Reader<'_> {
             let mut cursor = self.view.scan(table, &[], None)?;
             let mut before = Vec::new();
             while let Some((key, value)) = cursor.row() {
+                self.still_wanted()?;
                 if table != Table::OLD || !self.is_latest(key, &mut before)? {
                     hash = crc32c::crc32c_append(hash, key);
                     hash = crc32c::crc32c_append(hash, value);

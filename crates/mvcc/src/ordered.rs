@@ -178,6 +178,7 @@ impl Reader<'_> {
         let mut newer = None;
         let mut seen = 0_usize;
         loop {
+            self.still_wanted()?;
             seen += 1;
             if seen.is_multiple_of(BREATH) {
                 go_on()?;

@@ -11,6 +11,7 @@ use crate::{Error, Result};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
+use std::sync::atomic::{self, AtomicBool};
 use tricorn_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use tricorn_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use tricorn_proto::mvccpb::KeyValue;
@@ -58,6 +59,7 @@ pub struct Reader<'v> {
     pub(crate) piece_bytes: usize,
     pub(crate) counts: Option<&'v Counts>,
     pub(crate) answers: Option<&'v Answers>,
+    pub(crate) abandoned: Option<&'v AtomicBool>,
 }
 
 pub(crate) fn counter(view: &dyn View, name: &[u8], unset: i64) -> Result<i64> {
@@ -74,7 +76,7 @@ pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
 
 impl<'v> Reader<'v> {
     pub(crate) fn new(view: &'v dyn View, revision: i64, compacted: i64) -> Self {
-        Self { view, revision, compacted, held: HELD_BYTES, piece_bytes: PIECE_BYTES, counts: None, answers: None }
+        Self { view, revision, compacted, held: HELD_BYTES, piece_bytes: PIECE_BYTES, counts: None, answers: None, abandoned: None }
     }
 
     /// Reads the counters that belong to `view`.
@@ -86,6 +88,16 @@ impl<'v> Reader<'v> {
     #[must_use]
     pub fn holding(self, bytes: usize) -> Self {
         Self { held: bytes, ..self }
+    }
+
+    /// Gives up walks through many rows, with [`Error::Abandoned`], once `abandoned` is set.
+    #[must_use]
+    pub fn until(self, abandoned: &'v AtomicBool) -> Self {
+        Self { abandoned: Some(abandoned), ..self }
+    }
+
+    pub(crate) fn still_wanted(&self) -> Result<()> {
+        if self.abandoned.is_some_and(|abandoned| abandoned.load(atomic::Ordering::Relaxed)) { Err(Error::Abandoned) } else { Ok(()) }
     }
 
     /// The newest revision.
@@ -136,6 +148,7 @@ impl<'v> Reader<'v> {
         }
         let mut cursor = self.view.scan(Table::CURRENT, span.start(), end)?;
         while let Some((key, row)) = cursor.row() {
+            self.still_wanted()?;
             if visit(key, Record::decode(row)?)?.is_break() {
                 break;
             }
@@ -168,6 +181,7 @@ impl<'v> Reader<'v> {
         let mut current = self.view.scan(Table::CURRENT, start, end)?;
         let mut groups = OldGroups::new(self.view, start, end)?;
         loop {
+            self.still_wanted()?;
             let latest = current.row();
             let order = match (latest, groups.key.as_deref()) {
                 (None, None) => return Ok(()),

@@ -14,8 +14,10 @@ use tricorn_mvcc::KvHash;
 use tricorn_proto::etcdserverpb::AlarmType;
 use tricorn_proto::peer;
 
-/// How long another member may take for a checksum of everything.
+/// How long another member may take for a checksum of everything,
 const PATIENCE: Duration = Duration::from_secs(60);
+/// and a second more for so many bytes of the state.
+const BYTES_A_SECOND: u64 = 8 << 20;
 /// How far a member may be behind the one that asks it.
 pub(crate) const LAG: Duration = Duration::from_secs(1);
 
@@ -80,9 +82,9 @@ async fn hash(state: &Arc<State>, revision: i64, turn: impl Send + 'static) -> R
     host::blocking(work).await.map_err(|_| Error::Stopped)?
 }
 
-async fn ask(links: &Links, member: u64, request: peer::HashKvRequest) -> LinkResult<peer::HashKvReply> {
+async fn ask(links: &Links, member: u64, request: peer::HashKvRequest, bytes: u64) -> LinkResult<peer::HashKvReply> {
     let link = links.get(member, Lane::Control)?;
-    link.hash_kv(request, PATIENCE).await
+    link.hash_kv(request, PATIENCE + Duration::from_secs(bytes / BYTES_A_SECOND)).await
 }
 
 /// What another member holds, for a [`Comparison`]; or why it cannot be compared with one that has compacted up to `compacted`.
@@ -101,6 +103,7 @@ async fn compare(
     me: u64,
     members: &StoredMembers,
     links: &Links,
+    state: &State,
     request: peer::HashKvRequest,
     mine: impl Future<Output = Result<KvHash>>,
 ) -> Result<Comparison> {
@@ -108,7 +111,7 @@ async fn compare(
     if others.is_empty() {
         return Ok(Comparison::default());
     }
-    let answers = futures::future::join_all(others.iter().copied().map(|member| ask(links, member, request)));
+    let answers = futures::future::join_all(others.iter().copied().map(|member| ask(links, member, request, state.engine().size())));
     let (mine, answers) = futures::future::join(mine, answers).await;
     let mine = mine?;
     let mut found = Comparison { members: others.len() + 1, held: vec![(me, Some(mine.hash))] };
@@ -134,7 +137,7 @@ pub(crate) async fn check_at_start(me: u64, state: &Arc<State>, links: &Links, l
     }
     let at = *state.applied.borrow();
     let request = peer::HashKvRequest { index: at.index, revision: at.revision };
-    let found = compare(me, &position.members, links, request, hash(state, at.revision, ())).await?;
+    let found = compare(me, &position.members, links, state, request, hash(state, at.revision, ())).await?;
     if found.strays().iter().any(|stray| [me, 0].contains(stray)) {
         let reason = format!(
             "{me:x} found data inconsistency with peers: if they are right, remove this member, empty its directory and let it join anew"
@@ -177,7 +180,7 @@ impl Node {
     /// What all members hold at a revision that was there once `index` had been applied.
     async fn compare(&self, index: u64, revision: i64) -> Result<Comparison> {
         let request = peer::HashKvRequest { index, revision };
-        compare(self.id, &self.membership(), &self.links, request, self.hash_kv(revision, ())).await
+        compare(self.id, &self.membership(), &self.links, &self.state, request, self.hash_kv(revision, ())).await
     }
 }
 

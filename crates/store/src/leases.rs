@@ -107,7 +107,7 @@ impl Store {
                 access.read_lease(reader, id)?;
                 reader.lease_keys(id)
             };
-            self.read(read).await?
+            self.scan(read).await?
         } else {
             Vec::new()
         };
@@ -125,7 +125,7 @@ impl Store {
                 }
                 reader.leases()?.iter().try_for_each(|lease| access.read_lease(reader, lease.id))
             };
-            self.read(read).await?;
+            self.scan(read).await?;
         }
         let leases = self.node().state.lessor.ids().into_iter().map(|id| LeaseStatus { id }).collect();
         Ok(LeaseLeasesResponse { header: Some(self.header()), leases })

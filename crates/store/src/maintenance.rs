@@ -30,6 +30,8 @@ pub struct Status {
     pub leader: Option<u64>,
     /// The term of the present leader or election.
     pub term: u64,
+    /// The last entry that this member's log has let go; 0 for none.
+    pub purged_index: u64,
     /// The last entry of this member's log.
     pub last_index: u64,
     /// The last entry known to be committed.
@@ -68,12 +70,12 @@ pub struct SnapshotStream {
 impl Store {
     /// The checksum of all revisions up to one; 0 for the newest. See [`KvHash`].
     pub async fn hash_kv(&self, revision: i64) -> Result<KvHash> {
-        self.read(move |reader, access| access.root().and_then(|()| reader.hash(revision))).await
+        self.scan(move |reader, access| access.root().and_then(|()| reader.hash(revision))).await
     }
 
     /// The checksum of everything that this member holds; see [`Reader::hash_everything`].
     pub async fn hash(&self) -> Result<u32> {
-        self.read(|reader, access| access.root().and_then(|()| reader.hash_everything())).await
+        self.scan(|reader, access| access.root().and_then(|()| reader.hash_everything())).await
     }
 
     /// This member at this moment.
@@ -95,6 +97,7 @@ impl Store {
             cluster_id: node.cluster_id,
             leader: leadership.leader,
             term: leadership.term,
+            purged_index: metrics.purged.map_or(0, |id| id.index),
             last_index: node.log.last_index(),
             committed_index: node.log.committed_index().max(applied.index),
             applied_index: applied.index,
@@ -206,6 +209,9 @@ impl Store {
         self.require_root().await?;
         let engine = self.node().state.engine();
         let done = host::blocking(move || engine.reclaim()).await.map_err(|_| Error::Stopped)?;
+        if self.node().stop.is_cancelled() {
+            return Err(Error::Stopped);
+        }
         done.map_err(|error| Error::disk("give space back", &error))
     }
 }

@@ -5,7 +5,7 @@ use crate::link::Lane;
 use crate::node::Node;
 use crate::store::Store;
 use crate::ticks::Ticks;
-use crate::types::{Member, StoredMembers, Types, member_from_wire, member_to_wire};
+use crate::types::{LogId, Member, StoredMembers, Types, member_from_wire, member_to_wire};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant as _};
@@ -20,6 +20,17 @@ use tricorn_proto::peer::change_request::Change;
 const IN_SYNC: u64 = 1000;
 /// Between two looks whether somebody has caught up, or this member has something to tell.
 const PERIOD: Duration = Duration::from_millis(300);
+
+/// A member as its leader knows it.
+pub(crate) struct Follower {
+    pub id: u64,
+    /// The last entry that it has.
+    pub has: u64,
+    /// Since its last answer.
+    pub silent: Duration,
+    /// Whether that was within three election timeouts.
+    pub is_reachable: bool,
+}
 
 /// One member, as listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -270,18 +281,21 @@ impl Node {
         }
     }
 
-    /// Members that have answered within three election timeouts, this one too.
+    /// The followers that are reachable, and this member.
     fn reachable(&self) -> BTreeSet<u64> {
-        let metrics = self.raft.metrics().borrow_watched().clone();
-        let heard = metrics.heartbeat.unwrap_or_default().into_iter();
-        let recent = heard.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < self.election_timeout * 3));
-        recent.map(|(id, _)| id).chain([self.id]).collect()
+        self.followers().into_iter().filter(|one| one.is_reachable).map(|one| one.id).chain([self.id]).collect()
     }
 
-    /// The last entry that all members have whom this one leads and hears; none where nobody waits for this one's log.
-    pub fn slowest_follower(&self) -> Option<u64> {
-        let (reachable, replication) = (self.reachable(), self.raft.metrics().borrow_watched().replication.clone()?);
-        replication.into_iter().filter(|(id, _)| reachable.contains(id)).map(|(_, matched)| matched.map_or(0, |id| id.index)).min()
+    /// The members that this one leads.
+    pub fn followers(&self) -> Vec<Follower> {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let heard = metrics.heartbeat.unwrap_or_default();
+        let others = metrics.replication.into_iter().flatten().filter(|(id, _)| *id != self.id);
+        let follower = |(id, matched): (u64, Option<LogId>)| {
+            let silent = heard.get(&id).and_then(Option::as_ref).map_or(Duration::MAX, |at| at.elapsed());
+            Follower { id, has: matched.map_or(0, |id| id.index), silent, is_reachable: silent < self.election_timeout * 3 }
+        };
+        others.map(follower).collect()
     }
 
     fn in_sync(&self, id: u64) -> bool {

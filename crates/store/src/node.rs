@@ -54,6 +54,8 @@ pub(crate) struct Node {
     pub heard: watch::Sender<Instant>,
     pub permits: Arc<Semaphore>,
     pub max_proposals: usize,
+    /// Places for clients' reads of many rows.
+    pub scans: Arc<Semaphore>,
     /// Places for snapshots that go to clients.
     pub snapshots: Arc<Semaphore>,
     /// Readers of this member.

@@ -90,8 +90,8 @@ fn raft_config(config: &StoreConfig) -> Result<Config> {
         install_snapshot_timeout: 600_000,
         max_payload_entries: 1024,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(timing.snapshot_entries),
-        max_in_snapshot_log_to_keep: timing.keep_entries,
-        purge_batch_size: timing.keep_entries.clamp(1, 1024),
+        // See `trim`.
+        max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: timing.keep_entries.max(1000),
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
@@ -323,6 +323,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         permits: Arc::new(Semaphore::new(config.timing.max_proposals)),
         barriers,
         indices,
+        scans: Arc::new(Semaphore::new(crate::store::SCANS)),
         snapshots: Arc::new(Semaphore::new(crate::maintenance::SNAPSHOTS)),
         marking: RwLock::default(),
         proposals,
@@ -351,7 +352,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     tasks.push(host::spawn(proposer::serve(node.clone(), proposed)));
     tasks.push(host::spawn(node.log.clone().keep_committed(stop.clone())));
     tasks.push(host::spawn(leases::drive(node.clone())));
-    tasks.push(host::spawn(trim::drive(node.clone(), config.timing.keep_bytes)));
+    tasks.push(host::spawn(trim::drive(node.clone(), config.timing)));
     if config.auto_compaction != AutoCompaction::Off {
         tasks.push(host::spawn(compactor::drive(node.clone(), config.auto_compaction)));
     }

@@ -512,6 +512,7 @@ impl Applier {
         current::write(state.disk.as_ref(), &staged.name)?;
         let old = state.current.swap(Arc::new(Current { name: staged.name.clone(), engine }));
         state.compacted.store(machine.compacted(), Ordering::Release);
+        state.size.store(u64::MAX, Ordering::Relaxed);
         state.lessor.replace(leases);
         state.tokens.clear();
         state.set_auth(machine.auth());

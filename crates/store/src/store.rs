@@ -21,10 +21,11 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tricorn_mvcc::{Access, Reader, is_read_only, is_serializable};
+use tricorn_mvcc::{Access, Reader, has_ranges, is_read_only, is_serializable};
 use tricorn_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     ResponseHeader, TxnRequest, TxnResponse,
@@ -35,6 +36,18 @@ use tricorn_proto::peer::command::Op;
 
 /// How long a physical compaction is waited for: it goes slowly, so that nobody else notices.
 const SWEEP: Duration = Duration::from_secs(600);
+/// Clients' reads of many rows that run at once. Raft has its slow work done by the same threads.
+pub(crate) const SCANS: usize = 64;
+
+/// Says, once it is dropped, that nobody waits any more.
+#[derive(Default)]
+struct Waiting(Arc<AtomicBool>);
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
 
 /// A member of the replicated store; clones are the same member. Any member takes any request.
 #[must_use = "what a client asks for goes to the store that is bound to it"]
@@ -150,7 +163,7 @@ impl Store {
         let mut response = if single {
             self.node().noticed(self.node().state.read_as(self.caller().await?.as_ref(), read))?
         } else {
-            self.read(read).await?
+            self.scan(read).await?
         };
         complete!(self, response)
     }
@@ -174,7 +187,7 @@ impl Store {
             access.read(&request.key, &request.range_end)?;
             reader.range_encoded(&request)
         };
-        let (mut response, kvs) = self.read(read).await?;
+        let (mut response, kvs) = self.scan(read).await?;
         self.complete(&mut response.header);
         Ok((response, kvs))
     }
@@ -186,18 +199,33 @@ impl Store {
             access.read(&request.key, &request.range_end)?;
             reader.page(&request, bytes)
         };
-        let mut response = self.read(read).await?;
+        let mut response = self.scan(read).await?;
         complete!(self, response)
     }
 
-    /// Reads rows away from the runtime's threads when there may be many. What the caller may do belongs to the same rows.
+    /// Reads a few rows away from the runtime's threads. What the caller may do belongs to the same rows.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         ask: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
     ) -> Result<T> {
         let (state, caller) = (self.node().state.clone(), self.caller().await?);
-        let read = host::blocking(move || state.read_as(caller.as_ref(), ask)).await.map_err(|_| Error::Stopped)?;
-        self.node().noticed(read)
+        self.node().noticed(host::blocking(move || state.read_as(caller.as_ref(), ask)).await.map_err(|_| Error::Stopped)?)
+    }
+
+    /// The same where they may be many. It waits for a place, and ends when nobody waits for it any more: a client whose patience is shorter
+    /// than a range would otherwise add one more with each try.
+    pub(crate) async fn scan<T: Send + 'static>(
+        &self,
+        ask: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let place = self.node().scans.clone().acquire_owned().await.map_err(|_| Error::Stopped)?;
+        let waiting = Waiting::default();
+        let abandoned = waiting.0.clone();
+        self.read(move |reader, access| {
+            let _place = place;
+            ask(&reader.until(&abandoned), access)
+        })
+        .await
     }
 
     pub(crate) async fn command(&self, op: Op, fence: Option<u64>) -> Result<peer::Command> {
@@ -230,11 +258,12 @@ impl Store {
             if !is_serializable(&request) {
                 self.node().read_barrier().await?;
             }
+            let is_long = has_ranges(&request);
             let read = move |reader: &Reader<'_>, access: &Access| {
                 access.txn(reader, &request)?;
                 reader.txn(&request)
             };
-            let mut response = self.read(read).await?;
+            let mut response = if is_long { self.scan(read).await? } else { self.read(read).await? };
             return complete!(self, response);
         }
         if !self.is_free() {
@@ -325,8 +354,59 @@ impl Store {
         for worker in workers {
             worker.finish().await;
         }
-        let flushed = host::blocking(move || engine.flush()).await.map_err(|_| Error::Stopped)?;
+        let flushed = host::blocking(move || engine.flush().inspect(|()| engine.cease())).await.map_err(|_| Error::Stopped)?;
         flushed.map_err(|error| Error::disk("make the state durable", &error))?;
         stopped
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::{MemoryDisk, Storage, StoreConfig};
+    use tokio::sync::oneshot;
+    use tricorn_proto::etcdserverpb::Compare;
+
+    async fn alone() -> Store {
+        let mut config = StoreConfig::new("a", "");
+        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+        Store::start(config).await.unwrap()
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_read_ends_when_nobody_waits_for_it() {
+        let store = alone().await;
+        for value in ["old", "new"] {
+            store.put(PutRequest { key: "k".into(), value: value.into(), ..PutRequest::default() }, None).await.unwrap();
+        }
+        let ((begin, begun), (leave, left), (tell, told)) = (oneshot::channel(), oneshot::channel(), oneshot::channel());
+        let read = store.scan(move |reader, _| {
+            begin.send(()).unwrap();
+            left.blocking_recv().unwrap();
+            let range =
+                |revision| reader.range(&RangeRequest { key: "a".into(), range_end: "z".into(), revision, ..RangeRequest::default() });
+            tell.send([range(0).err(), range(2).err(), reader.hash(0).err(), reader.hash_everything().err()]).unwrap();
+            Ok(())
+        });
+        tokio::select! {
+            _ = read => unreachable!(),
+            _ = begun => leave.send(()).unwrap(),
+        }
+        assert_eq!(told.await.unwrap(), [const { Some(tricorn_mvcc::Error::Abandoned) }; 4]);
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn short_reads_do_not_wait_behind_long_ones() {
+        let store = alone().await;
+        let _all = store.node().scans.acquire_many(SCANS.try_into().unwrap()).await.unwrap();
+        let compare = |range_end: &'static str| {
+            let compare = vec![Compare { key: "a".into(), range_end: range_end.into(), ..Compare::default() }];
+            store.txn(TxnRequest { compare, ..TxnRequest::default() }, None)
+        };
+        assert!(tokio::time::timeout(Duration::from_secs(60), compare("")).await.unwrap().is_ok());
+        assert!(tokio::time::timeout(Duration::from_millis(100), compare("z")).await.is_err());
+        store.shutdown().await.unwrap();
     }
 }

@@ -1,8 +1,12 @@
-//! Makes the state durable now and then: that keeps the log short in bytes, and lets what has been forgotten give its room back.
+//! Makes the state durable now and then: that keeps the log short, and lets what has been forgotten give its room back.
 
+use crate::config::Timing;
+use crate::host;
+use crate::members::Follower;
 use crate::node::Node;
 use crate::ticks::Ticks;
-use std::collections::VecDeque;
+use openraft::async_runtime::WatchReceiver;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,6 +18,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 const SNAPSHOTS: u64 = 4;
 /// For how long compacted rows may take room because only memory knows that they are gone.
 const SWEPT: Duration = Duration::from_secs(3600);
+/// For how long a member that is being sent the state may be silent before it is no longer waited for: minutes of work would be lost.
+const SILENCE: Duration = Duration::from_secs(60);
 
 /// How far a member has come.
 #[derive(Clone, Copy)]
@@ -32,15 +38,29 @@ impl Done {
     }
 }
 
-/// Takes those of the earlier snapshots away since which `bytes` have been applied, and says where the last of them was.
-fn behind(earlier: &mut VecDeque<Done>, now: &Done, bytes: u64) -> Option<u64> {
-    let old = earlier.partition_point(|then| now.applied_bytes - then.applied_bytes >= bytes);
-    earlier.drain(..old).next_back().map(|then| then.index)
+/// The last of the earlier snapshots since which `bytes` have been applied; 0 for none.
+fn behind(earlier: &VecDeque<Done>, now: &Done, bytes: u64) -> u64 {
+    earlier.iter().take_while(|then| now.applied_bytes - then.applied_bytes >= bytes).last().map_or(0, |then| then.index)
 }
 
-/// Asks for a snapshot whenever enough has been done since the last one that was asked for here, and lets all of the log go but `keep_bytes`.
-/// openraft does both by counting entries, and an entry may hold many commands.
-pub(crate) async fn drive(node: Arc<Node>, keep_bytes: u64) {
+/// The members that were found to lack what the log has let go, and have not caught up since.
+#[derive(Default)]
+struct Rebuilt(BTreeSet<u64>);
+
+impl Rebuilt {
+    /// How far the log may go, where it has gone up to `purged` and would up to `wanted`. Whoever is sent a large state needs all that
+    /// came since, or would be sent it again and again.
+    fn allow(&mut self, followers: &[Follower], purged: u64, wanted: u64) -> u64 {
+        let is_waited_for = |one: &&Follower| one.is_reachable || (self.0.contains(&one.id) && one.silent < SILENCE);
+        let lagging: Vec<&Follower> = followers.iter().filter(|one| one.has < wanted).filter(is_waited_for).collect();
+        self.0 = lagging.iter().filter(|one| one.has < purged || self.0.contains(&one.id)).map(|one| one.id).collect();
+        lagging.iter().map(|one| one.has).min().unwrap_or(wanted)
+    }
+}
+
+/// Asks for a snapshot whenever enough has been done since the last one that was asked for here, and lets all of the log go that is not to be
+/// kept. openraft would count entries, of which one may hold many commands, and would not wait for a member that is being sent the state.
+pub(crate) async fn drive(node: Arc<Node>, Timing { keep_entries, keep_bytes, .. }: Timing) {
     let look = || Done {
         at: Instant::now(),
         index: node.state.applied.borrow().index,
@@ -49,19 +69,37 @@ pub(crate) async fn drive(node: Arc<Node>, keep_bytes: u64) {
     };
     // What was replayed at the start counts, too.
     let mut last = Done { applied_bytes: 0, ..look() };
-    let (mut earlier, mut ticks) = (VecDeque::new(), Ticks::every(PERIOD, &node.stop));
+    let (mut earlier, mut rebuilt, mut ticks) = (VecDeque::new(), Rebuilt::default(), Ticks::every(PERIOD, &node.stop));
+    let mut has_flushed = false;
     while ticks.next().await {
         let now = look();
-        if !now.is_due(&last, keep_bytes / SNAPSHOTS) {
-            continue;
+        let mut asked = Ok(());
+        if now.is_due(&last, keep_bytes / SNAPSHOTS) {
+            // One for which nothing was applied takes no place.
+            earlier.extend((now.applied_bytes - last.applied_bytes >= keep_bytes / SNAPSHOTS).then_some(last));
+            last = now;
+            asked = node.raft.trigger().snapshot().await;
         }
-        // One for which nothing was applied takes no place.
-        earlier.extend((now.applied_bytes - last.applied_bytes >= keep_bytes / SNAPSHOTS).then_some(last));
-        last = now;
-        let mut asked = node.raft.trigger().snapshot().await;
-        if let Some(index) = behind(&mut earlier, &now, keep_bytes) {
-            // Whoever is sent a large state needs all that came since, or would be sent it again and again.
-            asked = asked.and(node.raft.trigger().purge_log(node.slowest_follower().map_or(index, |has| has.min(index))).await);
+        let [snapshot, purged] = {
+            let metrics = node.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            [metrics.snapshot, metrics.purged].map(|id| id.map_or(0, |id| id.index))
+        };
+        earlier.retain(|then| then.index > purged);
+        let wanted = snapshot.saturating_sub(keep_entries).max(behind(&earlier, &now, keep_bytes)).min(snapshot);
+        let mut allowed = rebuilt.allow(&node.followers(), purged, wanted);
+        if allowed < wanted {
+            // Who needs more of the log than the state is large will never catch up, and the disk would fill.
+            let most = node.state.engine().size().saturating_add(keep_bytes.saturating_mul(SNAPSHOTS));
+            allowed = allowed.max(behind(&earlier, &now, most));
+        }
+        // What was replayed at the start is a snapshot to openraft, though nobody has made it durable.
+        if allowed > purged && !has_flushed {
+            let engine = node.state.engine();
+            has_flushed = matches!(host::blocking(move || engine.flush()).await, Ok(Ok(())));
+        }
+        if allowed > purged && has_flushed {
+            asked = asked.and(node.raft.trigger().purge_log(allowed).await);
         }
         if let Err(error) = asked {
             tracing::debug!(%error, "the log was not made shorter: the member is stopping");
@@ -93,7 +131,28 @@ mod tests {
     #[test]
     fn the_log_may_go_up_to_the_last_snapshot_that_is_far_enough_behind() {
         let at = |index: u64| Done { at: Instant::now(), index, applied_bytes: index * 10, swept: 0 };
-        let mut earlier = VecDeque::from([10, 20, 30].map(at));
-        assert_eq!([39, 59, 59, 60].map(|now| behind(&mut earlier, &at(now), 300)), [None, Some(20), None, Some(30)]);
+        let earlier = VecDeque::from([10, 20, 30].map(at));
+        assert_eq!([39, 59, 60].map(|now| behind(&earlier, &at(now), 300)), [0, 20, 30]);
+    }
+
+    #[test]
+    fn who_answers_is_waited_for_and_who_is_being_sent_the_state_also_through_a_silence() {
+        let mut rebuilt = Rebuilt::default();
+        // What it has, for how many seconds it has been silent, and how far a log may go that has gone up to 100 and would up to 500.
+        for (has, seconds, allowed) in [
+            (200, 0, 200),
+            (200, 5, 500),
+            (0, 5, 500),
+            (0, 0, 0),
+            (0, 5, 0),
+            (200, 5, 200),
+            (200, 60, 500),
+            (0, 0, 0),
+            (600, 0, 500),
+            (200, 5, 500),
+        ] {
+            let follower = Follower { id: 1, has, silent: Duration::from_secs(seconds), is_reachable: seconds == 0 };
+            assert_eq!(rebuilt.allow(&[follower], 100, 500), allowed, "{has}, {seconds} s");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The disk as the store sees it: ordered tables, batches that are written whole, and a line between what is written and
 //! what would survive a crash.
 
+mod blobs;
 mod brake;
 mod memory;
 mod rocks;
@@ -43,6 +44,9 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Gives space back that deleted rows still take.
     fn reclaim(&self) -> io::Result<()>;
+
+    /// Gives up what goes on in the background, [`Engine::reclaim`] too. Nothing is written after it.
+    fn cease(&self) {}
 }
 
 /// What an engine will be used for.

@@ -1,17 +1,22 @@
 //! RocksDB behind the engine trait, and the disk that holds it beside the log's own files.
 
+use super::blobs::Blobs;
 use super::brake::{Brake, MOST_FILES};
 use super::wal::Wal;
 use super::{Disk, Engine, Purpose, private_dir, sync_dir};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompactionStyle, DBCompressionType, DBRawIterator, Env,
-    FlushOptions, Options, ReadOptions, SnapshotWithThreadMode, UniversalCompactOptions, WriteBatch, WriteOptions,
+    BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBCompactionStyle,
+    DBCompressionType, DBRawIterator, Env, FlushOptions, Options, ReadOptions, SnapshotWithThreadMode, UniversalCompactOptions, WriteBatch,
+    WriteOptions,
 };
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
 
 /// How much memory RocksDB may use.
@@ -35,7 +40,8 @@ impl Default for RocksOptions {
 const APART_BYTES: u64 = 4 << 10;
 /// The share of such files, oldest first, whose living values are moved on while keys are merged, so that the files can go.
 const MOVED_ON: &str = "blob_garbage_collection_age_cutoff";
-const MOVED_ON_USUALLY: f64 = 0.25;
+/// So often it is looked whether that share still suits, as long as anything is written.
+const MOVING_LOOK: Duration = Duration::from_secs(1);
 
 /// Files of history that are merged together: each row is copied once until there are so many times as many.
 const PAST_RUNS: i32 = 16;
@@ -213,7 +219,8 @@ impl RocksDisk {
             options.set_blob_compression_type(DBCompressionType::Lz4);
             // What is old is forgotten in the order in which it was written, so its files empty themselves.
             options.set_enable_blob_gc(table == Table::CURRENT);
-            options.set_blob_gc_age_cutoff(MOVED_ON_USUALLY);
+            // Merges begin before anybody has looked.
+            options.set_blob_gc_age_cutoff(0.0);
             options.set_blob_gc_force_threshold(0.5);
         }
         Ok(options)
@@ -231,7 +238,7 @@ impl Disk for RocksDisk {
         let family = |table: Table| Ok(ColumnFamilyDescriptor::new(table.name(), self.family(table)?));
         let families = Table::ALL.into_iter().map(family).collect::<io::Result<Vec<_>>>()?;
         let db = DB::open_cf_descriptors(&self.database()?, &path, families).map_err(|error| io::Error::other(what(&error)))?;
-        Ok(Arc::new(RocksEngine { db, brake: Brake::default() }))
+        Ok(Arc::new(RocksEngine::new(db)))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -274,9 +281,22 @@ impl Disk for RocksDisk {
 struct RocksEngine {
     db: DB,
     brake: Brake,
+    /// Held by a defragmentation for as long as it takes.
+    moving: Mutex<Moving>,
+    has_ceased: AtomicBool,
+}
+
+/// What [`MOVED_ON`] is, and when that was last found to be right.
+struct Moving {
+    share: f64,
+    looked: Option<Instant>,
 }
 
 impl RocksEngine {
+    fn new(db: DB) -> Self {
+        Self { db, brake: Brake::default(), moving: Mutex::new(Moving { share: 0.0, looked: None }), has_ceased: AtomicBool::new(false) }
+    }
+
     fn family(&self, table: Table) -> Result<&ColumnFamily> {
         self.db.cf_handle(table.name()).ok_or_else(|| Error::State(format!("no table {}", table.name())))
     }
@@ -287,14 +307,43 @@ impl RocksEngine {
         let pause = self.brake.after(batch.size_in_bytes() as u64, || self.of_tables("rocksdb.num-files-at-level0").max().unwrap_or(0));
         #[allow(clippy::disallowed_methods)] // who writes here waits for the disk anyway, and is no thread of the runtime's
         std::thread::sleep(pause);
+        if let Some(mut moving) = self.moving.try_lock()
+            && moving.looked.is_none_or(|looked| looked.elapsed() >= MOVING_LOOK)
+            && let Err(error) = self.move_on(&mut moving, self.blobs().moved_on())
+        {
+            tracing::warn!(%error, "large values go on being moved as they were");
+        }
         self.db.write_opt(batch, &options).map_err(failed)
     }
 
-    /// A number that RocksDB keeps of each table.
-    fn of_tables<'a>(&'a self, property: &'a str) -> impl Iterator<Item = u64> + 'a {
+    fn blobs(&self) -> Blobs {
+        let of_current = |property| self.of_table(Table::CURRENT, property).unwrap_or(0);
+        Blobs {
+            files: of_current("rocksdb.num-blob-files"),
+            bytes: of_current("rocksdb.live-blob-file-size"),
+            dead: of_current("rocksdb.live-blob-file-garbage-size"),
+        }
+    }
+
+    /// Sets [`MOVED_ON`]. RocksDB writes a file for that, so not if it is so already.
+    fn move_on(&self, moving: &mut Moving, share: f64) -> io::Result<()> {
+        moving.looked = Some(Instant::now());
+        if moving.share.total_cmp(&share).is_ne() && !self.has_ceased.load(Ordering::Relaxed) {
+            self.db.set_options_cf(self.family(Table::CURRENT)?, &[(MOVED_ON, &share.to_string())]).map_err(failed)?;
+            moving.share = share;
+        }
+        Ok(())
+    }
+
+    /// A number that RocksDB keeps of a table.
+    fn of_table(&self, table: Table, property: &str) -> Option<u64> {
         // Some it only tells as text.
-        let read = move |table| self.db.property_value_cf(self.family(table).ok()?, property).ok()??.parse().ok();
-        Table::ALL.into_iter().filter_map(read)
+        self.db.property_value_cf(self.family(table).ok()?, property).ok()??.parse().ok()
+    }
+
+    /// The same of each.
+    fn of_tables<'a>(&'a self, property: &'a str) -> impl Iterator<Item = u64> + 'a {
+        Table::ALL.into_iter().filter_map(move |table| self.of_table(table, property))
     }
 }
 
@@ -341,19 +390,34 @@ impl Engine for RocksEngine {
     }
 
     fn size(&self) -> u64 {
-        let kinds = ["rocksdb.total-sst-files-size", "rocksdb.total-blob-file-size", "rocksdb.cur-size-all-mem-tables"];
+        // Not files that stay only for somebody who is reading: a backup would use the quota up.
+        let kinds = ["rocksdb.live-sst-files-size", "rocksdb.live-blob-file-size", "rocksdb.cur-size-all-mem-tables"];
         kinds.into_iter().flat_map(|kind| self.of_tables(kind)).sum()
     }
 
     fn reclaim(&self) -> io::Result<()> {
-        let current = self.family(Table::CURRENT)?;
-        let move_on = |share: f64| self.db.set_options_cf(current, &[(MOVED_ON, &share.to_string())]).map_err(failed);
-        move_on(1.0)?;
+        let mut moving = self.moving.lock();
+        // Only merging tells which large values are dead.
+        self.move_on(&mut moving, 0.0)?;
         for table in Table::ALL {
-            let family = self.family(table)?;
-            self.db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
+            self.db.compact_range_cf(self.family(table)?, None::<&[u8]>, None::<&[u8]>);
         }
-        move_on(MOVED_ON_USUALLY)
+        let at_first = self.blobs();
+        let step = at_first.round(self.of_table(Table::CURRENT, "rocksdb.live-sst-files-size").unwrap_or(0));
+        let mut all = CompactOptions::default();
+        all.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        for _ in (0..at_first.files.div_ceil(step)).take_while(|_| self.blobs().are_worth_moving()) {
+            self.move_on(&mut moving, self.blobs().share_of(step))?;
+            self.db.compact_range_cf_opt(self.family(Table::CURRENT)?, None::<&[u8]>, None::<&[u8]>, &all);
+        }
+        self.move_on(&mut moving, self.blobs().moved_on())
+    }
+
+    fn cease(&self) {
+        self.has_ceased.store(true, Ordering::Relaxed);
+        self.db.cancel_all_background_work(true);
+        // Until a defragmentation has left.
+        drop(self.moving.lock());
     }
 }
 
@@ -421,7 +485,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use std::ops::Range;
-    use std::time::{Duration, Instant};
 
     /// Rows of history, of a kilobyte each that cannot be compressed.
     fn past(rows: Range<u32>) -> Vec<Change> {
@@ -475,7 +538,7 @@ mod tests {
             ColumnFamilyDescriptor::new(table.name(), options)
         });
         let db = DB::open_cf_descriptors(&disk.database().unwrap(), dir.path(), families).unwrap();
-        let engine = RocksEngine { db, brake: Brake::default() };
+        let engine = RocksEngine::new(db);
         (0..60).for_each(|_| engine.write(past(0..1), true).unwrap());
         let (megabyte, begun) = (past(0..1000), Instant::now());
         engine.write(megabyte, false).unwrap();
@@ -493,7 +556,7 @@ mod tests {
             ColumnFamilyDescriptor::new(table.name(), options)
         });
         let db = DB::open_cf_descriptors(&disk.database().unwrap(), dir.path().join("state"), families).unwrap();
-        let earlier = RocksEngine { db, brake: Brake::default() };
+        let earlier = RocksEngine::new(db);
         earlier.write(past(0..2000), true).unwrap();
         // These go to the lowest level, and the next ones stay above them.
         earlier.reclaim().unwrap();
@@ -565,6 +628,36 @@ mod tests {
         };
         let sizes = until_merged(sizes, |sizes| sizes.len() < runs as usize).await;
         assert!(sizes.iter().all(|size| *size < FILE_BYTES + (1 << 20)), "{sizes:?}");
+    }
+
+    /// Rows of 64 KiB that cannot be compressed.
+    fn large(rows: Range<u32>) -> Vec<Change> {
+        let value: Bytes = (0..8192).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect();
+        rows.map(|n| Change { table: Table::CURRENT, key: n.reverse_bits().to_be_bytes().to_vec().into(), value: Some(value.clone()) })
+            .collect()
+    }
+
+    #[test]
+    fn many_large_values_lie_still_until_some_are_dead_and_give_their_room_back_then() {
+        const ROWS: u32 = 4800;
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+        (0..ROWS).step_by(100).for_each(|n| engine.write(large(n..n + 100), false).unwrap());
+        engine.reclaim().unwrap();
+        let files = || listed(&dir.path().join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("blob".as_ref()));
+        let before: Vec<PathBuf> = files().collect();
+        // Their keys lie among those of all files, and are merged with them.
+        (ROWS..ROWS + 8).for_each(|n| engine.write(large(n..n + 1), true).unwrap());
+        engine.reclaim().unwrap();
+        assert!(before.len() > 30 && before.iter().all(|file| file.exists()), "{before:?}");
+
+        let (whole, all) = (engine.size(), large(0..ROWS));
+        engine.write(all.iter().step_by(2).map(|row| Change { value: None, ..row.clone() }).collect(), true).unwrap();
+        engine.reclaim().unwrap();
+        assert!(engine.size() < whole / 100 * 55, "{} of {whole} bytes are left", engine.size());
+        assert!(
+            all.iter().skip(1).step_by(2).all(|row| engine.get(row.table, &row.key).unwrap().is_some_and(|value| value.len() == 64 << 10))
+        );
     }
 
     #[test]

@@ -111,15 +111,7 @@ async fn a_snapshot_brings_users_along() {
     let away = (leader + 1) % 3;
     group.stop(away).await;
     guard(group.store(leader)).await;
-    // Far more than is kept in the log (purging goes in steps of 1024 entries).
-    let mut writes = tokio::task::JoinSet::new();
-    for n in 0..3000 {
-        let store = group.store(leader).clone();
-        writes.spawn(async move { store.put(put(&format!("k{n:04}"), "v"), None).await.map(drop) });
-    }
-    while let Some(written) = within(writes.join_next()).await {
-        written.unwrap().unwrap();
-    }
+    group.outrun(leader).await;
     group.revive(away).await;
     let state = group.store(leader).auth_state();
     assert!(state.enabled);

@@ -136,7 +136,6 @@ async fn a_member_left_far_behind_is_sent_a_snapshot() {
     let away = (leader + 1) % 3;
     within(group.store(away).put(put("before", "x"), None)).await.unwrap();
     group.stop(away).await;
-    // Far more than is kept in the log (purging goes in steps of 1024 entries).
     let mut writes = tokio::task::JoinSet::new();
     for n in 0..3000 {
         let store = group.store(leader).clone();
@@ -145,6 +144,7 @@ async fn a_member_left_far_behind_is_sent_a_snapshot() {
     while let Some(written) = within(writes.join_next()).await {
         written.unwrap().unwrap();
     }
+    group.outrun(leader).await;
     group.revive(away).await;
     let store = group.store(away);
     assert_eq!(value(store, "k2999").await.unwrap(), "v");

@@ -175,3 +175,51 @@ async fn a_leader_keeps_its_log_for_a_member_that_answers_and_is_behind() {
     until("the leader has let go what it kept", async || write().await > leaders.size() + all).await;
     group.shutdown().await;
 }
+
+/// Else it would lack the first entries behind the state once it has that.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_keeps_its_log_for_a_member_that_is_being_sent_the_state() {
+    let mut group = Group::of_three(false, Timing { snapshot_entries: 100, keep_entries: 10, ..calm() }).await;
+    let leader = group.leader().await;
+    let (slow, quick) = ((leader + 1) % 3, (leader + 2) % 3);
+    group.stop(slow).await;
+    group.outrun(leader).await;
+    group.seats[slow].hands.state.set(Some(Trouble::Stuck));
+    group.revive(slow).await;
+    let states = || group.seats[slow].memory.as_ref().unwrap().engines().unwrap().iter().filter(|name| name.starts_with("state")).count();
+    until("the state has begun to come", async || states() == 2).await;
+    let sent = group.store(leader).status().last_index;
+    for _ in 0..3 {
+        group.outrun(quick).await;
+    }
+    let purged = group.store(leader).status().purged_index;
+    group.seats[slow].hands.let_go();
+    assert!(purged <= sent, "the log has gone up to {purged}, and the state is that of {sent}");
+    group.outrun(leader).await;
+    assert_eq!(value(group.store(slow), "filler").await.unwrap(), "v");
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_was_replayed_after_a_crash_is_durable_before_the_log_lets_it_go() {
+    let mut group = Group::of_three(false, Timing { keep_entries: 10, ..calm() }).await;
+    let leader = group.leader().await;
+    let twice = (leader + 1) % 3;
+    // Slowly enough for what is committed to reach its disk.
+    until("it has more than is kept", async || {
+        within(group.store(twice).put(put("k", "early"), None)).await.unwrap();
+        group.store(twice).status().applied_index > 60
+    })
+    .await;
+    group.kill(twice);
+    group.revive(twice).await;
+    until("it lets go of what it has replayed", async || group.store(twice).status().purged_index > 0).await;
+    // With these, that reaches its disk too.
+    for _ in 0..3 {
+        within(group.store(twice).put(put("late", "v"), None)).await.unwrap();
+    }
+    group.kill(twice);
+    group.revive(twice).await;
+    assert_eq!(value(group.store(twice), "k").await.unwrap(), "early");
+    group.shutdown().await;
+}

@@ -198,6 +198,18 @@ impl Group {
         seat.store = None;
     }
 
+    /// Writes until a member's log has let go of all that it has now: who has not got that must be sent the state.
+    pub async fn outrun(&self, n: usize) {
+        let last = self.store(n).status().last_index;
+        until("the log has gone", async || {
+            for _ in 0..20 {
+                within(self.store(n).put(put("filler", "v"), None)).await.unwrap();
+            }
+            self.store(n).status().purged_index > last
+        })
+        .await;
+    }
+
     /// Gives a member that is off another disk.
     pub fn set_disk(&mut self, n: usize, disk: &MemoryDisk) {
         let seat = &mut self.seats[n];
