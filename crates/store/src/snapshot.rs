@@ -29,6 +29,8 @@ const BLOCK: usize = 512;
 const REST: u32 = 3;
 /// A read that took longer has waited for others already.
 const LONGEST_REST: Duration = Duration::from_millis(20);
+/// For so long a snapshot gives way to other work. One that went on so would be outrun by the writes that follow it.
+const GENTLE: Duration = Duration::from_secs(20);
 /// Largest key or value that is believed.
 const MAX_FIELD: usize = 1 << 30;
 
@@ -58,6 +60,11 @@ fn damaged(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("damaged snapshot: {what}"))
 }
 
+/// How long to rest after a chunk that took `read`, in a snapshot that has gone on for `age`: so whoever else wants the processor gets it.
+fn rest(read: Duration, age: Duration) -> Option<Duration> {
+    (age < GENTLE).then(|| read.min(LONGEST_REST) * REST)
+}
+
 /// Says whose state it is, once that is known.
 pub(crate) type Announce = tokio::sync::oneshot::Sender<Head>;
 /// Takes the next bytes; it rests then, and fails when nobody wants them any more. So it does with no bytes, while there are none yet.
@@ -82,10 +89,12 @@ pub(crate) async fn send(
         let reading = tokio::task::spawn_blocking(move || {
             let _place = place;
             let gone = |()| io::Error::new(io::ErrorKind::BrokenPipe, "nobody reads the snapshot");
-            let mut begun = Instant::now();
+            let first = Instant::now();
+            let mut begun = first;
             let mut pass = |chunk: io::Result<Bytes>| {
-                // What it took to read a chunk it rests, so that whoever else wants the processor gets it.
-                host::nap(begun.elapsed().min(LONGEST_REST) * REST);
+                if let Some(rest) = rest(begun.elapsed(), first.elapsed()) {
+                    host::nap(rest);
+                }
                 let sent = match chunk {
                     Ok(nothing) if nothing.is_empty() => {
                         if chunks.is_closed() {
@@ -333,5 +342,18 @@ impl Loader {
         let head = self.decoder.finish()?;
         self.engine.flush()?;
         Ok(head)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_young_snapshot_rests() {
+        let ms = Duration::from_millis;
+        assert_eq!(rest(ms(1), ms(0)), Some(ms(3)));
+        assert_eq!(rest(ms(500), ms(19_000)), Some(ms(60)));
+        assert_eq!(rest(ms(1), ms(20_000)), None);
     }
 }
