@@ -153,9 +153,14 @@ impl Log {
         self.inner.lock().committed.map_or(0, |committed| committed.index)
     }
 
-    /// The last entry's index; 0 when there is none.
+    /// The last entry.
+    pub fn last(&self) -> Option<LogId> {
+        self.inner.lock().last
+    }
+
+    /// Its index; 0 when there is none.
     pub fn last_index(&self) -> u64 {
-        self.inner.lock().last.map_or(0, |last| last.index)
+        self.last().map_or(0, |last| last.index)
     }
 
     /// The entries of `start..end` that are there, at most `limit` bytes but at least one.

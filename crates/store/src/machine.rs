@@ -43,9 +43,10 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// Starts the apply worker; it ends with this handle at the latest.
-    pub fn start(state: Arc<State>, cluster_id: u64) -> io::Result<(Self, Worker)> {
-        let applier = Applier::new(state.clone())?;
+    /// Starts the apply worker; it ends with this handle at the latest. `logged` is the last entry that the log has by now.
+    pub fn start(state: Arc<State>, cluster_id: u64, logged: Option<LogId>) -> io::Result<(Self, Worker)> {
+        let mut applier = Applier::new(state.clone())?;
+        applier.logged_before = logged;
         let (tasks, queue) = mpsc::channel(QUEUE);
         let worker = Worker::start("apply", queue, |queue| run(applier, queue))?;
         Ok((Self { state, tasks, cluster_id }, worker))

@@ -284,7 +284,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
                         the member and add it anew; where it is all that is left, force a new cluster of what its state holds";
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, what));
         }
-        let (machine, apply_worker) = StateMachine::start(state.clone(), identity.cluster_id)?;
+        let (machine, apply_worker) = StateMachine::start(state.clone(), identity.cluster_id, log.last())?;
         workers.push(apply_worker);
         Raft::new(identity.member_id, raft_config, networks, log.clone(), machine).await.map_err(std::io::Error::other)
     };

@@ -322,6 +322,8 @@ pub(crate) struct Applier {
     pub state: Arc<State>,
     machine: Machine,
     position: Position,
+    /// Where the log ended when the member started. Tokens from up to there may have ended long ago, and are not handed out again.
+    pub logged_before: Option<LogId>,
     sweeping: bool,
     recent: RefCell<Recent>,
     /// Engines that snapshots have replaced while somebody was reading them, with their names.
@@ -343,7 +345,15 @@ impl Applier {
         let view = engine.view()?;
         let machine = Machine::load(view.as_ref())?;
         let position = Position::read(view.as_ref())?;
-        Ok(Self { machine, position, sweeping: true, state: state.clone(), recent: RefCell::default(), replaced: Vec::new() })
+        Ok(Self {
+            machine,
+            position,
+            logged_before: None,
+            sweeping: true,
+            state: state.clone(),
+            recent: RefCell::default(),
+            replaced: Vec::new(),
+        })
     }
 
     pub fn position(&self) -> &Position {
@@ -475,7 +485,9 @@ impl Applier {
             effects.published.push(Published { revision: applied.revision, events: applied.events.into() });
         }
         effects.leases.extend(applied.leases);
-        effects.tokens.extend(applied.tokens);
+        if Some(at) > self.logged_before {
+            effects.tokens.extend(applied.tokens);
+        }
         Ok(applied.answer)
     }
 

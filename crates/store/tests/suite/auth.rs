@@ -80,7 +80,8 @@ async fn every_member_knows_users_and_their_tokens() {
         assert_eq!(refused(within(with(group.store(n), "made.1").range(get("k1"))).await), mvcc::Error::InvalidAuthToken);
     }
     // What changes on one member is changed on all.
-    let root = with(group.store(0), &log_in(group.store(0), "root", "r").await.unwrap());
+    let of_root = log_in(group.store(0), "root", "r").await.unwrap();
+    let root = with(group.store(0), &of_root);
     let change = AuthUserChangePasswordRequest { name: "alice".into(), password: "new".into(), ..Default::default() };
     within(root.user_change_password(change)).await.unwrap();
     for n in 0..3 {
@@ -100,6 +101,10 @@ async fn every_member_knows_users_and_their_tokens() {
     assert_eq!(refused(log_in(group.store(1), "alice", "a").await), mvcc::Error::AuthFailed);
     let token = log_in(group.store(1), "alice", "new").await.unwrap();
     holds(group.store(2), &token).await;
+    // But for tokens: nobody knows any more when they were last shown.
+    for n in 0..3 {
+        assert_eq!(refused(within(with(group.store(n), &of_root).range(get("k1"))).await), mvcc::Error::InvalidAuthToken);
+    }
     group.shutdown().await;
 }
 
