@@ -1,10 +1,13 @@
-//! How many keys ranges had. Each page of a long list says how many keys are left, and whoever counts them anew each time reads the list
-//! once for every page. What a revision holds never changes: the count of an earlier page, less the keys since, is that of this one.
+//! How many keys ranges have. They are counted without their values, and those of an earlier revision from what has come and gone since.
+//!
+//! Each page of a long list says how many keys are left, and whoever counts them anew each time reads the list once for every page. What a
+//! revision holds never changes: the count of an earlier page, less the keys since, is that of this one.
 
 use crate::Result;
 use crate::read::Reader;
-use crate::record::Record;
+use crate::record::{LogRow, Record, Revision, log_key};
 use crate::span::{Ends, Span};
+use crate::table::Table;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -14,6 +17,8 @@ use tricorn_proto::etcdserverpb::RangeRequest;
 const KEPT: usize = 256;
 /// Bytes of the two ends of a range whose count is kept, at most.
 const ENDS_BYTES: usize = 4 << 10;
+/// So many changes, of any keys, are looked at sooner than one key's record and past.
+const CHANGES_A_KEY: i64 = 4;
 
 /// The latest counts of ranges that had more keys than were wanted. They are true of one store, whichever view of it they were taken in.
 #[derive(Debug, Default)]
@@ -36,7 +41,7 @@ impl Counts {
 
     /// Keeps a count in the place of the one that it went by, so that a long list does not push out those of others.
     fn keep(&self, request: &RangeRequest, revision: i64, keys: i64, before: Option<&Counted>) {
-        if request.range_end.is_empty() || Ends::weight(request) > ENDS_BYTES {
+        if Ends::weight(request) > ENDS_BYTES {
             return;
         }
         let counted = Counted { revision, ends: Ends::of(request), keys };
@@ -70,31 +75,74 @@ impl<'v> Reader<'v> {
     /// Shows `see` the keys of a Range in their order, for as long as it wants them, and counts them.
     pub(crate) fn count(&self, request: &RangeRequest, mut see: impl FnMut(&[u8], Record<'_>) -> Result<Then>) -> Result<i64> {
         let at = self.resolve(request.revision)?;
-        let (mut keys, mut then, mut around) = (0, Then::Next, None);
+        let (mut shown, mut rest) = (0, None);
         self.visit(Span::new(&request.key, &request.range_end), at, &mut |key, record| {
-            if let Then::Next = then {
-                then = see(key, record)?;
-                if let Then::Count = then {
-                    around = self.counts.and_then(|counts| counts.around(request, at));
-                }
-                if around.is_some() || matches!(then, Then::Stop) {
+            match see(key, record)? {
+                Then::Next => shown += 1,
+                Then::Count => {
+                    rest = Some(key.to_vec());
                     return Ok(ControlFlow::Break(()));
                 }
+                Then::Stop => return Ok(ControlFlow::Break(())),
             }
-            keys += 1;
             Ok(ControlFlow::Continue(()))
         })?;
-        if let Some(around) = &around {
-            keys = around.keys;
-            self.visit(Span::Until(&around.ends.key, &request.key), at, &mut |_, _| {
-                keys -= 1;
-                Ok(ControlFlow::Continue(()))
-            })?;
+        let Some(rest) = rest else { return Ok(shown) };
+        if request.range_end.is_empty() {
+            return Ok(1);
         }
-        if let (Then::Count, Some(counts)) = (then, self.counts) {
+        let around = self.counts.and_then(|counts| counts.around(request, at));
+        let keys = match &around {
+            Some(around) => around.keys - self.keys_at(Span::Until(&around.ends.key, &request.key), at)?,
+            None => shown + self.keys_at(Span::new(&rest, &request.range_end), at)?,
+        };
+        if let Some(counts) = self.counts {
             counts.keep(request, at, keys, around.as_ref());
         }
         Ok(keys)
+    }
+
+    /// How many keys an interval had at a revision.
+    fn keys_at(&self, span: Span<'_>, at: i64) -> Result<i64> {
+        if span.is_empty() {
+            return Ok(0);
+        }
+        let (mut cursor, mut now) = (self.view.keys(Table::CURRENT, span.start(), span.end())?, 0);
+        while cursor.row().is_some() {
+            self.still_wanted()?;
+            now += 1;
+            cursor.advance()?;
+        }
+        if let Some(gained) = self.gained(span, at, now * CHANGES_A_KEY)? {
+            return Ok(now - gained);
+        }
+        let mut keys = 0;
+        self.visit(span, at, &mut |_, _| {
+            keys += 1;
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(keys)
+    }
+
+    /// How many more keys a span has than it had at a revision, unless more than `most` changes have been made since.
+    fn gained(&self, span: Span<'_>, at: i64, most: i64) -> Result<Option<i64>> {
+        if at == self.revision {
+            return Ok(Some(0));
+        }
+        if self.revision - at > most {
+            return Ok(None);
+        }
+        let (mut cursor, mut gained) = (self.view.scan(Table::LOG, &log_key(Revision { main: at + 1, sub: 0 }), None)?, 0);
+        for _ in 0..=most {
+            let Some((_, row)) = cursor.row() else { return Ok(Some(gained)) };
+            self.still_wanted()?;
+            let change = LogRow::decode(row)?;
+            if span.contains(change.key) {
+                gained += i64::from(!change.deleted) - i64::from(change.previous.main > 0);
+            }
+            cursor.advance()?;
+        }
+        Ok(None)
     }
 }
 
@@ -116,10 +164,23 @@ mod tests {
         let (mut rows, mut machine, counts) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap(), Counts::default());
         (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         assert_eq!(Reader::open(&rows).unwrap().counting(&counts).range(&page(1, 0, 10, 0)).unwrap().count, 100);
-        rows.put(crate::Table::CURRENT, vec![90].into(), "no record".into());
+        rows.delete(Table::CURRENT, vec![90].into());
         let (reader, third) = (Reader::open(&rows).unwrap(), page(21, 0, 10, 101));
-        assert!(reader.range(&third).is_err());
+        assert_eq!(reader.range(&third).unwrap().count, 79);
         assert_eq!(reader.counting(&counts).range(&third).unwrap().count, 80);
+    }
+
+    #[test]
+    fn keys_are_counted_without_their_records_also_as_they_were_a_while_ago() {
+        let (mut rows, mut machine) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap());
+        (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
+        for change in [delete(50), delete(51), delete(52), put(50, Vec::new()), put(60, Vec::new()), delete(2), put(200, Vec::new())] {
+            run(&mut machine, &mut rows, change);
+        }
+        rows.put(Table::CURRENT, vec![90].into(), "no record".into());
+        let reader = Reader::open(&rows).unwrap();
+        let counts = [101, 102, 103, 104, 105, 106, 107, 108].map(|revision| reader.range(&page(11, 0, 10, revision)).unwrap().count);
+        assert_eq!(counts, [90, 89, 88, 87, 88, 88, 88, 89]);
     }
 
     #[test]
@@ -145,6 +206,8 @@ mod tests {
                     let plain = page(key, range_end, limit, if back == 0 { 0 } else { reader.revision() - back + 1 });
                     let request = RangeRequest { count_only: sort == 0, min_mod_revision: i64::from(sort == 1) * 5, ..plain };
                     prop_assert_eq!(reader.counting(&counts).range(&request), reader.range(&request));
+                    let all = reader.range(&page(key, range_end, 0, request.revision));
+                    prop_assert_eq!(reader.range(&request).map(|some| some.count), all.map(|all| all.count));
                     for bytes in [1, usize::MAX] {
                         prop_assert_eq!(reader.counting(&counts).page(&request, bytes), reader.page(&request, bytes));
                     }

@@ -139,14 +139,10 @@ impl<'v> Reader<'v> {
         if let Span::One(key) = span {
             return self.visit_one(key, at, visit);
         }
-        let end = match span {
-            Span::Until(_, end) => Some(end),
-            _ => None,
-        };
         if at < self.revision {
-            return self.visit_history(span.start(), end, at, visit);
+            return self.visit_history(span.start(), span.end(), at, visit);
         }
-        let mut cursor = self.view.scan(Table::CURRENT, span.start(), end)?;
+        let mut cursor = self.view.scan(Table::CURRENT, span.start(), span.end())?;
         while let Some((key, row)) = cursor.row() {
             self.still_wanted()?;
             if visit(key, Record::decode(row)?)?.is_break() {

@@ -82,7 +82,7 @@ impl<'a> Span<'a> {
     }
 
     /// The first key after an interval; none for one key and for an open end.
-    fn end(&self) -> Option<&'a [u8]> {
+    pub(crate) fn end(&self) -> Option<&'a [u8]> {
         match self {
             Self::Until(_, end) => Some(end),
             _ => None,

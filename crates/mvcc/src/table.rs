@@ -49,6 +49,11 @@ pub trait View {
     ///
     /// Who wants a whole table, from the empty key on without an end, does not want it again soon: nothing of it need be kept at hand.
     fn scan<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>>;
+
+    /// The same for one who does not look at values: they may be left out, and then it takes no longer where they are large.
+    fn keys<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
+        self.scan(table, start, end)
+    }
 }
 
 /// A place in an ordered run of rows. It begins at the first one.

@@ -35,6 +35,7 @@ const API_CLIENTS: &[&str] = &["controllers", "scheduler", "kubelet", "proxy", "
 const LIBRARIES: &[(&str, &[&str])] = &[
     ("openraft", &["store"]),
     ("rocksdb", &["store"]),
+    ("librocksdb-sys", &["store"]),
     ("axum", &["apiserver", "etcd-api", "tricorn"]),
     ("containerd-client", &["kubelet"]),
 ];

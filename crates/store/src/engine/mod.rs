@@ -4,6 +4,7 @@
 mod blobs;
 mod brake;
 mod memory;
+mod moment;
 mod rocks;
 mod wal;
 

@@ -2,14 +2,14 @@
 
 use super::blobs::Blobs;
 use super::brake::{Brake, MOST_FILES};
+use super::moment::{Moment, Walk};
 use super::wal::Wal;
 use super::{Disk, Engine, Purpose, private_dir, sync_dir};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBCompactionStyle,
-    DBCompressionType, DBRawIterator, Env, FlushOptions, Options, ReadOptions, SnapshotWithThreadMode, UniversalCompactOptions, WriteBatch,
-    WriteOptions,
+    DBCompressionType, Env, FlushOptions, Options, UniversalCompactOptions, WriteBatch, WriteOptions,
 };
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -71,9 +71,6 @@ const BUFFER_STEP: usize = 256 << 10;
 /// another thread wants all of. With RocksDB's own lower priority it gets a seventieth, and writes stand still for as long as the machine is busy.
 const MERGING_NICE: i32 = 5;
 
-/// So many rows are walked past sooner than a place is searched in every file.
-const NEAR_ROWS: usize = 4;
-
 /// What a row takes in a batch beside its bytes, at most.
 const ROW_BYTES: usize = 16;
 
@@ -91,10 +88,6 @@ pub struct RocksDisk {
 
 fn failed(error: rocksdb::Error) -> io::Error {
     io::Error::other(error)
-}
-
-fn state(error: rocksdb::Error) -> Error {
-    Error::State(error.into_string())
 }
 
 /// What lies in a directory; nothing if it is not there.
@@ -349,7 +342,7 @@ impl RocksEngine {
 
 impl Engine for RocksEngine {
     fn view(&self) -> io::Result<Box<dyn View + '_>> {
-        Ok(Box::new(RocksView { engine: self, snapshot: self.db.snapshot() }))
+        Ok(Box::new(RocksView { engine: self, moment: Moment::of(&self.db) }))
     }
 
     fn get(&self, table: Table, key: &[u8]) -> io::Result<Option<Bytes>> {
@@ -410,6 +403,10 @@ impl Engine for RocksEngine {
             self.move_on(&mut moving, self.blobs().share_of(step))?;
             self.db.compact_range_cf_opt(self.family(Table::CURRENT)?, None::<&[u8]>, None::<&[u8]>, &all);
         }
+        // RocksDB does not say that it has left off.
+        if self.has_ceased.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
         self.move_on(&mut moving, self.blobs().moved_on())
     }
 
@@ -423,60 +420,21 @@ impl Engine for RocksEngine {
 
 struct RocksView<'a> {
     engine: &'a RocksEngine,
-    snapshot: SnapshotWithThreadMode<'a, DB>,
+    moment: Moment<'a>,
 }
 
 impl View for RocksView<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        Ok(self.snapshot.get_cf(self.engine.family(table)?, key).map_err(state)?.map(Bytes::from))
+        self.moment.get(self.engine.family(table)?, key)
     }
 
     fn scan<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
-        let mut options = ReadOptions::default();
-        match end {
-            Some(end) => options.set_iterate_upper_bound(end),
-            // A walk through a whole table would push out of the cache what clients read.
-            None => options.fill_cache(!start.is_empty()),
-        }
-        let mut rows = self.snapshot.raw_iterator_cf_opt(self.engine.family(table)?, options);
-        rows.seek(start);
-        let cursor = RocksCursor { rows };
-        cursor.check()?;
-        Ok(Box::new(cursor))
-    }
-}
-
-struct RocksCursor<'a> {
-    rows: DBRawIterator<'a>,
-}
-
-impl RocksCursor<'_> {
-    fn check(&self) -> Result<()> {
-        if self.rows.valid() { Ok(()) } else { self.rows.status().map_err(state) }
-    }
-}
-
-impl Cursor for RocksCursor<'_> {
-    fn row(&self) -> Option<(&[u8], &[u8])> {
-        self.rows.item()
+        let walk = if start.is_empty() && end.is_none() { Walk::RowsOnce } else { Walk::Rows };
+        Ok(Box::new(self.moment.rows(self.engine.family(table)?, start, end, walk)?))
     }
 
-    fn advance(&mut self) -> Result<()> {
-        self.rows.next();
-        self.check()
-    }
-
-    fn skip_to(&mut self, key: &[u8]) -> Result<()> {
-        let mut steps = 0;
-        while self.rows.key().is_some_and(|here| here < key) {
-            if steps < NEAR_ROWS {
-                self.rows.next()
-            } else {
-                self.rows.seek(key)
-            }
-            steps += 1;
-        }
-        self.check()
+    fn keys<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
+        Ok(Box::new(self.moment.rows(self.engine.family(table)?, start, end, Walk::Keys)?))
     }
 }
 
@@ -658,6 +616,42 @@ mod tests {
         assert!(
             all.iter().skip(1).step_by(2).all(|row| engine.get(row.table, &row.key).unwrap().is_some_and(|value| value.len() == 64 << 10))
         );
+    }
+
+    #[test]
+    fn keys_are_walked_without_their_large_values_and_a_damaged_value_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+        engine.write(large(0..20), true).unwrap();
+        for file in listed(&dir.path().join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("blob".as_ref())) {
+            let damaged: Vec<u8> = fs::read(&file).unwrap().into_iter().map(|byte| !byte).collect();
+            fs::write(file, damaged).unwrap();
+        }
+        let view = engine.view().unwrap();
+        engine.write(large(20..30), false).unwrap();
+        let (mut cursor, mut keys) = (view.keys(Table::CURRENT, &[], None).unwrap(), 0);
+        while cursor.row().is_some() {
+            keys += 1;
+            cursor.advance().unwrap();
+        }
+        assert_eq!(keys, 20);
+        // To go on from the end leads nowhere.
+        cursor.advance().unwrap();
+        assert_eq!(cursor.row(), None);
+        for error in [view.scan(Table::CURRENT, &[], None).err(), view.get(Table::CURRENT, &[0; 4]).err()] {
+            assert!(matches!(&error, Some(Error::State(reason)) if reason.starts_with("Corruption")), "{error:?}");
+        }
+    }
+
+    #[test]
+    fn an_engine_that_has_ceased_gives_no_room_back_and_says_so() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+        engine.write(past(0..3000), true).unwrap();
+        engine.write(gone(0..3000), true).unwrap();
+        engine.cease();
+        assert_eq!(engine.reclaim().unwrap_err().kind(), io::ErrorKind::Interrupted);
+        assert!(engine.size() > 2_000_000, "{} bytes are left", engine.size());
     }
 
     #[test]
