@@ -42,6 +42,14 @@ impl NodeInfo {
         self.node = Some(node);
     }
 
+    /// The node with those of its pods that `stays`, for filters: its images are left out.
+    pub(crate) fn keeping(&self, stays: impl Fn(&PodInfo) -> bool) -> Self {
+        let (node, allocatable) = (self.node.clone(), self.allocatable.clone());
+        let mut kept = Self { node, allocatable, allowed_pods: self.allowed_pods, ..Self::default() };
+        self.pods.iter().filter(|pod| stays(pod)).for_each(|pod| kept.add(pod.clone()));
+        kept
+    }
+
     /// Puts a pod there.
     pub(crate) fn add(&mut self, pod: Arc<PodInfo>) {
         self.requested.add(&pod.requests);
@@ -132,13 +140,6 @@ impl Cluster {
     /// The node that a pod is on, and the pod as it is known.
     pub(crate) fn place_of(&self, key: &Key) -> Option<(&str, &Arc<Pod>)> {
         self.places.get(key).map(|(node, pod)| (node.as_str(), &pod.pod))
-    }
-
-    /// The cluster as it would be with `node` in place of the one of that name. It cannot tell where pods are.
-    pub(crate) fn with_node(&self, node: NodeInfo) -> Self {
-        let mut nodes = self.nodes.clone();
-        nodes.insert(node.name().to_owned(), Arc::new(node));
-        Self { nodes, places: HashMap::new(), namespaces: self.namespaces.clone(), caring_pods: self.caring_pods }
     }
 
     /// The cluster as it would be with more pods on their nodes. It cannot tell where pods are.

@@ -35,7 +35,7 @@ pub(crate) fn preempt(pod: &PodInfo, cluster: &Cluster, no_fit: &NoFit) -> Resul
     }
     let mut why: BTreeMap<&str, usize> = BTreeMap::new();
     let mut best: Option<(Cost, Preemption)> = None;
-    let mut looked_at = 0;
+    let (mut looked_at, mut filters) = (0, Filters::new(pod, cluster));
     for info in &nodes {
         let could_help = no_fit.by_node.get(info.name()).is_some_and(|rejection| rejection.pods_could_yield);
         if !could_help {
@@ -45,7 +45,7 @@ pub(crate) fn preempt(pod: &PodInfo, cluster: &Cluster, no_fit: &NoFit) -> Resul
         if looked_at >= CANDIDATE_NODES.max(nodes.len() / 10) {
             break;
         }
-        let Some(victims) = victims(pod, cluster, info) else {
+        let Some(victims) = victims(pod, &mut filters, info) else {
             *why.entry("No preemption victims found for incoming pod").or_insert(0) += 1;
             continue;
         };
@@ -66,32 +66,32 @@ fn started(pod: &PodInfo) -> Timestamp {
     status.and_then(|status| status.start_time.as_ref()).map_or(Timestamp::MAX, |time| time.0)
 }
 
-/// The fewest pods of lower priority whose going makes room on a node.
-fn victims(pod: &PodInfo, cluster: &Cluster, info: &NodeInfo) -> Option<Vec<Arc<PodInfo>>> {
-    let mut lower: Vec<Arc<PodInfo>> = info.pods.iter().filter(|other| other.priority < pod.priority).cloned().collect();
-    if lower.is_empty() {
+/// The fewest pods of lower priority whose going makes room on a node. The pod's `filters` are in the end what they were.
+fn victims<'a>(pod: &PodInfo, filters: &mut Filters<'a>, info: &'a NodeInfo) -> Option<Vec<Arc<PodInfo>>> {
+    let node = info.node.as_deref()?;
+    let mut victims: Vec<Arc<PodInfo>> = info.pods.iter().filter(|other| other.priority < pod.priority).cloned().collect();
+    if victims.is_empty() {
         return None;
     }
-    let mut node = info.clone();
-    lower.iter().for_each(|other| node.remove(other));
-    let fits = |node: &NodeInfo| {
-        let imagined = cluster.with_node(node.clone());
-        Filters::new(pod, &imagined).check(node).is_ok()
-    };
-    if !fits(&node) {
-        return None;
+    let mut imagined = info.keeping(|other| other.priority >= pod.priority);
+    victims.iter().for_each(|other| filters.count(other, node, -1));
+    let helps = filters.check(&imagined).is_ok();
+    if helps {
+        // The more important and the longer there, the sooner a pod is spared.
+        victims.sort_by_key(|other| (Reverse(other.priority), started(other)));
+        victims.retain(|other| {
+            imagined.add(other.clone());
+            filters.count(other, node, 1);
+            let is_in_the_way = filters.check(&imagined).is_err();
+            if is_in_the_way {
+                imagined.remove(other);
+                filters.count(other, node, -1);
+            }
+            is_in_the_way
+        });
     }
-    // The more important and the longer there, the sooner a pod is spared.
-    lower.sort_by_key(|other| (Reverse(other.priority), started(other)));
-    let mut victims = Vec::new();
-    for other in lower {
-        node.add(other.clone());
-        if !fits(&node) {
-            node.remove(&other);
-            victims.push(other);
-        }
-    }
-    (!victims.is_empty()).then_some(victims)
+    victims.iter().for_each(|other| filters.count(other, node, 1));
+    (helps && !victims.is_empty()).then_some(victims)
 }
 
 /// Lower is better: the most important victim, their importance together, their number, and how long the most important
@@ -111,6 +111,8 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
     use crate::place::{Chance, place};
+    use proptest::collection::vec;
+    use proptest::prelude::*;
     use serde_json::json;
 
     fn pod(name: &str, priority: i32, cpu: &str) -> PodInfo {
@@ -159,5 +161,71 @@ mod tests {
             outcome(&pod("p", 5, "64"), &full),
             Err("preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling.".into())
         );
+    }
+
+    /// Priority, processors, app, and what it wants of which app in which domains.
+    type Sort = (i32, u8, u8, u8, u8, &'static str);
+
+    fn sorts() -> impl Strategy<Value = Sort> {
+        (0..4, 0..3_u8, 0..2_u8, 0..6_u8, 0..2_u8, prop::sample::select(&["zone", "host"][..]))
+    }
+
+    fn of_sort(name: &str, (priority, cpu, app, wish, others, key): Sort) -> Arc<PodInfo> {
+        let mut pod = serde_json::to_value(pod(name, priority, &cpu.to_string()).pod.as_ref()).unwrap();
+        pod["metadata"]["labels"] = json!({"app": app.to_string()});
+        let mut term = json!({"topologyKey": key, "labelSelector": {"matchLabels": {"app": others.to_string()}}});
+        match wish {
+            0 => pod["spec"]["affinity"] = json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}),
+            1 => pod["spec"]["affinity"] = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}),
+            2 | 3 => {
+                (term["maxSkew"], term["whenUnsatisfiable"]) = (json!(1), json!("DoNotSchedule"));
+                pod["spec"]["topologySpreadConstraints"] = json!([term]);
+            }
+            _ => {}
+        }
+        Arc::new(PodInfo::new(Arc::new(serde_json::from_value(pod).unwrap())))
+    }
+
+    /// Victims as they are found by really taking pods away, and by looking at the whole cluster after each.
+    fn by_trying(pod: &PodInfo, cluster: &Cluster, info: &NodeInfo) -> Vec<String> {
+        let fits =
+            |cluster: &Cluster| Filters::new(pod, cluster).check(cluster.nodes().find(|it| it.name() == info.name()).unwrap()).is_ok();
+        let take = |cluster: &mut Cluster, other: &PodInfo| assert!(cluster.remove_pod(&tricorn_client::Key::of(other.pod.as_ref())));
+        let (mut cluster, mut victims) = (cluster.clone(), Vec::new());
+        let mut lower: Vec<_> = info.pods.iter().filter(|other| other.priority < pod.priority).collect();
+        lower.sort_by_key(|other| Reverse(other.priority));
+        lower.iter().for_each(|other| take(&mut cluster, other));
+        if !fits(&cluster) {
+            return victims;
+        }
+        for other in lower {
+            cluster.place(other.clone(), info.name());
+            if !fits(&cluster) {
+                take(&mut cluster, other);
+                victims.push(other.name().to_owned());
+            }
+        }
+        victims
+    }
+
+    proptest! {
+        #[test]
+        fn one_look_at_the_cluster_finds_the_victims_that_trying_does(incoming in sorts(), there in vec((0..4_u8, sorts()), 0..14)) {
+            let mut cluster = Cluster::default();
+            for n in 0..4 {
+                let labels = json!({"host": n.to_string(), "zone": (n / 2).to_string()});
+                let node = json!({"metadata": {"name": n.to_string(), "labels": labels}, "status": {"allocatable": {"cpu": "4", "pods": "9"}}});
+                cluster.set_node(Arc::new(serde_json::from_value(node).unwrap()));
+            }
+            for (n, (node, sort)) in there.into_iter().enumerate() {
+                cluster.place(of_sort(&n.to_string(), sort), &node.to_string());
+            }
+            let pod = of_sort("incoming", incoming);
+            let mut filters = Filters::new(&pod, &cluster);
+            for info in cluster.nodes() {
+                let found = victims(&pod, &mut filters, info).unwrap_or_default();
+                prop_assert_eq!(found.iter().map(|victim| victim.name()).collect::<Vec<_>>(), by_trying(&pod, &cluster, info));
+            }
+        }
     }
 }

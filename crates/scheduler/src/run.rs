@@ -214,11 +214,8 @@ impl Scheduler {
         } else if let Some(node) = node_of(pod) {
             state.queue.remove(&key);
             let known = state.cluster.place_of(&key).is_some_and(|(at, known)| at == node && known.metadata.labels == pod.metadata.labels);
-            let same_spec = change.old().is_some_and(|old| old.spec == pod.spec && old.metadata == pod.metadata);
-            if !known || !same_spec {
-                let node = node.to_owned();
-                state.cluster.place(Arc::new(PodInfo::new(pod.clone())), &node);
-            }
+            // Every change counts: preemption goes by when a pod started and whether it is on its way out.
+            state.cluster.place(Arc::new(PodInfo::new(pod.clone())), node);
             if !known {
                 state.queue.wake(Event::PodPlaced, now);
             }

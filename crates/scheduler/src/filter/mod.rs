@@ -3,6 +3,8 @@
 mod affinity;
 mod spread;
 
+use k8s_openapi::api::core::v1::{Node, Taint};
+
 use crate::cluster::{Cluster, NodeInfo};
 use crate::fit_error::{Check, Rejection};
 use crate::pod_info::PodInfo;
@@ -29,6 +31,12 @@ impl<'a> Filters<'a> {
         Self { pod, skews: Skews::new(pod, cluster), neighbours: Neighbours::new(pod, cluster) }
     }
 
+    /// Goes on as if `other` had come to `node` (`by` is 1) or left it (-1), without another look at the cluster.
+    pub(crate) fn count(&mut self, other: &PodInfo, node: &'a Node, by: i64) {
+        self.skews.count(other, node, by);
+        self.neighbours.count(other, node, by);
+    }
+
     /// Whether the pod may go to a node; the first check that says no tells why.
     pub(crate) fn check(&self, info: &NodeInfo) -> Result<(), Rejection> {
         let Some(node) = &info.node else {
@@ -36,8 +44,7 @@ impl<'a> Filters<'a> {
         };
         let spec = self.pod.pod.spec.as_ref();
         if node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
-            let taint =
-                k8s_openapi::api::core::v1::Taint { key: UNSCHEDULABLE.to_owned(), effect: "NoSchedule".to_owned(), ..Default::default() };
+            let taint = Taint { key: UNSCHEDULABLE.to_owned(), effect: "NoSchedule".to_owned(), ..Default::default() };
             let tolerations = spec.and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
             if !tolerations.iter().any(|toleration| crate::terms::tolerates(toleration, &taint)) {
                 return Err(Rejection::new(Check::NodeUnschedulable, "node(s) were unschedulable", false));
