@@ -1,5 +1,5 @@
 //! Requests that have begun and are not yet whole. Each has a limit to its size, but one connection carries thousands: so they share some room,
-//! and none may take long.
+//! and none may take long. Streams on which clients go on sending have no deadline, and so a room apart: to fill it keeps no request out.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,34 +25,57 @@ pub(crate) fn is_endless(path: &str) -> bool {
     ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive", "/watch", "/lease/keepalive"].iter().any(|end| path.ends_with(end))
 }
 
+/// Bytes of memory that callers share.
+#[derive(Clone)]
+pub(crate) struct Room(Arc<Semaphore>);
+
+impl Room {
+    pub fn new(bytes: usize) -> Self {
+        Self(Arc::new(Semaphore::new(bytes)))
+    }
+
+    /// The share of one caller, which is nothing yet.
+    pub fn claim(&self) -> Claim {
+        Claim { room: self.clone(), covered: FREE_BYTES, taken: None }
+    }
+}
+
+/// A share of a room. It only grows until it is dropped, as the buffer does that it stands for.
+pub(crate) struct Claim {
+    room: Room,
+    covered: usize,
+    taken: Option<OwnedSemaphorePermit>,
+}
+
+impl Claim {
+    /// Makes it enough for so many bytes, or says "too many requests".
+    pub fn cover(&mut self, bytes: usize) -> Result<(), Status> {
+        if bytes > self.covered {
+            let more = u32::try_from(bytes - self.covered).ok().and_then(|more| self.room.0.clone().try_acquire_many_owned(more).ok());
+            let more = more.ok_or_else(|| status_of(&Error::TooManyRequests))?;
+            match &mut self.taken {
+                Some(taken) => taken.merge(more),
+                None => self.taken = Some(more),
+            }
+            self.covered = bytes;
+        }
+        Ok(())
+    }
+}
+
 /// A request's body. It ends with an error when it finds no room or is late. It does not wait for room: what it left unread would fill the
 /// connection's window, and those that have room could not end.
 pub(crate) struct Arriving<B = Incoming> {
     body: B,
-    /// A permit for each byte.
-    room: Arc<Semaphore>,
-    free: usize,
-    taken: Option<OwnedSemaphorePermit>,
+    claim: Claim,
+    bytes: usize,
     /// From when it is first waited for.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl<B> Arriving<B> {
-    pub fn new(body: B, room: Arc<Semaphore>) -> Self {
-        Self { body, room, free: FREE_BYTES, taken: None, deadline: None }
-    }
-
-    fn take(&mut self, bytes: usize) -> Option<()> {
-        let free = self.free.min(bytes);
-        self.free -= free;
-        if bytes > free {
-            let more = self.room.clone().try_acquire_many_owned(u32::try_from(bytes - free).ok()?).ok()?;
-            match &mut self.taken {
-                Some(taken) => taken.merge(more),
-                None => self.taken = Some(more),
-            }
-        }
-        Some(())
+    pub fn new(body: B, room: &Room) -> Self {
+        Self { body, claim: room.claim(), bytes: 0, deadline: None }
     }
 }
 
@@ -67,7 +90,9 @@ impl<B: Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static> + U
         };
         Poll::Ready(frame.map(|frame| {
             let frame = frame.map_err(|error| Status::from_error(Box::new(error)))?;
-            self.take(frame.data_ref().map_or(0, Bytes::len)).ok_or_else(|| status_of(&Error::TooManyRequests))?;
+            let Self { claim, bytes, .. } = &mut *self;
+            *bytes += frame.data_ref().map_or(0, Bytes::len);
+            claim.cover(*bytes)?;
             Ok(frame)
         }))
     }
@@ -91,10 +116,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_stops_halfway_holds_room_for_a_while_and_keeps_no_small_request_out() {
-        let room = Arc::new(Semaphore::new(100));
+        let room = Room::new(100);
         let stalled = |bytes: usize| {
             let first = futures::stream::iter([Ok::<_, Status>(vec![0; bytes])]);
-            Arriving::new(axum::body::Body::from_stream(first.chain(futures::stream::pending())), room.clone())
+            Arriving::new(axum::body::Body::from_stream(first.chain(futures::stream::pending())), &room)
         };
         let mut holder = stalled(FREE_BYTES + 100);
         holder.frame().await.unwrap().unwrap();
@@ -102,6 +127,6 @@ mod tests {
         assert_eq!(stalled(FREE_BYTES + 1).frame().await.unwrap().unwrap_err().message(), "etcdserver: too many requests");
         let begun = tokio::time::Instant::now();
         assert_eq!(holder.collect().await.unwrap_err().code(), Code::DeadlineExceeded);
-        assert_eq!((begun.elapsed(), room.available_permits()), (PATIENCE, 100));
+        assert_eq!((begun.elapsed(), room.0.available_permits()), (PATIENCE, 100));
     }
 }

@@ -8,17 +8,18 @@ use bytes::{Buf, Bytes};
 use hyper::body::{Body, Frame, SizeHint};
 use tonic::Status;
 
+use crate::arriving::Claim;
 use crate::unary::{PREFIX, check};
 
-/// A request's body. It ends with an error when a message in it says that it has more than `largest` bytes.
+/// A request's body. It ends with an error when a message in it says that it has more than `largest` bytes, or than its claim can cover.
 pub(crate) struct Bounded {
     body: axum::body::Body,
     messages: Messages,
 }
 
 impl Bounded {
-    pub fn new(body: axum::body::Body, largest: usize) -> Self {
-        Self { body, messages: Messages { largest, prefix: Vec::with_capacity(PREFIX), left: 0 } }
+    pub fn new(body: axum::body::Body, largest: usize, claim: Option<Claim>) -> Self {
+        Self { body, messages: Messages { largest, claim, prefix: Vec::with_capacity(PREFIX), left: 0 } }
     }
 }
 
@@ -49,6 +50,7 @@ impl Body for Bounded {
 /// Follows the messages in a body.
 struct Messages {
     largest: usize,
+    claim: Option<Claim>,
     /// What has come of the next message's prefix.
     prefix: Vec<u8>,
     /// Bytes of the present message that are still to come.
@@ -65,6 +67,7 @@ impl Messages {
             self.prefix.extend_from_slice(start);
             data = rest;
             if let Some(length) = check(&self.prefix, self.largest)? {
+                self.claim.as_mut().map_or(Ok(()), |claim| claim.cover(length))?;
                 self.left = length;
                 self.prefix.clear();
             }
@@ -84,7 +87,7 @@ mod tests {
         let large = [&small[..], &[0, 0, 0, 0, 5]].concat();
         for piece in 1..=large.len() {
             let pass = |bytes: &[u8]| {
-                let mut messages = Messages { largest: 4, prefix: Vec::new(), left: 0 };
+                let mut messages = Messages { largest: 4, claim: None, prefix: Vec::new(), left: 0 };
                 bytes.chunks(piece).try_for_each(|piece| messages.pass(piece))
             };
             assert!(pass(&small).is_ok(), "in pieces of {piece}");

@@ -43,6 +43,8 @@ pub struct EtcdApiConfig {
     pub max_request_bytes: usize,
     /// Bytes that all requests together may have while they come in; further large ones are "too many requests".
     pub max_arriving_bytes: usize,
+    /// The same for streams of watches and keep-alives, each of which counts with its largest message until it ends.
+    pub max_streaming_bytes: usize,
     /// Requests and streams under way at once on one connection.
     pub max_concurrent_streams: u32,
     /// How long a connection may be quiet before its client is asked whether it is there, if ever.
@@ -75,6 +77,7 @@ impl Default for EtcdApiConfig {
             max_learners: 1,
             max_request_bytes: 1_572_864,
             max_arriving_bytes: 512 << 20,
+            max_streaming_bytes: 128 << 20,
             max_concurrent_streams: 10_000,
             ping_interval: Some(Duration::from_secs(30)),
             ping_timeout: Duration::from_secs(20),

@@ -36,7 +36,7 @@ use tricorn_proto::v3electionpb::election_server::ElectionServer;
 use tricorn_proto::v3lockpb::lock_server::LockServer;
 use tricorn_store::{Store, outbox};
 
-use crate::arriving::{Arriving, is_endless};
+use crate::arriving::{Arriving, Room, is_endless};
 use crate::authority::Mended;
 use crate::bounded::Bounded;
 use crate::config::EtcdApiConfig;
@@ -103,16 +103,21 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
     // tonic answers what it does not know by itself; ours tells gRPC and HTTP apart.
     let services = grpc_routes(&shared).add_service(health).into_axum_router().reset_fallback();
     let largest = largest_message(&config);
-    let bound = MapRequestLayer::new(move |request: Request<Body>| request.map(|body| Body::new(Bounded::new(body, largest))));
+    let of_streams = Room::new(config.max_streaming_bytes);
+    let room = of_streams.clone();
+    let bound = MapRequestLayer::new(move |request: Request<Body>| {
+        let claim = is_endless(request.uri().path()).then(|| room.claim());
+        request.map(|body| Body::new(Bounded::new(body, largest, claim)))
+    });
     let services = counting(services.layer(bound), metrics.clone());
-    let gateway = if config.gateway { gateway::routes(&services, largest) } else { Ok(Router::new()) };
+    let gateway = if config.gateway { gateway::routes(&services, largest, &of_streams) } else { Ok(Router::new()) };
     let http = gateway.map_err(ServeError::Gateway)?.merge(endpoints.clone());
     let clients = if config.http_listen.is_empty() { services.merge(http.clone()) } else { services.fallback(unknown) };
 
     let tls = config.tls.as_ref().map(|tls| acceptor(tls));
     // Who reaches the port for metrics, which anybody may, takes no client's place.
     let [of_clients, of_metrics] = [(); 2].map(|()| Arc::new(Semaphore::new(config.max_connections)));
-    let room = Arc::new(Semaphore::new(config.max_arriving_bytes));
+    let room = Room::new(config.max_arriving_bytes);
     let (mut addresses, mut metrics_addresses) = (Vec::new(), Vec::new());
     for (service, app, all) in [
         (Service::Clients, clients, &config.listen),
@@ -254,7 +259,7 @@ struct Door {
     metrics: Arc<Metrics>,
     connections: Arc<Semaphore>,
     /// For requests while they come in.
-    room: Arc<Semaphore>,
+    room: Room,
     shutdown: CancellationToken,
 }
 
@@ -345,7 +350,7 @@ impl Door {
         if let Some(refusal) = self.pages.refuse(&request) {
             return refusal.map(Either::Long);
         }
-        let arriving = |body| Arriving::new(body, self.room.clone());
+        let arriving = |body| Arriving::new(body, &self.room);
         if let (Some(shared), Some(call)) = (&self.short, Call::of(&request)) {
             let method = self.metrics.started(request.uri().path());
             let begun = Instant::now();

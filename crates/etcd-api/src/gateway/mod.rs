@@ -33,6 +33,7 @@ use json::Splitter;
 use raw::Raw;
 use refusal::{chunk, refused};
 
+use crate::arriving::{Claim, Room};
 use crate::kv::has_pages;
 
 /// Where the paths begin. The older name is a fact of etcd's API as well.
@@ -50,10 +51,11 @@ struct Call {
     path: PathAndQuery,
     /// Bytes of JSON that a message may take.
     largest: usize,
+    of_streams: Room,
 }
 
 /// The gateway to `services`. Fails, with the reason, when a call of the table is none of theirs.
-pub(crate) fn routes(services: &Router, max_message_bytes: usize) -> Result<Router, String> {
+pub(crate) fn routes(services: &Router, max_message_bytes: usize, of_streams: &Room) -> Result<Router, String> {
     let pool = DescriptorPool::decode(ETCD_DESCRIPTORS).map_err(|error| error.to_string())?;
     let mut router = Router::new();
     for (path, service, method) in table::PATHS {
@@ -64,6 +66,7 @@ pub(crate) fn routes(services: &Router, max_message_bytes: usize) -> Result<Rout
             method: found.ok_or_else(|| format!("{service} has no {method}"))?,
             path: called,
             largest: max_message_bytes * JSON_FACTOR,
+            of_streams: of_streams.clone(),
         });
         let handler = post(move |request| call.clone().answer(request)).fallback(not_allowed);
         for base in BASES {
@@ -131,7 +134,8 @@ impl Call {
     /// The messages in a body, one JSON object after the other. The first is read before the call is made, so that a bad one is refused
     /// like any other request.
     async fn messages(self: Arc<Self>, body: Body) -> Result<BoxStream<'static, Bytes>, Status> {
-        let mut requests = Requests { call: self, body: body.into_data_stream(), splitter: Splitter::default() };
+        let mut requests =
+            Requests { claim: self.of_streams.claim(), call: self, body: body.into_data_stream(), splitter: Splitter::default() };
         let first = requests.next().await?;
         // As in etcd, a bad request later on ends what is asked, not what is answered.
         let rest = unfold(requests, async |mut requests| requests.next().await.ok().flatten().map(|message| (message, requests)));
@@ -169,6 +173,7 @@ struct Requests {
     call: Arc<Call>,
     body: BodyDataStream,
     splitter: Splitter,
+    claim: Claim,
 }
 
 impl Requests {
@@ -184,7 +189,10 @@ impl Requests {
                 return json::to_message(&self.call.method.input(), &object).map(Some);
             }
             match self.body.next().await {
-                Some(Ok(piece)) => self.splitter.push(&piece),
+                Some(Ok(piece)) => {
+                    self.claim.cover(self.splitter.len() + piece.len())?;
+                    self.splitter.push(&piece);
+                }
                 None if self.splitter.is_empty() => return Ok(None),
                 Some(Err(_)) | None => return Err(Status::invalid_argument("unexpected EOF")),
             }

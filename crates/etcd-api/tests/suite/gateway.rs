@@ -301,6 +301,15 @@ async fn a_request_that_finds_no_room_is_told_so() {
 }
 
 #[tokio::test]
+async fn a_stream_that_finds_no_room_is_told_so_before_its_message_has_ended() {
+    let ours = Ours::start(|config| config.max_streaming_bytes = 0).await;
+    let unended = format!(r#"{{"create_request":{{"key":"{}"#, "A".repeat(20_000));
+    let (_, text) = post(&ours.address.to_string(), "/v3/watch", &unended).await.whole().await;
+    assert!(text.contains("etcdserver: too many requests"), "{text}");
+    ours.stop().await;
+}
+
+#[tokio::test]
 async fn a_snapshot_comes_as_it_does_over_grpc() {
     let ours = Ours::start(|_| {}).await;
     ours.clients().await;

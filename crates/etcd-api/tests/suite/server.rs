@@ -360,6 +360,28 @@ async fn requests_share_room_while_they_come_in_and_streams_take_none() {
 }
 
 #[tokio::test]
+async fn streams_share_room_for_their_largest_messages_until_they_end() {
+    let ours = Ours::start(|config| config.max_streaming_bytes = 100_000).await;
+    let clients = ours.clients().await;
+    let watching = async |bytes: usize| {
+        let request = WatchCreateRequest { key: vec![7; bytes].into(), ..WatchCreateRequest::default() };
+        let asks = futures::stream::iter(vec![WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }; 3]);
+        let mut stream = clients.watch.clone().watch(asks.chain(futures::stream::pending())).await?.into_inner();
+        for _ in 0..3 {
+            assert!(within(stream.message()).await?.unwrap().created);
+        }
+        Ok::<_, tonic::Status>(stream)
+    };
+    let holder = watching(100_000).await.unwrap();
+    assert_eq!(watching(100_000).await.unwrap_err().message(), "etcdserver: too many requests");
+    watching(10_000).await.unwrap();
+    clients.kv.clone().put(PutRequest { key: "k".into(), value: vec![7; 200_000].into(), ..PutRequest::default() }).await.unwrap();
+    drop(holder);
+    within(async { while watching(100_000).await.is_err() {} }).await;
+    ours.stop().await;
+}
+
+#[tokio::test]
 async fn a_stop_ends_streams_and_refuses_nothing_silently() {
     let ours = Ours::start(|_| {}).await;
     let mut clients = ours.clients().await;
