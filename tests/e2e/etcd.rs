@@ -87,6 +87,7 @@ async fn restored(group: &Members) {
     let path = |name: &str| group.scratch(name).display().to_string();
     let (snapshot, data) = (path("snapshot-0"), path("restored"));
     let restore = ["snapshot", "restore", &snapshot, "--name", "solo", "--data-dir", &data];
+    run(binary(), &[&restore[..], &["--bump-revision", "1000"]].concat(), &[]).await.fails(1, &["needs --mark-compacted"]);
     let said = run(binary(), &restore, &[]).await.ok();
     assert!(said.contains("restored revision"), "{said}");
     run(binary(), &restore, &[]).await.fails(1, &["is not empty"]);
