@@ -25,8 +25,8 @@ async fn our_api_answers_as_kube_apiserver_does() {
     let ours = LoneServer::start().await;
     let store = EtcdCluster::start(&binary(), &["etcd"], &ours.scratch("store"), 1).await.unwrap();
     let gates = GATES.split(' ').map(|gate| format!("{gate}=true")).collect::<Vec<_>>().join(",");
-    let theirs =
-        KubeApiserver::start(&program, &store.target().endpoints, &["--feature-gates", &gates], &ours.scratch("upstream")).await.unwrap();
+    let flags = ["--feature-gates", &gates, "--enable-admission-plugins=NodeRestriction"];
+    let theirs = KubeApiserver::start(&program, &store.target().endpoints, &flags, &ours.scratch("upstream")).await.unwrap();
     let questions = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/upstream");
     eprintln!("{}", run_within(ALL_QUESTIONS, python, &[questions, ours.kubeconfig(), theirs.kubeconfig()], &[]).await.ok());
 }

@@ -13,7 +13,7 @@ pub mod plugins;
 mod request;
 
 pub use chain::{Chain, External, Warnings};
-pub use objects::{List, Objects};
+pub use objects::{List, Objects, See};
 pub use plugin::Plugin;
 pub use plugins::Charges;
 pub use request::{Operation, Request};

@@ -16,6 +16,9 @@ pub struct List {
     pub revision: i64,
 }
 
+/// Is shown one object after the other.
+pub type See<'a> = &'a mut (dyn FnMut(&Value) + Send);
+
 /// Other objects, given by the API server.
 #[async_trait]
 pub trait Objects: Send + Sync {
@@ -29,6 +32,14 @@ pub trait Objects: Send + Sync {
 
     /// All objects of a namespace (empty: of the cluster) from the cache.
     async fn list(&self, group: &str, resource: &str, namespace: &str) -> Result<List, Status>;
+
+    /// Shows `see` the first `most` of those, in the order of their names, and says how many there are in all. For what is many and seldom wanted:
+    /// nothing of them need stay at hand.
+    async fn glance(&self, group: &str, resource: &str, namespace: &str, most: usize, see: See<'_>) -> Result<usize, Status> {
+        let all = self.list(group, resource, namespace).await?.items;
+        all.iter().take(most).for_each(|object| see(object));
+        Ok(all.len())
+    }
 
     /// Asks the server's authorizer.
     fn authorize(&self, request: &Attributes<'_>) -> Decision;

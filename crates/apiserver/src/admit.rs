@@ -7,10 +7,10 @@ use crate::stamp;
 use async_trait::async_trait;
 use serde_json::Value;
 use std::sync::Arc;
-use tricorn_admission::{List, Objects, Request};
+use tricorn_admission::{List, Objects, Request, See};
 use tricorn_authz::{Attributes, Decision};
 use tricorn_meta::{FieldError, Status};
-use tricorn_registry::{Beside, ListQuery, Paged, Version};
+use tricorn_registry::{Beside, ListQuery, Object, Paged, Version};
 use tricorn_schema::kinds::{ADMIN_ACCESS, admin_access};
 
 /// The cluster as admission plugins see it.
@@ -77,17 +77,34 @@ impl Objects for AdmissionObjects<'_> {
     }
 
     async fn list(&self, group: &str, resource: &str, namespace: &str) -> Result<List, Status> {
-        let Some(endpoint) = self.0.any_version(group, resource) else { return Ok(List::default()) };
-        let query =
-            ListQuery { namespace: (!namespace.is_empty()).then(|| namespace.to_owned()), version: Version::Any, ..ListQuery::default() };
-        match self.0.registry.list(&endpoint.stored, &query).await? {
-            Paged::Page(page) => Ok(List { items: page.objects.iter().map(|object| object.shared()).collect(), revision: page.revision }),
-            Paged::Expired { message, .. } => Err(Status::expired(message)),
+        let (objects, revision) = self.0.cached(group, resource, namespace).await?;
+        Ok(List { items: objects.iter().map(|object| object.shared()).collect(), revision })
+    }
+
+    async fn glance(&self, group: &str, resource: &str, namespace: &str, most: usize, see: See<'_>) -> Result<usize, Status> {
+        let (objects, _) = self.0.cached(group, resource, namespace).await?;
+        for object in objects.iter().take(most) {
+            see(&object.glance());
+            tokio::task::consume_budget().await;
         }
+        Ok(objects.len())
     }
 
     fn authorize(&self, request: &Attributes<'_>) -> Decision {
         self.0.authorizer.read().authorize(request)
+    }
+}
+
+impl Server {
+    /// The objects of a namespace as the cache has them, and its revision.
+    async fn cached(&self, group: &str, resource: &str, namespace: &str) -> Result<(Vec<Arc<Object>>, i64), Status> {
+        let Some(endpoint) = self.any_version(group, resource) else { return Ok((Vec::new(), 0)) };
+        let query =
+            ListQuery { namespace: (!namespace.is_empty()).then(|| namespace.to_owned()), version: Version::Any, ..ListQuery::default() };
+        match self.registry.list(&endpoint.stored, &query).await? {
+            Paged::Page(page) => Ok((page.objects, page.revision)),
+            Paged::Expired { message, .. } => Err(Status::expired(message)),
+        }
     }
 }
 

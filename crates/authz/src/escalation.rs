@@ -59,7 +59,8 @@ impl Rbac {
         if self.authorize(&bind).allowed() {
             return Ok(());
         }
-        let rules = self.rules_of_role(&role, namespace).ok_or_else(|| Status::not_found(GROUP, role.resource(), &role.name))?;
+        // As upstream has it: the role's name with the binding's resource.
+        let rules = self.rules_of_role(&role, namespace).ok_or_else(|| Status::not_found(GROUP, resource, &role.name))?;
         self.confirm(user, namespace, rules).map_err(|why| Status::forbidden(GROUP, resource, name, why))
     }
 

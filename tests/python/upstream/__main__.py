@@ -10,6 +10,7 @@ import pathlib
 import re
 import sys
 
+import admission
 import chance
 import courses
 import definitions
@@ -24,7 +25,7 @@ lines = (pathlib.Path(__file__).parent / "known.txt").read_text(encoding="utf-8"
 known = [re.compile(line) for line in lines if line and not line.startswith("#")]
 servers = [Server(path) for path in sys.argv[1:3]]
 counts, met = collections.Counter(), set()
-for area in (discovery, verbs, definitions, stories, courses, fields, chance):
+for area in (discovery, verbs, definitions, stories, courses, admission, fields, chance):
     for name, ask in area.questions(servers):
         verdict = "alike"
         for difference in differences(*map(ask, servers)):

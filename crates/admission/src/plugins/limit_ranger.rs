@@ -1,5 +1,7 @@
 //! LimitRanger: containers get a namespace's default requests and limits, and stay within its bounds.
 
+use std::collections::HashSet;
+
 use async_trait::async_trait;
 use serde_json::{Map, Value};
 use tricorn_meta::Status;
@@ -78,6 +80,8 @@ impl Plugin for LimitRanger {
                     _ => {}
                 }
             }
+            let mut told = HashSet::new();
+            errors.retain(|error| told.insert(error.clone()));
             match errors.as_slice() {
                 [] => {}
                 [only] => return Err(request.forbidden(only)),

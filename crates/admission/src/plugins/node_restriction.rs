@@ -223,7 +223,11 @@ fn own_node(request: &Request<'_>, node: &str) -> Result<(), Status> {
     }
     let forbidden = changed_labels(old, new).into_iter().filter(|l| is_reserved(l)).collect::<Vec<_>>();
     if !forbidden.is_empty() {
-        return Err(request.forbidden(format!("is not allowed to modify labels: {}", forbidden.join(", "))));
+        let labels = forbidden.join(", ");
+        return Err(request.forbidden(match request.operation {
+            Operation::Create => format!("node {node:?} is not allowed to set the following labels: {labels}"),
+            _ => format!("is not allowed to modify labels: {labels}"),
+        }));
     }
     if request.operation == Operation::Update {
         let list = |o: &Value, pointer: &str| o.pointer(pointer).filter(|l| l.as_array().is_some_and(|l| !l.is_empty())).cloned();

@@ -70,7 +70,7 @@ impl Plugin for ServiceAccount {
 
     async fn mutate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
         if is_mirror(request.new_object()) {
-            return Ok(());
+            return validate_mirror(request);
         }
         let name = match text(request.new_object(), "/spec/serviceAccountName") {
             "" => DEFAULT.to_owned(),

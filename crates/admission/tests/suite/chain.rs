@@ -349,7 +349,7 @@ fn nodes_keep_to_themselves() {
     labelled["metadata"]["labels"]["node-role.kubernetes.io/control-plane"] = json!("");
     assert!(
         refused(&world, Ask::create("", "nodes", labelled).by(node("n1")))
-            .contains("is not allowed to modify labels: node-role.kubernetes.io/control-plane")
+            .contains("is not allowed to set the following labels: node-role.kubernetes.io/control-plane")
     );
     let mut untainted = made.clone();
     untainted["spec"]["taints"] = json!([]);

@@ -34,7 +34,9 @@ pub(crate) enum Caller {
 }
 
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
-/// A warning is cut to this many bytes.
+/// Warnings are whole as long as they have no more bytes than this together.
+const WHOLE_WARNINGS_BYTES: usize = 4096;
+/// Else each is cut to this many.
 const MAX_WARNING_BYTES: usize = 512;
 /// Requests below this path are answered by the routes that the server was given.
 pub(crate) const OWN_ROUTES: &str = "/tricorn/";
@@ -148,8 +150,10 @@ async fn identified(
             respond::refusal(Some(&context), &refusal)
         }
     };
-    for text in context.take_warnings() {
-        if let Some(value) = warning(&text) {
+    let warnings = context.take_warnings();
+    let are_short = warnings.iter().map(String::len).sum::<usize>() <= WHOLE_WARNINGS_BYTES;
+    for text in warnings {
+        if let Some(value) = warning(&text, if are_short { usize::MAX } else { MAX_WARNING_BYTES }) {
             response.headers_mut().append(WARNING, value);
         }
     }
@@ -218,11 +222,11 @@ fn attributes(context: &Context) -> Attributes<'_> {
     }
 }
 
-/// `299 - "text"`, with what a header cannot carry taken out.
-fn warning(text: &str) -> Option<HeaderValue> {
+/// `299 - "text"`, with what a header cannot carry taken out, and cut to `most` bytes.
+fn warning(text: &str, most: usize) -> Option<HeaderValue> {
     let mut clean = String::with_capacity(text.len() + 8);
     for letter in text.chars().filter(|letter| !letter.is_control()) {
-        if clean.len() >= MAX_WARNING_BYTES {
+        if clean.len() >= most {
             break;
         }
         if matches!(letter, '"' | '\\') {
@@ -372,6 +376,6 @@ mod tests {
 
     #[test]
     fn warnings_are_quoted() {
-        assert_eq!(warning("unknown field \"spec.a\"\n").unwrap(), r#"299 - "unknown field \"spec.a\"""#);
+        assert_eq!(warning("unknown field \"spec.a\"\n", MAX_WARNING_BYTES).unwrap(), r#"299 - "unknown field \"spec.a\"""#);
     }
 }

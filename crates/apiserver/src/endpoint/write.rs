@@ -61,6 +61,10 @@ impl Endpoint {
             _ if !self.is_builtin() => {}
             Some(old) => tricorn_schema::kinds::count_generation(self.stored_group(), &self.kind, value, old, subresource.is_empty()),
             None if self.is("", "pods") => {
+                // What a pod asks for as a whole follows from what its containers do.
+                if value.pointer("/spec/resources").is_some() {
+                    self.default(value);
+                }
                 value["status"]["qosClass"] = tricorn_schema::kinds::qos_class(value).into();
             }
             None => {}

@@ -152,7 +152,7 @@ impl NodeAuthorizer {
             ("", "list" | "watch") => no("can only list/watch pods with spec.nodeName field selector"),
             ("", "create") => yes(),
             ("", "delete") | ("status", "update" | "patch") | ("eviction", "create") => yes(),
-            _ => no("can only access its own pods"),
+            _ => Decision::no_opinion(),
         }
     }
 }
@@ -195,6 +195,7 @@ fn own_node(node: &str, request: &Attributes<'_>) -> Decision {
         // Admission sees the name in the object; a create has none in its path.
         "create" | "update" | "patch" => yes(),
         "get" | "list" | "watch" if own || (request.name.is_empty() && selects(request, "metadata.name", node)) => yes(),
+        "get" | "list" | "watch" if request.name.is_empty() => no(format!("node '{node}' cannot read all nodes, only its own Node object")),
         "get" | "list" | "watch" => no(format!("node '{node}' cannot read '{}', only its own Node object", request.name)),
         _ => by_rules(request),
     }

@@ -1,8 +1,10 @@
 //! The baseline level: known ways out of a container are closed.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
-use super::check::{Pod, Violation, containers, name, quoted, security, several};
+use super::check::{Pod, Rule, Violation, containers, name, plural, quoted, security, several, violation};
 
 const CAPABILITIES: &[&str] = &[
     "AUDIT_WRITE",
@@ -20,43 +22,60 @@ const CAPABILITIES: &[&str] = &[
     "SYS_CHROOT",
 ];
 
-const SYSCTLS: &[&str] = &[
-    "kernel.shm_rmid_forced",
-    "net.ipv4.ip_local_port_range",
-    "net.ipv4.ip_local_reserved_ports",
-    "net.ipv4.ip_unprivileged_port_start",
-    "net.ipv4.ping_group_range",
-    "net.ipv4.tcp_fin_timeout",
-    "net.ipv4.tcp_keepalive_intvl",
-    "net.ipv4.tcp_keepalive_probes",
-    "net.ipv4.tcp_keepalive_time",
-    "net.ipv4.tcp_rmem",
-    "net.ipv4.tcp_syncookies",
-    "net.ipv4.tcp_wmem",
+/// With the release from which each is allowed.
+const SYSCTLS: &[(&str, u32)] = &[
+    ("kernel.shm_rmid_forced", 0),
+    ("net.ipv4.ip_local_port_range", 0),
+    ("net.ipv4.ip_local_reserved_ports", 27),
+    ("net.ipv4.ip_unprivileged_port_start", 0),
+    ("net.ipv4.ping_group_range", 0),
+    ("net.ipv4.tcp_fin_timeout", 29),
+    ("net.ipv4.tcp_keepalive_intvl", 29),
+    ("net.ipv4.tcp_keepalive_probes", 29),
+    ("net.ipv4.tcp_keepalive_time", 29),
+    ("net.ipv4.tcp_rmem", 32),
+    ("net.ipv4.tcp_syncookies", 0),
+    ("net.ipv4.tcp_wmem", 32),
 ];
 
-const SELINUX_TYPES: &[&str] = &["", "container_engine_t", "container_init_t", "container_kvm_t", "container_t"];
+/// The same.
+const SELINUX_TYPES: &[(&str, u32)] =
+    &[("", 0), ("container_engine_t", 31), ("container_init_t", 0), ("container_kvm_t", 0), ("container_t", 0)];
 
-pub(super) fn check(pod: &Pod<'_>) -> Vec<Violation> {
-    let rules = [
-        app_armor,
-        capabilities,
-        host_namespaces,
-        host_paths,
-        host_ports,
-        host_probes,
-        privileged,
-        proc_mount,
-        selinux,
-        seccomp,
-        sysctls,
-        windows_host,
+/// In the order in which they are told. A rule of which the restricted level has a stricter form would only repeat that.
+pub(super) fn check(pod: &Pod<'_>) -> impl Iterator<Item = Violation> {
+    let policy = pod.policy;
+    let rules: [(Rule, bool); 13] = [
+        (app_armor, true),
+        (capabilities, !policy.restricts_since(22)),
+        (host_namespaces, true),
+        (host_paths, !policy.restricts_since(0)),
+        (host_ports, true),
+        (host_probes, policy.since(34)),
+        (privileged, true),
+        (proc_mount, true),
+        (selinux, true),
+        (seccomp_annotations, !policy.since(19)),
+        (seccomp, policy.since(19) && !policy.restricts_since(19)),
+        (sysctls, true),
+        (windows_host, true),
     ];
-    rules.iter().filter_map(|rule| rule(pod)).collect()
+    rules.into_iter().filter(|(_, holds)| *holds).filter_map(move |(rule, _)| rule(pod))
 }
 
-fn violation(rule: &'static str, reason: impl Into<String>, detail: impl Into<String>) -> Option<Violation> {
-    Some(Violation { rule, reason: reason.into(), detail: detail.into() })
+fn is_among(allowed: &[(&str, u32)], pod: &Pod<'_>, name: &str) -> bool {
+    allowed.iter().any(|(known, release)| *known == name && pod.policy.since(*release))
+}
+
+fn is_unconfined(profile: &Value) -> bool {
+    profile["type"] == "Unconfined"
+}
+
+/// `key="value"` of the annotations that are `about` a profile and name neither a `usual` nor a local one, in order.
+fn bad_annotations(pod: &Pod<'_>, about: impl Fn(&str) -> bool, usual: &[&str]) -> Vec<String> {
+    let fine = |profile: &str| usual.contains(&profile) || profile.starts_with("localhost/");
+    let bad = pod.annotations.into_iter().flatten().filter(|(key, value)| about(key) && !value.as_str().is_some_and(fine));
+    bad.map(|(key, value)| format!("{key}={value}")).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 fn is_true(value: Option<&Value>) -> bool {
@@ -64,30 +83,15 @@ fn is_true(value: Option<&Value>) -> bool {
 }
 
 fn app_armor(pod: &Pod<'_>) -> Option<Violation> {
-    const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
-    let fine = |profile: &str| profile.is_empty() || profile == "runtime/default" || profile.starts_with("localhost/");
-    let annotations = pod.annotations.into_iter().flatten();
-    let mut bad: Vec<String> = annotations
-        .filter(|(key, value)| key.starts_with(PREFIX) && !value.as_str().is_some_and(fine))
-        .map(|(key, value)| format!("{key}={value}"))
-        .collect();
-    let kind_is_bad = |profile: Option<&Value>| profile.and_then(|p| p.get("type")).and_then(Value::as_str) == Some("Unconfined");
-    let unconfined = pod.bad_containers(|c| kind_is_bad(security(c, "/appArmorProfile")));
-    if kind_is_bad(pod.security("appArmorProfile")) {
-        bad.push("pod must not set AppArmor profile type to \"Unconfined\"".into());
+    let notes = bad_annotations(pod, |key| key.starts_with("container.apparmor.security.beta.kubernetes.io/"), &["", "runtime/default"]);
+    let (mut who, profiles) = pod.setters("appArmorProfile", is_unconfined);
+    who.extend((!notes.is_empty()).then(|| plural("annotation", notes.len())));
+    let what: Vec<&str> = profiles.first().map(|_| "Unconfined").into_iter().chain(notes.iter().map(String::as_str)).collect();
+    if who.is_empty() {
+        return None;
     }
-    if !unconfined.is_empty() {
-        bad.push(format!("{} must not set AppArmor profile type to \"Unconfined\"", containers(&unconfined)));
-    }
-    if bad.is_empty() {
-        None
-    } else {
-        violation(
-            "appArmorProfile",
-            if bad.len() == 1 { "forbidden AppArmor profile" } else { "forbidden AppArmor profiles" },
-            bad.join(", "),
-        )
-    }
+    let detail = format!("{} must not set AppArmor profile type to {}", who.join(" and "), quoted(&what));
+    violation(plural("forbidden AppArmor profile", what.len()), detail)
 }
 
 fn capabilities(pod: &Pod<'_>) -> Option<Violation> {
@@ -103,18 +107,18 @@ fn capabilities(pod: &Pod<'_>) -> Option<Violation> {
         return None;
     }
     let detail = format!("{} must not include {} in securityContext.capabilities.add", containers(&bad), quoted(&what));
-    violation("capabilities_baseline", "non-default capabilities", detail)
+    violation("non-default capabilities", detail)
 }
 
 fn host_namespaces(pod: &Pod<'_>) -> Option<Violation> {
     let set: Vec<String> =
         ["hostNetwork", "hostPID", "hostIPC"].iter().filter(|f| is_true(pod.spec.get(**f))).map(|f| format!("{f}=true")).collect();
-    if set.is_empty() { None } else { violation("hostNamespaces", "host namespaces", set.join(", ")) }
+    if set.is_empty() { None } else { violation("host namespaces", set.join(", ")) }
 }
 
 fn host_paths(pod: &Pod<'_>) -> Option<Violation> {
     let bad: Vec<&str> = pod.volumes().filter(|v| v.get("hostPath").is_some_and(|p| !p.is_null())).map(name).collect();
-    if bad.is_empty() { None } else { violation("hostPathVolumes", "hostPath volumes", several("volume", &bad)) }
+    if bad.is_empty() { None } else { violation("hostPath volumes", several("volume", &bad)) }
 }
 
 fn host_ports(pod: &Pod<'_>) -> Option<Violation> {
@@ -131,7 +135,6 @@ fn host_ports(pod: &Pod<'_>) -> Option<Violation> {
     used.dedup();
     let plural = if used.len() == 1 { "" } else { "s" };
     violation(
-        "hostPorts",
         "hostPort",
         format!("{} {} hostPort{plural} {}", containers(&bad), if bad.len() == 1 { "uses" } else { "use" }, used.join(", ")),
     )
@@ -148,9 +151,8 @@ fn host_probes(pod: &Pod<'_>) -> Option<Violation> {
     if bad.is_empty() {
         return None;
     }
-    let used: Vec<&str> = pod.containers().flat_map(hosts).collect::<std::collections::BTreeSet<_>>().into_iter().collect();
+    let used: Vec<&str> = pod.containers().flat_map(hosts).collect::<BTreeSet<_>>().into_iter().collect();
     violation(
-        "hostProbesAndHostLifecycle",
         "probe or lifecycle host",
         format!("{} {} {}", containers(&bad), if bad.len() == 1 { "uses" } else { "use" }, several("probe or lifecycle host", &used)),
     )
@@ -161,7 +163,7 @@ fn privileged(pod: &Pod<'_>) -> Option<Violation> {
     if bad.is_empty() {
         return None;
     }
-    violation("privileged", "privileged", format!("{} must not set securityContext.privileged=true", containers(&bad)))
+    violation("privileged", format!("{} must not set securityContext.privileged=true", containers(&bad)))
 }
 
 fn proc_mount(pod: &Pod<'_>) -> Option<Violation> {
@@ -174,79 +176,57 @@ fn proc_mount(pod: &Pod<'_>) -> Option<Violation> {
     values.sort();
     values.dedup();
     let values: Vec<&str> = values.iter().map(String::as_str).collect();
-    violation("procMount", "procMount", format!("{} must not set securityContext.procMount to {}", containers(&bad), quoted(&values)))
+    violation("procMount", format!("{} must not set securityContext.procMount to {}", containers(&bad), quoted(&values)))
 }
 
 fn selinux(pod: &Pod<'_>) -> Option<Violation> {
-    let bad_options = |options: Option<&Value>| {
-        let text = |field: &str| options.and_then(|o| o.get(field)).and_then(Value::as_str).unwrap_or_default();
-        !SELINUX_TYPES.contains(&text("type")) || !text("user").is_empty() || !text("role").is_empty()
-    };
-    let pod_is_bad = bad_options(pod.security("seLinuxOptions"));
-    let bad = pod.bad_containers(|c| bad_options(security(c, "/seLinuxOptions")));
-    let mut who = Vec::new();
-    if pod_is_bad {
-        who.push("pod".to_owned());
+    fn text<'a>(options: &'a Value, field: &str) -> &'a str {
+        options[field].as_str().unwrap_or_default()
     }
-    if !bad.is_empty() {
-        who.push(containers(&bad));
-    }
+    let is_unknown = |kind: &&str| !is_among(SELINUX_TYPES, pod, kind);
+    let sets = |options: &Value, field: &str| !text(options, field).is_empty();
+    let (who, bad) = pod.setters("seLinuxOptions", |it| is_unknown(&text(it, "type")) || sets(it, "user") || sets(it, "role"));
     if who.is_empty() {
         return None;
     }
-    violation(
-        "seLinuxOptions",
-        "seLinuxOptions",
-        format!("{} set forbidden securityContext.seLinuxOptions: only known types, no user and no role may be set", who.join(" and ")),
-    )
+    let kinds: Vec<&str> =
+        bad.iter().map(|options| text(options, "type")).filter(is_unknown).collect::<BTreeSet<_>>().into_iter().collect();
+    let set = ["user", "role"].into_iter().filter(|field| bad.iter().any(|options| sets(options, field)));
+    let what = (!kinds.is_empty()).then(|| several("type", &kinds)).into_iter().chain(set.map(|field| format!("{field} may not be set")));
+    let what = what.collect::<Vec<_>>().join("; ");
+    violation("seLinuxOptions", format!("{} set forbidden securityContext.seLinuxOptions: {what}", who.join(" and ")))
 }
 
-fn seccomp(pod: &Pod<'_>) -> Option<Violation> {
-    let unconfined = |profile: Option<&Value>| profile.and_then(|p| p.get("type")).and_then(Value::as_str) == Some("Unconfined");
-    let mut who = Vec::new();
-    if unconfined(pod.security("seccompProfile")) {
-        who.push("pod".to_owned());
+fn seccomp_annotations(pod: &Pod<'_>) -> Option<Violation> {
+    let names: BTreeSet<&str> = pod.containers().map(name).collect();
+    let of_container = |key: &str| key.strip_prefix("container.seccomp.security.alpha.kubernetes.io/").is_some_and(|it| names.contains(it));
+    let about = |key: &str| key == "seccomp.security.alpha.kubernetes.io/pod" || of_container(key);
+    let bad = bad_annotations(pod, about, &["runtime/default", "docker/default"]);
+    if bad.is_empty() {
+        None
+    } else {
+        violation("seccompProfile", format!("{} {}", plural("forbidden annotation", bad.len()), bad.join(", ")))
     }
-    let bad = pod.bad_containers(|c| unconfined(security(c, "/seccompProfile")));
-    if !bad.is_empty() {
-        who.push(containers(&bad));
-    }
+}
+
+pub(super) fn seccomp(pod: &Pod<'_>) -> Option<Violation> {
+    let (who, _) = pod.setters("seccompProfile", is_unconfined);
     if who.is_empty() {
         return None;
     }
-    violation(
-        "seccompProfile_baseline",
-        "seccompProfile",
-        format!("{} must not set securityContext.seccompProfile.type to \"Unconfined\"", who.join(" and ")),
-    )
+    violation("seccompProfile", format!("{} must not set securityContext.seccompProfile.type to \"Unconfined\"", who.join(" and ")))
 }
 
 fn sysctls(pod: &Pod<'_>) -> Option<Violation> {
     let set = pod.security("sysctls").and_then(Value::as_array).into_iter().flatten();
-    let bad: Vec<&str> = set.map(name).filter(|s| !SYSCTLS.contains(s)).collect();
-    if bad.is_empty() {
-        None
-    } else {
-        violation("sysctls", if bad.len() == 1 { "forbidden sysctl" } else { "forbidden sysctls" }, bad.join(", "))
-    }
+    let bad: Vec<&str> = set.map(name).filter(|name| !is_among(SYSCTLS, pod, name)).collect();
+    if bad.is_empty() { None } else { violation("forbidden sysctls", bad.join(", ")) }
 }
 
 fn windows_host(pod: &Pod<'_>) -> Option<Violation> {
-    let pod_is_bad = is_true(pod.security("windowsOptions").and_then(|o| o.get("hostProcess")));
-    let bad = pod.bad_containers(|c| is_true(security(c, "/windowsOptions/hostProcess")));
-    let mut who = Vec::new();
-    if pod_is_bad {
-        who.push("pod".to_owned());
-    }
-    if !bad.is_empty() {
-        who.push(containers(&bad));
-    }
+    let (who, _) = pod.setters("windowsOptions", |options| is_true(options.get("hostProcess")));
     if who.is_empty() {
         return None;
     }
-    violation(
-        "windowsHostProcess",
-        "hostProcess",
-        format!("{} must not set securityContext.windowsOptions.hostProcess=true", who.join(" and ")),
-    )
+    violation("hostProcess", format!("{} must not set securityContext.windowsOptions.hostProcess=true", who.join(" and ")))
 }

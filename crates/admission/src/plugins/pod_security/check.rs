@@ -2,11 +2,11 @@
 
 use serde_json::{Map, Value};
 
+use super::policy::Policy;
+
 /// One rule that a pod breaks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Violation {
-    /// Identifier of the rule, which also orders violations.
-    pub(super) rule: &'static str,
     /// Short name, as it is told.
     pub(super) reason: String,
     /// What exactly.
@@ -19,17 +19,25 @@ impl Violation {
     }
 }
 
-/// A pod or a pod template.
+pub(super) fn violation(reason: impl Into<String>, detail: impl Into<String>) -> Option<Violation> {
+    Some(Violation { reason: reason.into(), detail: detail.into() })
+}
+
+/// What a pod does against a rule, if anything.
+pub(super) type Rule = fn(&Pod<'_>) -> Option<Violation>;
+
+/// A pod or a pod template, and what it is held to.
 pub(super) struct Pod<'a> {
+    pub(super) policy: Policy,
     pub(super) spec: &'a Map<String, Value>,
     pub(super) annotations: Option<&'a Map<String, Value>>,
 }
 
 impl<'a> Pod<'a> {
-    pub(super) fn at(object: &'a Value, prefix: &str) -> Option<Pod<'a>> {
+    pub(super) fn at(object: &'a Value, prefix: &str, policy: Policy) -> Option<Pod<'a>> {
         let pod = object.pointer(prefix)?;
         let annotations = pod.pointer("/metadata/annotations").and_then(Value::as_object);
-        Some(Pod { spec: pod.get("spec")?.as_object()?, annotations })
+        Some(Pod { policy, spec: pod.get("spec")?.as_object()?, annotations })
     }
 
     /// All containers, of all three lists.
@@ -47,6 +55,16 @@ impl<'a> Pod<'a> {
     /// Names of the containers for which `bad` holds.
     pub(super) fn bad_containers(&self, bad: impl Fn(&Value) -> bool) -> Vec<&'a str> {
         self.containers().filter(|c| bad(c)).map(name).collect()
+    }
+
+    /// Who has a `bad` value in a field that pod and containers both have in their security contexts, and those values.
+    pub(super) fn setters(&self, field: &str, bad: impl Fn(&Value) -> bool) -> (Vec<String>, Vec<&'a Value>) {
+        let path = format!("/{field}");
+        let of_pod = self.security(field).filter(|value| bad(value));
+        let of_containers = self.containers().filter_map(|c| Some((name(c), security(c, &path).filter(|value| bad(value))?)));
+        let (names, mut values): (Vec<&str>, Vec<&Value>) = of_containers.unzip();
+        values.extend(of_pod);
+        (of_pod.map(|_| "pod".to_owned()).into_iter().chain((!names.is_empty()).then(|| containers(&names))).collect(), values)
     }
 
     pub(super) fn volumes(&self) -> impl Iterator<Item = &'a Value> {
@@ -74,11 +92,15 @@ pub(super) fn containers(names: &[&str]) -> String {
 
 /// The noun with its quoted names, in plural where there are several.
 pub(super) fn several(noun: &str, names: &[&str]) -> String {
-    let plural = if names.len() == 1 { "" } else { "s" };
-    format!("{noun}{plural} {}", quoted(names))
+    format!("{} {}", plural(noun, names.len()), quoted(names))
+}
+
+/// The noun for so many.
+pub(super) fn plural(noun: &str, count: usize) -> String {
+    format!("{noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// `"a", "b"`.
 pub(super) fn quoted(names: &[&str]) -> String {
-    names.iter().map(|n| format!("{n:?}")).collect::<Vec<_>>().join(", ")
+    names.iter().map(|n| format!("\"{n}\"")).collect::<Vec<_>>().join(", ")
 }

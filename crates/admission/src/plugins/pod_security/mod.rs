@@ -2,41 +2,24 @@
 
 mod baseline;
 mod check;
+mod policy;
 mod restricted;
+
+use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use serde_json::Value;
 use tricorn_meta::{FieldError, FieldPath, Status};
 
 use crate::{Objects, Operation, Plugin, Request};
-use check::{Pod, Violation};
+use check::{Pod, Violation, name, plural};
+use policy::{LABEL_PREFIX, Level, Policy};
 
-const LABEL_PREFIX: &str = "pod-security.kubernetes.io/";
-const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
-const WARN: &str = "pod-security.kubernetes.io/warn";
+/// Pods that are looked at when their namespace gets another policy; upstream's number.
+const EXISTING_PODS: usize = 3000;
 
-/// See the module. Labels `enforce` and `warn` are honoured; the version labels are shown in texts, and the newest rules hold
-/// whatever they say.
+/// See the module. The labels `enforce` and `warn` are honoured, with their versions; there is no log for `audit`.
 pub struct PodSecurity;
-
-/// How much a namespace allows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Level {
-    Privileged,
-    Baseline,
-    Restricted,
-}
-
-impl Level {
-    /// A level that cannot be read is the strictest: a typing error must not open a namespace.
-    fn parse(text: &str) -> Level {
-        match text {
-            "privileged" => Level::Privileged,
-            "baseline" => Level::Baseline,
-            _ => Level::Restricted,
-        }
-    }
-}
 
 /// Where the pod template is in the resources that make pods.
 fn template_of(request: &Request<'_>) -> Option<&'static str> {
@@ -78,7 +61,8 @@ impl Plugin for PodSecurity {
 
     async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
         if request.is("", "namespaces", "") {
-            return check_labels(request);
+            check_labels(request)?;
+            return warn_of_existing(request, objects).await;
         }
         let known = match objects.get("", "namespaces", "", request.namespace).await? {
             Some(namespace) => Some(namespace),
@@ -86,29 +70,57 @@ impl Plugin for PodSecurity {
             None => objects.get_fresh("", "namespaces", "", request.namespace).await?,
         };
         let Some(namespace) = known else { return Ok(()) };
-        let label = |name: &str| namespace.pointer("/metadata/labels").and_then(|l| l.get(name)).and_then(Value::as_str);
-        let level = |name: &str| label(name).map_or(Level::Privileged, Level::parse);
-        let (enforce, warn) = (level(ENFORCE), level(WARN));
-        let prefix = template_of(request).unwrap_or_default();
-        let spec = |object: &Value| object.pointer(&format!("{prefix}/spec")).cloned();
-        if enforce.max(warn) == Level::Privileged
-            || (request.operation == Operation::Update && spec(request.stored()) == spec(request.new_object()))
-        {
+        let (enforce, warn) = (Policy::enforced(&namespace), Policy::warned(&namespace));
+        // A pod that is there must be able to end, and to get labels, whatever the policy has become.
+        if is_pod(request) && request.operation == Operation::Update && images(request.stored()).eq(images(request.new_object())) {
             return Ok(());
         }
-        let version = |name: &str| label(&format!("{name}-version")).unwrap_or("latest").to_owned();
         if is_pod(request)
             && let Some(told) = violations(request.new_object(), "", enforce)
         {
-            let why = format!("violates PodSecurity \"{}:{}\": {told}", label(ENFORCE).unwrap_or_default(), version(ENFORCE));
-            return Err(request.forbidden(why));
+            return Err(request.forbidden(format!("violates PodSecurity \"{enforce}\": {told}")));
         }
-        if let Some(told) = violations(request.new_object(), prefix, warn) {
-            let text = format!("would violate PodSecurity \"{}:{}\": {told}", label(WARN).unwrap_or_default(), version(WARN));
-            request.warnings.push(text);
+        if let Some(told) = violations(request.new_object(), template_of(request).unwrap_or_default(), warn) {
+            request.warnings.push(format!("would violate PodSecurity \"{warn}\": {told}"));
         }
         Ok(())
     }
+}
+
+/// What a pod runs: all of what the standards are about that an update can change.
+fn images(pod: &Value) -> impl Iterator<Item = (&str, &Value)> {
+    let lists = ["initContainers", "containers", "ephemeralContainers"].into_iter().filter_map(|list| pod["spec"][list].as_array());
+    lists.flatten().map(|container| (name(container), &container["image"]))
+}
+
+/// Tells who changes a namespace's policy which of its pods could not be made again.
+async fn warn_of_existing(request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    let (old, new) = (Policy::enforced(request.stored()), Policy::enforced(request.new_object()));
+    if request.operation != Operation::Update || new.level == Level::Privileged || (new.minor == old.minor && new.level <= old.level) {
+        return Ok(());
+    }
+    // By their reasons: the first pod's name, and how many others there are.
+    let mut breaking: BTreeMap<String, (String, usize)> = BTreeMap::new();
+    let mut see = |pod: &Value| {
+        let reasons: Vec<String> = broken(pod, "", new).into_iter().map(|violation| violation.reason).collect();
+        if !reasons.is_empty() {
+            breaking.entry(reasons.join(", ")).and_modify(|(_, others)| *others += 1).or_insert((name(&pod["metadata"]).to_owned(), 0));
+        }
+    };
+    let all = objects.glance("", "pods", request.name, EXISTING_PODS, &mut see).await?;
+    if all > EXISTING_PODS {
+        request
+            .warnings
+            .push(format!("new PodSecurity enforce level only checked against the first {EXISTING_PODS} of {all} existing pods"));
+    }
+    if !breaking.is_empty() {
+        request.warnings.push(format!("existing pods in namespace {:?} violate the new PodSecurity enforce level \"{new}\"", request.name));
+    }
+    request.warnings.extend(breaking.into_iter().map(|(reasons, (first, others))| match others {
+        0 => format!("{first}: {reasons}"),
+        _ => format!("{first} (and {others} other {}): {reasons}", plural("pod", others)),
+    }));
+    Ok(())
 }
 
 /// Refuses labels that do not name a level or a version, where they are new.
@@ -118,7 +130,7 @@ fn check_labels(request: &Request<'_>) -> Result<(), Status> {
     let mut errors = Vec::new();
     for mode in ["enforce", "audit", "warn"] {
         let is_level = |value: &str| matches!(value, "privileged" | "baseline" | "restricted");
-        let is_version = |value: &str| value == "latest" || value.strip_prefix("v1.").is_some_and(|minor| minor.parse::<u16>().is_ok());
+        let is_version = |value: &str| value == "latest" || policy::minor(value).is_some();
         let level = (format!("{LABEL_PREFIX}{mode}"), is_level as fn(&str) -> bool, "must be one of privileged, baseline, restricted");
         let version = (format!("{LABEL_PREFIX}{mode}-version"), is_version as fn(&str) -> bool, "must be \"latest\" or \"v1.x\"");
         for (label, fits, detail) in [level, version] {
@@ -134,20 +146,15 @@ fn check_labels(request: &Request<'_>) -> Result<(), Status> {
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "Namespace", name, errors)) }
 }
 
-/// What a pod breaks of a level, told in one line.
-fn violations(object: &Value, prefix: &str, level: Level) -> Option<String> {
-    if level == Level::Privileged {
-        return None;
-    }
-    let pod = Pod::at(object, prefix)?;
-    let mut found: Vec<Violation> = baseline::check(&pod);
-    if level == Level::Restricted {
-        // The stricter form of a rule tells more; the weaker one would repeat it.
-        found.retain(|v| !restricted::REPLACES.contains(&v.rule));
-        found.extend(restricted::check(&pod));
-    }
-    found.sort_by_key(|v| v.rule);
-    let told: Vec<String> = found.iter().map(Violation::told).collect();
+/// What a pod breaks of a policy.
+fn broken(object: &Value, prefix: &str, policy: Policy) -> Vec<Violation> {
+    let Some(pod) = Pod::at(object, prefix, policy).filter(|_| policy.level != Level::Privileged) else { return Vec::new() };
+    baseline::check(&pod).chain(restricted::check(&pod)).collect()
+}
+
+/// The same, told in one line.
+fn violations(object: &Value, prefix: &str, policy: Policy) -> Option<String> {
+    let told: Vec<String> = broken(object, prefix, policy).iter().map(Violation::told).collect();
     (!told.is_empty()).then(|| told.join(", "))
 }
 

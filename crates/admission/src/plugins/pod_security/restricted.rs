@@ -2,26 +2,25 @@
 
 use serde_json::Value;
 
-use super::check::{Pod, Violation, containers, name, quoted, security, several};
-
-/// Rules of the baseline level that a stricter one here stands in for.
-pub(super) const REPLACES: &[&str] = &["capabilities_baseline", "hostPathVolumes", "seccompProfile_baseline"];
+use super::baseline;
+use super::check::{Pod, Rule, Violation, containers, name, quoted, security, several, violation};
 
 const VOLUME_KINDS: &[&str] =
     &["configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "image", "persistentVolumeClaim", "projected", "secret"];
 
-pub(super) fn check(pod: &Pod<'_>) -> Vec<Violation> {
-    let anywhere = [restricted_volumes, run_as_non_root, run_as_user];
-    let on_linux = [allow_privilege_escalation, capabilities, seccomp];
-    let mut found: Vec<Violation> = anywhere.iter().filter_map(|rule| rule(pod)).collect();
-    if !pod.is_windows() {
-        found.extend(on_linux.iter().filter_map(|rule| rule(pod)));
-    }
-    found
-}
-
-fn violation(rule: &'static str, reason: impl Into<String>, detail: impl Into<String>) -> Option<Violation> {
-    Some(Violation { rule, reason: reason.into(), detail: detail.into() })
+/// In the order in which they are told. From 1.35 on upstream lets a pod with `hostUsers: false` run as root and unmask /proc. Here it may not:
+/// the kubelet gives it no user namespace.
+pub(super) fn check(pod: &Pod<'_>) -> impl Iterator<Item = Violation> {
+    let as_linux = !(pod.is_windows() && pod.policy.since(25));
+    let rules: [(Rule, u32, bool); 6] = [
+        (allow_privilege_escalation, 8, as_linux),
+        (capabilities, 22, as_linux),
+        (restricted_volumes, 0, true),
+        (run_as_non_root, 0, true),
+        (run_as_user, 23, true),
+        (seccomp, 19, as_linux),
+    ];
+    rules.into_iter().filter(|(_, release, holds)| *holds && pod.policy.restricts_since(*release)).filter_map(move |(rule, ..)| rule(pod))
 }
 
 fn allow_privilege_escalation(pod: &Pod<'_>) -> Option<Violation> {
@@ -30,7 +29,7 @@ fn allow_privilege_escalation(pod: &Pod<'_>) -> Option<Violation> {
         return None;
     }
     let detail = format!("{} must set securityContext.allowPrivilegeEscalation=false", containers(&bad));
-    violation("allowPrivilegeEscalation", "allowPrivilegeEscalation != false", detail)
+    violation("allowPrivilegeEscalation != false", detail)
 }
 
 fn capabilities(pod: &Pod<'_>) -> Option<Violation> {
@@ -51,7 +50,7 @@ fn capabilities(pod: &Pod<'_>) -> Option<Violation> {
         let what: Vec<&str> = what.iter().map(String::as_str).collect();
         details.push(format!("{} must not include {} in securityContext.capabilities.add", containers(&adding), quoted(&what)));
     }
-    if details.is_empty() { None } else { violation("capabilities_restricted", "unrestricted capabilities", details.join("; ")) }
+    if details.is_empty() { None } else { violation("unrestricted capabilities", details.join("; ")) }
 }
 
 fn restricted_volumes(pod: &Pod<'_>) -> Option<Violation> {
@@ -70,62 +69,35 @@ fn restricted_volumes(pod: &Pod<'_>) -> Option<Violation> {
     kinds.dedup();
     let kinds: Vec<&str> = kinds.iter().map(String::as_str).collect();
     let (verb, noun) = (if bad.len() == 1 { "uses" } else { "use" }, if kinds.len() == 1 { "type" } else { "types" });
-    violation(
-        "restrictedVolumes",
-        "restricted volume types",
-        format!("{} {verb} restricted volume {noun} {}", several("volume", &bad), quoted(&kinds)),
-    )
+    violation("restricted volume types", format!("{} {verb} restricted volume {noun} {}", several("volume", &bad), quoted(&kinds)))
+}
+
+/// Who leaves a field of the security context unsaid that the pod does not say for them, told as those who have to.
+fn silent(pod: &Pod<'_>, field: &str) -> Option<String> {
+    let path = format!("/{field}");
+    let names = pod.bad_containers(|c| security(c, &path).is_none());
+    (pod.security(field).is_none() && !names.is_empty()).then(|| format!("pod or {}", containers(&names)))
 }
 
 fn run_as_non_root(pod: &Pod<'_>) -> Option<Violation> {
-    let of_pod = pod.security("runAsNonRoot").and_then(Value::as_bool);
-    let of = |c: &Value| security(c, "/runAsNonRoot").and_then(Value::as_bool);
-    let explicit = pod.bad_containers(|c| of(c) == Some(false));
-    let implicit = pod.bad_containers(|c| of(c).is_none() && of_pod != Some(true));
-    let mut details = Vec::new();
-    // The pod's own setting is at fault only where a container falls back on it.
-    if of_pod == Some(false) {
-        details.push("pod must not set securityContext.runAsNonRoot=false".to_owned());
-    }
-    if !explicit.is_empty() {
-        details.push(format!("{} must not set securityContext.runAsNonRoot=false", containers(&explicit)));
-    }
-    if details.is_empty() && !implicit.is_empty() {
-        details.push(format!("pod or {} must set securityContext.runAsNonRoot=true", containers(&implicit)));
-    }
-    if details.is_empty() { None } else { violation("runAsNonRoot", "runAsNonRoot != true", details.join("; ")) }
+    let (who, _) = pod.setters("runAsNonRoot", |value| value.as_bool() != Some(true));
+    let detail = if who.is_empty() {
+        format!("{} must set securityContext.runAsNonRoot=true", silent(pod, "runAsNonRoot")?)
+    } else {
+        format!("{} must not set securityContext.runAsNonRoot=false", who.join(" and "))
+    };
+    violation("runAsNonRoot != true", detail)
 }
 
 fn run_as_user(pod: &Pod<'_>) -> Option<Violation> {
-    let root = |value: Option<&Value>| value.and_then(Value::as_i64) == Some(0);
-    let mut who = Vec::new();
-    if root(pod.security("runAsUser")) {
-        who.push("pod".to_owned());
-    }
-    let bad = pod.bad_containers(|c| root(security(c, "/runAsUser")));
-    if !bad.is_empty() {
-        who.push(containers(&bad));
-    }
-    if who.is_empty() { None } else { violation("runAsUser", "runAsUser=0", format!("{} must not set runAsUser=0", who.join(" and "))) }
+    let (who, _) = pod.setters("runAsUser", |user| user.as_i64() == Some(0));
+    if who.is_empty() { None } else { violation("runAsUser=0", format!("{} must not set runAsUser=0", who.join(" and "))) }
 }
 
+/// Validation leaves no other type of profile than these two and `Unconfined`.
 fn seccomp(pod: &Pod<'_>) -> Option<Violation> {
-    let kind = |profile: Option<&Value>| profile.and_then(|p| p.get("type")).and_then(Value::as_str).map(str::to_owned);
-    let fine = |kind: &Option<String>| matches!(kind.as_deref(), Some("RuntimeDefault" | "Localhost"));
-    let of_pod = kind(pod.security("seccompProfile"));
-    let of = |c: &Value| kind(security(c, "/seccompProfile"));
-    let explicit = pod.bad_containers(|c| of(c).is_some() && !fine(&of(c)));
-    let implicit = pod.bad_containers(|c| of(c).is_none() && !fine(&of_pod));
-    let mut details = Vec::new();
-    if let Some(kind) = of_pod.as_ref().filter(|_| !fine(&of_pod)) {
-        details.push(format!("pod must not set securityContext.seccompProfile.type to {kind:?}"));
-    }
-    if !explicit.is_empty() {
-        details.push(format!("{} must not set securityContext.seccompProfile.type to \"Unconfined\"", containers(&explicit)));
-    }
-    if details.is_empty() && !implicit.is_empty() {
-        let who = containers(&implicit);
-        details.push(format!("pod or {who} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\""));
-    }
-    if details.is_empty() { None } else { violation("seccompProfile_restricted", "seccompProfile", details.join("; ")) }
+    baseline::seccomp(pod).or_else(|| {
+        let who = silent(pod, "seccompProfile")?;
+        violation("seccompProfile", format!("{who} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\""))
+    })
 }

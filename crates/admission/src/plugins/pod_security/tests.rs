@@ -3,7 +3,7 @@ use super::*;
 use serde_json::json;
 
 fn told(spec: Value, level: Level) -> Option<String> {
-    violations(&json!({"spec": spec}), "", level)
+    violations(&json!({"spec": spec}), "", Policy { level, minor: None })
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn every_way_out_is_named() {
             json!({"securityContext": {"seccompProfile": {"type": "Unconfined"}}}),
             "seccompProfile (pod must not set securityContext.seccompProfile.type to \"Unconfined\")",
         ),
-        (json!({"securityContext": {"sysctls": [{"name": "kernel.msgmax"}]}}), "forbidden sysctl (kernel.msgmax)"),
+        (json!({"securityContext": {"sysctls": [{"name": "kernel.msgmax"}]}}), "forbidden sysctls (kernel.msgmax)"),
     ];
     for (spec, want) in cases {
         assert_eq!(told(spec, Level::Baseline).as_deref(), Some(want));
@@ -55,4 +55,11 @@ fn every_way_out_is_named() {
 #[test]
 fn an_unreadable_level_is_the_strictest() {
     assert_eq!(Level::parse("basline"), Level::Restricted);
+}
+
+#[test]
+fn to_ask_for_a_user_namespace_allows_no_more() {
+    let spec = json!({"hostUsers": false, "containers": [{"name": "c", "securityContext": {"runAsUser": 0, "procMount": "Unmasked"}}]});
+    assert!(told(spec.clone(), Level::Baseline).unwrap().starts_with("procMount"));
+    assert!(told(spec, Level::Restricted).unwrap().contains("runAsUser=0"));
 }
