@@ -366,7 +366,7 @@ async fn streams_share_room_for_their_largest_messages_until_they_end() {
     let watching = async |bytes: usize| {
         let request = WatchCreateRequest { key: vec![7; bytes].into(), ..WatchCreateRequest::default() };
         let asks = futures::stream::iter(vec![WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }; 3]);
-        let mut stream = clients.watch.clone().watch(asks.chain(futures::stream::pending())).await?.into_inner();
+        let mut stream = clients.watch.clone().watch(asks).await?.into_inner();
         for _ in 0..3 {
             assert!(within(stream.message()).await?.unwrap().created);
         }
