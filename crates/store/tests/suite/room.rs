@@ -82,6 +82,10 @@ async fn a_larger_quota_makes_room_at_once() {
     let store = Store::start(config).await.unwrap();
     fill(&store).await;
     until("the alarm is on", async || !store.alarms().is_empty()).await;
+    // What is just too large in memory may fit once it is written out. So the state gets far too large.
+    within(store.set_quota(QUOTA / 2)).await.unwrap();
+    assert!(is_full(&within(store.put(put("k", "v"), None)).await));
+    until("the alarm is still on", async || !store.alarms().is_empty()).await;
     // Taking the alarm back without a cure does not help: the next write raises it again.
     disarm(&store).await;
     assert!(is_full(&within(store.put(put("k", "v"), None)).await));
