@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tricorn_meta::UserInfo;
+use tricorn_meta::field::aggregate;
 
 use crate::rule::rules_of;
 use crate::{Attributes, Decision, Rule};
@@ -185,11 +186,7 @@ impl Rbac {
                 None => missing.push(not_found(&binding.role)),
             }
         }
-        match missing.as_slice() {
-            [] => Decision::no_opinion(),
-            [only] => Decision::NoOpinion(format!("RBAC: {only}").into()),
-            several => Decision::NoOpinion(format!("RBAC: [{}]", several.join(", ")).into()),
-        }
+        if missing.is_empty() { Decision::no_opinion() } else { Decision::NoOpinion(format!("RBAC: {}", aggregate(&missing)).into()) }
     }
 
     /// Bindings that concern the user: of the cluster, and of the namespace if one is given.

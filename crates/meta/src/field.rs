@@ -245,7 +245,7 @@ pub fn quote(text: &str) -> String {
 }
 
 /// Many complaints as one text: one alone as it is, several in brackets, each once.
-pub fn aggregate(errors: &[FieldError]) -> String {
+pub fn aggregate(errors: &[impl ToString]) -> String {
     let mut seen = std::collections::HashSet::new();
     let texts: Vec<String> = errors.iter().map(ToString::to_string).filter(|text| seen.insert(text.clone())).collect();
     match texts.as_slice() {

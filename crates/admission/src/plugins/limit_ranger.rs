@@ -1,10 +1,9 @@
 //! LimitRanger: containers get a namespace's default requests and limits, and stay within its bounds.
 
-use std::collections::HashSet;
-
 use async_trait::async_trait;
 use serde_json::{Map, Value};
 use tricorn_meta::Status;
+use tricorn_meta::field::aggregate;
 use tricorn_schema::usage::{Amounts, amounts, pod_total};
 
 use crate::{Objects, Operation, Plugin, Request};
@@ -80,12 +79,8 @@ impl Plugin for LimitRanger {
                     _ => {}
                 }
             }
-            let mut told = HashSet::new();
-            errors.retain(|error| told.insert(error.clone()));
-            match errors.as_slice() {
-                [] => {}
-                [only] => return Err(request.forbidden(only)),
-                several => return Err(request.forbidden(format!("[{}]", several.join(", ")))),
+            if !errors.is_empty() {
+                return Err(request.forbidden(aggregate(&errors)));
             }
         }
         Ok(())

@@ -4,6 +4,7 @@ use crate::stamp;
 use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use tricorn_meta::field::aggregate;
 use tricorn_registry::Object;
 
 /// What definitions name, and what is wrong where others have that name.
@@ -47,13 +48,11 @@ impl<'a> Taken<'a> {
             let (own, taken) = (words(&had[field]), self.of(field));
             let lost = words(&wanted[field]).into_iter().filter(|name| !own.contains(name) && taken.contains(name));
             let lost: Vec<String> = lost.map(|name| format!("\"{name}\" is already in use")).collect();
-            match lost.as_slice() {
-                [] => {
-                    stamp::put_field(&mut accepted, field, wanted.get(field).cloned());
-                    granted.push(field);
-                }
-                [one] => conflict = Some((reason, one.clone())),
-                several => conflict = Some((reason, format!("[{}]", several.join(", ")))),
+            if lost.is_empty() {
+                stamp::put_field(&mut accepted, field, wanted.get(field).cloned());
+                granted.push(field);
+            } else {
+                conflict = Some((reason, aggregate(&lost)));
             }
         }
         // Names of one definition may be the same.

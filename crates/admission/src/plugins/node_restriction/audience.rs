@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use tricorn_authz::Attributes;
 use tricorn_meta::Status;
+use tricorn_meta::field::aggregate;
 use tricorn_meta::json::{list, text};
 
 use crate::{Objects, Request};
@@ -48,8 +49,7 @@ pub(super) async fn check(request: &Request<'_>, objects: &dyn Objects, pod: &Va
             }
             format!("{} is not authorized to request tokens for audience {audience:?}", request.user.name)
         }
-        [one] => format!("error validating audience {audience:?}: {one}"),
-        several => format!("error validating audience {audience:?}: [{}]", several.join(", ")),
+        errors => format!("error validating audience {audience:?}: {}", aggregate(errors)),
     };
     Err(request.forbidden(why))
 }

@@ -133,11 +133,8 @@ fn host_ports(pod: &Pod<'_>) -> Option<Violation> {
     let mut used: Vec<String> = pod.containers().flat_map(ports).map(|p| p.to_string()).collect();
     used.sort();
     used.dedup();
-    let plural = if used.len() == 1 { "" } else { "s" };
-    violation(
-        "hostPort",
-        format!("{} {} hostPort{plural} {}", containers(&bad), if bad.len() == 1 { "uses" } else { "use" }, used.join(", ")),
-    )
+    let verb = if bad.len() == 1 { "uses" } else { "use" };
+    violation("hostPort", format!("{} {verb} {} {}", containers(&bad), plural("hostPort", used.len()), used.join(", ")))
 }
 
 fn host_probes(pod: &Pod<'_>) -> Option<Violation> {

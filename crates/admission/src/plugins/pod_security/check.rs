@@ -40,11 +40,8 @@ impl<'a> Pod<'a> {
         Some(Pod { policy, spec: pod.get("spec")?.as_object()?, annotations })
     }
 
-    /// All containers, of all three lists.
     pub(super) fn containers(&self) -> impl Iterator<Item = &'a Value> {
-        let spec = self.spec;
-        let lists = ["initContainers", "containers", "ephemeralContainers"];
-        lists.into_iter().filter_map(move |l| spec.get(l).and_then(Value::as_array)).flatten()
+        containers_of(self.spec)
     }
 
     /// A field of the pod's own security context.
@@ -74,6 +71,11 @@ impl<'a> Pod<'a> {
     pub(super) fn is_windows(&self) -> bool {
         self.spec.get("os").and_then(|os| os.get("name")).and_then(Value::as_str) == Some("windows")
     }
+}
+
+/// All containers of a pod's spec, of all three lists.
+pub(super) fn containers_of(spec: &Map<String, Value>) -> impl Iterator<Item = &Value> {
+    ["initContainers", "containers", "ephemeralContainers"].into_iter().filter_map(|list| spec.get(list)?.as_array()).flatten()
 }
 
 pub(super) fn name(object: &Value) -> &str {

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tricorn_meta::{FieldError, FieldPath, Status};
 
 use crate::{Objects, Operation, Plugin, Request};
-use check::{Pod, Violation, name, plural};
+use check::{Pod, Violation, containers_of, name, plural};
 use policy::{LABEL_PREFIX, Level, Policy};
 
 /// Pods that are looked at when their namespace gets another policy; upstream's number.
@@ -80,7 +80,8 @@ impl Plugin for PodSecurity {
         {
             return Err(request.forbidden(format!("violates PodSecurity \"{enforce}\": {told}")));
         }
-        if let Some(told) = violations(request.new_object(), template_of(request).unwrap_or_default(), warn) {
+        let has_passed = is_pod(request) && warn == enforce;
+        if !has_passed && let Some(told) = violations(request.new_object(), template_of(request).unwrap_or_default(), warn) {
             request.warnings.push(format!("would violate PodSecurity \"{warn}\": {told}"));
         }
         Ok(())
@@ -89,8 +90,7 @@ impl Plugin for PodSecurity {
 
 /// What a pod runs: all of what the standards are about that an update can change.
 fn images(pod: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    let lists = ["initContainers", "containers", "ephemeralContainers"].into_iter().filter_map(|list| pod["spec"][list].as_array());
-    lists.flatten().map(|container| (name(container), &container["image"]))
+    pod["spec"].as_object().into_iter().flat_map(containers_of).map(|container| (name(container), &container["image"]))
 }
 
 /// Tells who changes a namespace's policy which of its pods could not be made again.

@@ -68,8 +68,8 @@ fn restricted_volumes(pod: &Pod<'_>) -> Option<Violation> {
     kinds.sort();
     kinds.dedup();
     let kinds: Vec<&str> = kinds.iter().map(String::as_str).collect();
-    let (verb, noun) = (if bad.len() == 1 { "uses" } else { "use" }, if kinds.len() == 1 { "type" } else { "types" });
-    violation("restricted volume types", format!("{} {verb} restricted volume {noun} {}", several("volume", &bad), quoted(&kinds)))
+    let verb = if bad.len() == 1 { "uses" } else { "use" };
+    violation("restricted volume types", format!("{} {verb} restricted volume {}", several("volume", &bad), several("type", &kinds)))
 }
 
 /// Who leaves a field of the security context unsaid that the pod does not say for them, told as those who have to.
