@@ -35,7 +35,8 @@ pub(crate) fn preempt(pod: &PodInfo, cluster: &Cluster, no_fit: &NoFit) -> Resul
     }
     let mut why: BTreeMap<&str, usize> = BTreeMap::new();
     let mut best: Option<(Cost, Preemption)> = None;
-    let (mut looked_at, mut filters) = (0, Filters::new(pod, cluster));
+    // Making the filters may take a pass over all pods, and mostly there is nobody less important to try them on.
+    let (mut looked_at, mut filters) = (0, None);
     for info in &nodes {
         let could_help = no_fit.by_node.get(info.name()).is_some_and(|rejection| rejection.pods_could_yield);
         if !could_help {
@@ -45,7 +46,9 @@ pub(crate) fn preempt(pod: &PodInfo, cluster: &Cluster, no_fit: &NoFit) -> Resul
         if looked_at >= CANDIDATE_NODES.max(nodes.len() / 10) {
             break;
         }
-        let Some(victims) = victims(pod, &mut filters, info) else {
+        let has_lower = info.pods.iter().any(|other| other.priority < pod.priority);
+        let found = has_lower.then(|| victims(pod, filters.get_or_insert_with(|| Filters::new(pod, cluster)), info));
+        let Some(victims) = found.flatten() else {
             *why.entry("No preemption victims found for incoming pod").or_insert(0) += 1;
             continue;
         };
@@ -70,9 +73,6 @@ fn started(pod: &PodInfo) -> Timestamp {
 fn victims<'a>(pod: &PodInfo, filters: &mut Filters<'a>, info: &'a NodeInfo) -> Option<Vec<Arc<PodInfo>>> {
     let node = info.node.as_deref()?;
     let mut victims: Vec<Arc<PodInfo>> = info.pods.iter().filter(|other| other.priority < pod.priority).cloned().collect();
-    if victims.is_empty() {
-        return None;
-    }
     let mut imagined = info.keeping(|other| other.priority >= pod.priority);
     victims.iter().for_each(|other| filters.count(other, node, -1));
     let helps = filters.check(&imagined).is_ok();
