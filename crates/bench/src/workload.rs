@@ -180,10 +180,10 @@ pub(crate) async fn run(workload: Workload, channels: &[Channel], pids: &[u32], 
     let budget = Arc::new(Budget::new(shape.until));
     let run = Run::begin(pids);
     let mut clients = JoinSet::new();
-    let count = if workload.is_large() { shape.clients.min(LARGE_AT_ONCE) } else { shape.clients };
-    for (number, channel) in channels.iter().cycle().take(count).enumerate() {
+    let shape = if workload.is_large() { Shape { clients: shape.clients.min(LARGE_AT_ONCE), ..shape } } else { shape };
+    for (number, channel) in channels.iter().cycle().take(shape.clients).enumerate() {
         if workload == Workload::LeaseKeepAlive {
-            clients.spawn(keep_alive(channel.clone(), budget.clone()));
+            clients.spawn(keep_alive(channel.clone(), number, budget.clone(), shape));
             continue;
         }
         let kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
@@ -237,15 +237,15 @@ async fn client(workload: Workload, kv: KvClient<Channel>, number: usize, budget
 }
 
 /// Renews a lease of its own, each time after the answer has come.
-async fn keep_alive(channel: Channel, budget: Arc<Budget>) -> Tally {
+async fn keep_alive(channel: Channel, number: usize, budget: Arc<Budget>, shape: Shape) -> Tally {
     let mut tally = Tally::default();
-    if let Err(status) = renew(channel, &budget, &mut tally).await {
+    if let Err(status) = renew(channel, number, &budget, shape, &mut tally).await {
         tally.failure(status);
     }
     tally
 }
 
-async fn renew(channel: Channel, budget: &Budget, tally: &mut Tally) -> Result<(), Status> {
+async fn renew(channel: Channel, number: usize, budget: &Budget, shape: Shape, tally: &mut Tally) -> Result<(), Status> {
     let mut leases = LeaseClient::new(channel);
     let id = leases.lease_grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 }).await?.into_inner().id;
     let (ask, asks) = tokio::sync::mpsc::channel(1);
@@ -254,8 +254,9 @@ async fn renew(channel: Channel, budget: &Budget, tally: &mut Tally) -> Result<(
     let _room = ask.send(LeaseKeepAliveRequest { id }).await;
     let mut answers = leases.lease_keep_alive(asks).await?.into_inner();
     answers.message().await?;
+    let mut pace = Pace::new(shape.rate, number, shape.clients);
     while budget.take() {
-        let begun = Instant::now();
+        let begun = pace.due().await;
         ask.send(LeaseKeepAliveRequest { id }).await.map_err(|_| Status::unavailable("the stream has ended"))?;
         let answer = tokio::time::timeout(REQUEST, answers.message()).await;
         match answer.map_err(|_| Status::deadline_exceeded("no answer within 10 s"))?? {

@@ -67,6 +67,12 @@ async fn a_rate_is_kept_and_a_killed_leader_is_replaced() {
     };
     let found = load.run(Workload::Put, &cluster.target()).await.unwrap();
     assert!((80..=104).contains(&found.operations), "{found:?}");
+    // Large ranges have fewer clients than are asked for. Twenty at ten a second take two seconds, and took sixteen when the rate was shared with
+    // those that are not there.
+    for workload in [Workload::RangeLargeAnew, Workload::LeaseKeepAlive] {
+        let found = Load { clients: 64, total: Some(20), rate: Some(10), ..load.clone() }.run(workload, &cluster.target()).await.unwrap();
+        assert!(found.operations == 20 && (1.5..10.0).contains(&found.seconds), "{found:?}");
+    }
     let times = tokio::time::timeout(Duration::from_secs(60), failover::first_writes(&mut cluster, 1)).await.unwrap().unwrap();
     assert!(times.len() == 1 && times[0] > 0.0, "{times:?}");
 }
