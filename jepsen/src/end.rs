@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 pub(crate) const LAST: u64 = 900_000;
 /// What histories call etcd itself.
 const ETCD: &str = "etcd, after the same writes";
-/// How long a server of the Kubernetes API may take to tell what it holds: another one may have come further.
+/// How long a member may take to tell what it holds: another one may have come further, or an election may be under way.
 const TOLD: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -50,16 +50,20 @@ async fn lists(group: &ApiGroup, names: &[String], recorder: &Recorder) {
     let mut revision = None;
     for name in names {
         let pending = recorder.invoke(Process::Client(LAST), Some(name), CONTENTS, &Of { member: name.clone() });
-        let deadline = Instant::now() + TOLD;
-        let told = loop {
-            match list(group, name, &mut revision).await {
-                Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
-                told => break told,
-            }
-        };
-        match told {
+        match patiently(async || list(group, name, &mut revision).await).await {
             Ok(contents) => pending.ok(&contents),
             Err(failure) => pending.fail(failure.to_string()),
+        }
+    }
+}
+
+/// Asks again until there is an answer, or the time for it is over.
+async fn patiently<T>(mut ask: impl AsyncFnMut() -> Result<T, Failure>) -> Result<T, Failure> {
+    let deadline = Instant::now() + TOLD;
+    loop {
+        match ask().await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
+            told => return told,
         }
     }
 }
@@ -83,14 +87,14 @@ async fn hashes(system: &dyn System, recorder: &Recorder) -> Option<(Client, Has
     for name in system.names() {
         let client = system.member(&name)?;
         let pending = recorder.invoke(Process::Client(LAST), Some(&name), HASH, &HashOf { member: name.clone() });
-        let asked = async {
+        let ask = async || {
             let now = client.ask(&read).await?;
             if revision == 0 {
                 revision = now.revision;
             }
             client.hash(revision).await
         };
-        match asked.await {
+        match patiently(ask).await {
             Ok(hash) => {
                 let hashed = Hashed { revision, compact_revision: hash.compact_revision, hash: hash.hash };
                 pending.ok(&hashed);
