@@ -3,6 +3,7 @@
 
 mod blobs;
 mod brake;
+mod litter;
 mod memory;
 mod moment;
 mod rocks;

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use librocksdb_sys as ffi;
 use rocksdb::{AsColumnFamilyRef, AsRawPtr, ColumnFamily, DB};
+use std::cell::Cell;
 use std::ffi::{CStr, c_char};
 use std::marker::PhantomData;
 use std::ptr;
@@ -120,7 +121,7 @@ impl<'a> Moment<'a> {
             ffi::rocksdb_readoptions_set_allow_unprepared_value(options.0, u8::from(walk == Walk::Keys));
             (ffi::rocksdb_create_iterator_cf(self.db, options.0, family.inner()), options)
         };
-        let mut rows = Rows { iterator, walk, here: None, _options: options, _end: end, moment: PhantomData };
+        let mut rows = Rows { iterator, walk, steps: None, here: None, _options: options, _end: end, moment: PhantomData };
         rows.seek(start)?;
         Ok(rows)
     }
@@ -137,6 +138,7 @@ impl Drop for Moment<'_> {
 pub(super) struct Rows<'s> {
     iterator: *mut ffi::rocksdb_iterator_t,
     walk: Walk,
+    steps: Option<&'s Cell<u64>>,
     /// Key and value where the iterator stands, if that is at a row. They are good until it moves, and are set anew whenever it has.
     here: Option<(*const [u8], *const [u8])>,
     _options: Options,
@@ -144,7 +146,12 @@ pub(super) struct Rows<'s> {
     moment: PhantomData<&'s Moment<'s>>,
 }
 
-impl Rows<'_> {
+impl<'s> Rows<'s> {
+    /// Counts each step from one row to the next in `steps`.
+    pub fn count_in(&mut self, steps: &'s Cell<u64>) {
+        self.steps = Some(steps);
+    }
+
     fn seek(&mut self, key: &[u8]) -> Result<()> {
         // SAFETY: an iterator may seek from anywhere, and copies the key.
         unsafe { ffi::rocksdb_iter_seek(self.iterator, key.as_ptr().cast(), key.len()) };
@@ -177,6 +184,9 @@ impl Cursor for Rows<'_> {
         if self.here.is_some() {
             // SAFETY: it is at a row.
             unsafe { ffi::rocksdb_iter_next(self.iterator) };
+            if let Some(steps) = self.steps {
+                steps.set(steps.get() + 1);
+            }
         }
         self.look()
     }

@@ -2,6 +2,7 @@
 
 use super::blobs::Blobs;
 use super::brake::{Brake, MOST_FILES};
+use super::litter::{self, Litter};
 use super::moment::{Moment, Walk};
 use super::wal::Wal;
 use super::{Disk, Engine, Purpose, private_dir, sync_dir};
@@ -11,11 +12,13 @@ use rocksdb::{
     BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBCompactionStyle,
     DBCompressionType, Env, FlushOptions, Options, UniversalCompactOptions, WriteBatch, WriteOptions,
 };
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
 
@@ -73,6 +76,9 @@ const MERGING_NICE: i32 = 5;
 
 /// What a row takes in a batch beside its bytes, at most.
 const ROW_BYTES: usize = 16;
+
+/// What a table takes. Not files that stay only for somebody who is reading: a backup would use the quota up.
+const SIZES: [&str; 3] = ["rocksdb.live-sst-files-size", "rocksdb.live-blob-file-size", "rocksdb.cur-size-all-mem-tables"];
 
 /// What every engine's directory has in it.
 const IN_USE: &str = "LOCK";
@@ -272,8 +278,13 @@ impl Disk for RocksDisk {
 }
 
 struct RocksEngine {
-    db: DB,
+    db: Arc<DB>,
     brake: Brake,
+    /// See [`Litter`]: both are of [`Table::CURRENT`].
+    read: AtomicU64,
+    written: AtomicU64,
+    /// The last merge that readers have asked for: when it began, and the thread that waits for it.
+    tidying: Mutex<Option<(Instant, JoinHandle<()>)>>,
     /// Held by a defragmentation for as long as it takes.
     moving: Mutex<Moving>,
     has_ceased: AtomicBool,
@@ -287,7 +298,16 @@ struct Moving {
 
 impl RocksEngine {
     fn new(db: DB) -> Self {
-        Self { db, brake: Brake::default(), moving: Mutex::new(Moving { share: 0.0, looked: None }), has_ceased: AtomicBool::new(false) }
+        Self {
+            db: Arc::new(db),
+            brake: Brake::default(),
+            read: AtomicU64::new(0),
+            // Nobody knows what the last run has left.
+            written: AtomicU64::new(u64::from(u32::MAX)),
+            tidying: Mutex::new(None),
+            moving: Mutex::new(Moving { share: 0.0, looked: None }),
+            has_ceased: AtomicBool::new(false),
+        }
     }
 
     fn family(&self, table: Table) -> Result<&ColumnFamily> {
@@ -297,7 +317,7 @@ impl RocksEngine {
     fn commit(&self, batch: WriteBatch) -> io::Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        let pause = self.brake.after(batch.size_in_bytes() as u64, || self.of_tables("rocksdb.num-files-at-level0").max().unwrap_or(0));
+        let pause = self.brake.after(batch.size_in_bytes() as u64, || self.waiting());
         #[allow(clippy::disallowed_methods)] // who writes here waits for the disk anyway, and is no thread of the runtime's
         std::thread::sleep(pause);
         if let Some(mut moving) = self.moving.try_lock()
@@ -307,6 +327,46 @@ impl RocksEngine {
             tracing::warn!(%error, "large values go on being moved as they were");
         }
         self.db.write_opt(batch, &options).map_err(failed)
+    }
+
+    /// The most files of any table that wait to be merged.
+    fn waiting(&self) -> u64 {
+        self.of_tables("rocksdb.num-files-at-level0").max().unwrap_or(0)
+    }
+
+    /// Hears that a reader has gone through so many rows, and begins a merge if that is worth it. Does not wait for it.
+    fn tidy_after(&self, rows: u64) {
+        let read = self.read.fetch_add(rows, Ordering::Relaxed) + rows;
+        if read % litter::STEP >= rows {
+            return;
+        }
+        let Some(mut last) = self.tidying.try_lock().filter(|last| last.as_ref().is_none_or(|(_, thread)| thread.is_finished())) else {
+            return;
+        };
+        let of_current = |property| self.of_table(Table::CURRENT, property).unwrap_or(0);
+        let litter = Litter {
+            read,
+            written: self.written.load(Ordering::Relaxed),
+            since: last.as_ref().map(|(begun, _)| begun.elapsed()),
+            rows: of_current("rocksdb.estimate-num-keys"),
+            bytes: SIZES.into_iter().map(of_current).sum(),
+            waiting: self.waiting(),
+        };
+        if !litter.is_worth_merging() {
+            return;
+        }
+        self.read.store(0, Ordering::Relaxed);
+        self.written.store(0, Ordering::Relaxed);
+        let db = self.db.clone();
+        let merge = move || {
+            if let Some(family) = db.cf_handle(Table::CURRENT.name()) {
+                db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
+            }
+        };
+        match std::thread::Builder::new().name("tidying".into()).spawn(merge) {
+            Ok(thread) => *last = Some((Instant::now(), thread)),
+            Err(error) => tracing::warn!(%error, "ranges go on passing keys that are overwritten or deleted"),
+        }
     }
 
     fn blobs(&self) -> Blobs {
@@ -340,9 +400,19 @@ impl RocksEngine {
     }
 }
 
+impl Drop for RocksEngine {
+    /// The directory is free when this returns.
+    fn drop(&mut self) {
+        if let Some((_, thread)) = self.tidying.get_mut().take() {
+            self.db.cancel_all_background_work(true);
+            drop(thread.join());
+        }
+    }
+}
+
 impl Engine for RocksEngine {
     fn view(&self) -> io::Result<Box<dyn View + '_>> {
-        Ok(Box::new(RocksView { engine: self, moment: Moment::of(&self.db) }))
+        Ok(Box::new(RocksView { engine: self, moment: Moment::of(&self.db), read: Cell::new(0) }))
     }
 
     fn get(&self, table: Table, key: &[u8]) -> io::Result<Option<Bytes>> {
@@ -357,6 +427,9 @@ impl Engine for RocksEngine {
         for changes in changes.chunk_by(|one, next| one.table == next.table) {
             let Some(Change { table, .. }) = changes.first() else { continue };
             let family = self.family(*table)?;
+            if *table == Table::CURRENT {
+                self.written.fetch_add(changes.len() as u64, Ordering::Relaxed);
+            }
             for change in changes {
                 match &change.value {
                     Some(value) => batch.put_cf(family, &change.key, value),
@@ -383,9 +456,7 @@ impl Engine for RocksEngine {
     }
 
     fn size(&self) -> u64 {
-        // Not files that stay only for somebody who is reading: a backup would use the quota up.
-        let kinds = ["rocksdb.live-sst-files-size", "rocksdb.live-blob-file-size", "rocksdb.cur-size-all-mem-tables"];
-        kinds.into_iter().flat_map(|kind| self.of_tables(kind)).sum()
+        SIZES.into_iter().flat_map(|kind| self.of_tables(kind)).sum()
     }
 
     fn reclaim(&self) -> io::Result<()> {
@@ -421,6 +492,26 @@ impl Engine for RocksEngine {
 struct RocksView<'a> {
     engine: &'a RocksEngine,
     moment: Moment<'a>,
+    /// Rows of [`Table::CURRENT`] that ranges have gone through.
+    read: Cell<u64>,
+}
+
+impl RocksView<'_> {
+    fn walk<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>, walk: Walk) -> Result<Box<dyn Cursor + 'a>> {
+        let mut rows = self.moment.rows(self.engine.family(table)?, start, end, walk)?;
+        if table == Table::CURRENT && walk != Walk::RowsOnce {
+            rows.count_in(&self.read);
+        }
+        Ok(Box::new(rows))
+    }
+}
+
+impl Drop for RocksView<'_> {
+    fn drop(&mut self) {
+        if self.read.get() > 0 {
+            self.engine.tidy_after(self.read.get());
+        }
+    }
 }
 
 impl View for RocksView<'_> {
@@ -429,12 +520,11 @@ impl View for RocksView<'_> {
     }
 
     fn scan<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
-        let walk = if start.is_empty() && end.is_none() { Walk::RowsOnce } else { Walk::Rows };
-        Ok(Box::new(self.moment.rows(self.engine.family(table)?, start, end, walk)?))
+        self.walk(table, start, end, if start.is_empty() && end.is_none() { Walk::RowsOnce } else { Walk::Rows })
     }
 
     fn keys<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
-        Ok(Box::new(self.moment.rows(self.engine.family(table)?, start, end, Walk::Keys)?))
+        self.walk(table, start, end, Walk::Keys)
     }
 }
 
@@ -571,6 +661,56 @@ mod tests {
             engine.write(rows.into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect(), true).unwrap();
         }
         until_small(engine.as_ref()).await;
+    }
+
+    /// 10,000 keys in two files and the buffer: written twice, and every other one deleted then.
+    fn littered(disk: &RocksDisk) -> RocksEngine {
+        let families = Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), disk.family(table).unwrap()));
+        let engine = RocksEngine::new(DB::open_cf_descriptors(&disk.database().unwrap(), disk.root.join("state"), families).unwrap());
+        let row = |n: u32, value: Option<u8>| Change {
+            table: Table::CURRENT,
+            key: n.to_be_bytes().to_vec().into(),
+            value: value.map(|value| vec![value].into()),
+        };
+        (1..=2).for_each(|version| engine.write((0..10_000).map(|n| row(n, Some(version))).collect(), true).unwrap());
+        engine.write((0..10_000).step_by(2).map(|n| row(n, None)).collect(), false).unwrap();
+        engine
+    }
+
+    /// Reads what is left of them.
+    fn range(engine: &RocksEngine, start: &[u8]) {
+        let view = engine.view().unwrap();
+        let mut cursor = view.scan(Table::CURRENT, start, None).unwrap();
+        for n in (1..10_000_u32).step_by(2) {
+            assert_eq!(cursor.row(), Some((&n.to_be_bytes()[..], &[2][..])));
+            cursor.advance().unwrap();
+        }
+        assert_eq!(cursor.row(), None);
+    }
+
+    #[tokio::test]
+    async fn what_ranges_pass_again_and_again_is_merged_away() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = littered(&RocksDisk::new(dir.path(), RocksOptions::default()));
+        // Neither backups nor a few ranges are a reason.
+        (0..40).for_each(|_| range(&engine, &[]));
+        (0..19).for_each(|_| range(&engine, &[0]));
+        assert!(engine.tidying.lock().is_none());
+        range(&engine, &[0]);
+        let rows_in_files = || engine.db.live_files().unwrap().iter().map(|file| file.num_entries).sum::<u64>();
+        until_merged(rows_in_files, |rows| *rows == 5000).await;
+        range(&engine, &[0]);
+    }
+
+    #[test]
+    fn an_engine_that_is_closed_while_it_merges_for_readers_can_be_opened_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+        let engine = littered(&disk);
+        engine.tidy_after(litter::STEP);
+        assert!(engine.tidying.lock().is_some());
+        drop(engine);
+        assert_eq!(disk.open("state", Purpose::State).unwrap().get(Table::CURRENT, &[0, 0, 0, 1]).unwrap().unwrap()[..], [2]);
     }
 
     #[tokio::test]
