@@ -50,22 +50,22 @@ async fn lists(group: &ApiGroup, names: &[String], recorder: &Recorder) {
     let mut revision = None;
     for name in names {
         let pending = recorder.invoke(Process::Client(LAST), Some(name), CONTENTS, &Of { member: name.clone() });
-        match patiently(async || list(group, name, &mut revision).await).await {
+        let deadline = Instant::now() + TOLD;
+        let mut told = list(group, name, &mut revision).await;
+        while told.is_err() && rested_before(deadline).await {
+            told = list(group, name, &mut revision).await;
+        }
+        match told {
             Ok(contents) => pending.ok(&contents),
             Err(failure) => pending.fail(failure.to_string()),
         }
     }
 }
 
-/// Asks again until there is an answer, or the time for it is over.
-async fn patiently<T>(mut ask: impl AsyncFnMut() -> Result<T, Failure>) -> Result<T, Failure> {
-    let deadline = Instant::now() + TOLD;
-    loop {
-        match ask().await {
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
-            told => return told,
-        }
-    }
+/// Rests before a question is asked again, unless the time for it is over.
+async fn rested_before(deadline: Instant) -> bool {
+    tokio::time::sleep(PAUSE).await;
+    Instant::now() < deadline
 }
 
 /// What a server holds at a revision; the first one that is asked says at which.
@@ -80,23 +80,18 @@ async fn list(group: &ApiGroup, name: &str, revision: &mut Option<i64>) -> Resul
 
 /// Asks every member for the hash of what it holds at one revision; the last one that said it, and what it said.
 async fn hashes(system: &dyn System, recorder: &Recorder) -> Option<(Client, Hashed)> {
-    let read = Request::Range(Range { key: "hash".into(), ..Default::default() });
-    // Leases may still run out, so the revision is fixed: whoever has answered a linearizable read has come so far.
-    let mut revision = 0;
+    let mut revision = None;
     let mut last = None;
     for name in system.names() {
         let client = system.member(&name)?;
         let pending = recorder.invoke(Process::Client(LAST), Some(&name), HASH, &HashOf { member: name.clone() });
-        let ask = async || {
-            let now = client.ask(&read).await?;
-            if revision == 0 {
-                revision = now.revision;
-            }
-            client.hash(revision).await
-        };
-        match patiently(ask).await {
-            Ok(hash) => {
-                let hashed = Hashed { revision, compact_revision: hash.compact_revision, hash: hash.hash };
+        let deadline = Instant::now() + TOLD;
+        let mut told = hash(&client, &mut revision).await;
+        while told.is_err() && rested_before(deadline).await {
+            told = hash(&client, &mut revision).await;
+        }
+        match told {
+            Ok(hashed) => {
                 pending.ok(&hashed);
                 last = Some((client, hashed));
             }
@@ -104,6 +99,15 @@ async fn hashes(system: &dyn System, recorder: &Recorder) -> Option<(Client, Has
         }
     }
     last
+}
+
+/// The hash of what a member holds at a revision; the first one that is asked says at which.
+async fn hash(client: &Client, revision: &mut Option<i64>) -> Result<Hashed, Failure> {
+    // Leases may still run out, so the revision is fixed: whoever has answered a linearizable read has come so far.
+    let now = client.ask(&Request::Range(Range { key: "hash".into(), ..Default::default() })).await?;
+    let revision = *revision.get_or_insert(now.revision);
+    let hash = client.hash(revision).await?;
+    Ok(Hashed { revision, compact_revision: hash.compact_revision, hash: hash.hash })
 }
 
 /// All writes up to a revision; none if nobody can tell them any more.
