@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Event, Pod};
-use kube::api::{Api, WatchEvent, WatchParams};
+use kube::api::{Api, EvictParams, Patch, PatchParams, WatchEvent, WatchParams};
 use serde_json::{Value, json};
 use tricorn_e2e::{Lab, Ran, run, until, within};
 use tricorn_pki::files::{kept_key, read_identity, write_public};
@@ -43,6 +43,7 @@ async fn a_worker_runs_whatever_a_pod_asks_for() {
     excuses(&lab).await;
     fences(&lab).await;
     jobs(&lab).await;
+    disruptions(&lab).await;
     owners(&lab).await;
     accounts(&lab).await;
     nodes(&lab).await;
@@ -218,6 +219,32 @@ async fn jobs(lab: &Lab) {
     assert!(conditions.iter().any(|c| c["type"] == "Failed" && c["reason"] == "BackoffLimitExceeded"), "{job}");
     lab.kubectl("delete job works fails").await.ok();
     until_none(lab, "pods -l batch.kubernetes.io/job-name").await;
+}
+
+/// A pod that runs cannot be resized here, and is told so. When it is evicted, that is no failure of its Job's.
+async fn disruptions(lab: &Lab) {
+    let sleeper =
+        json!({"name": "c", "image": "tricorn.local/busybox:1", "command": ["sleep", "3600"], "resources": {"requests": {"cpu": "2m"}}});
+    let pod = json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "containers": [sleeper]});
+    let excuse = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
+    let spec = json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [excuse]}, "template": {"spec": pod}});
+    lab.apply(&json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "patient"}, "spec": spec}).to_string()).await.ok();
+    let running_but = async |former: &str| {
+        let runs = |pod: &Value| pod["metadata"]["name"] != former && container(pod, "c")["state"]["running"].is_object();
+        let pods = until_object(lab, "pods -l job-name=patient", |pods| runs(&pods["items"][0])).await;
+        pods["items"][0]["metadata"]["name"].as_str().unwrap().to_owned()
+    };
+    let first = running_but("").await;
+    let pods = Api::<Pod>::namespaced(lab.client().await, "default");
+    let less = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1m"}}}]}});
+    let refusal = pods.patch_subresource("resize", &first, &PatchParams::default(), &Patch::Strategic(less)).await.unwrap_err();
+    assert!(refusal.to_string().contains("Pod running on node without support for resize"), "{refusal}");
+    pods.evict(&first, &EvictParams::default()).await.unwrap();
+    running_but(&first).await;
+    let job = until_object(lab, "job patient", |job| job["status"]["active"] == 1).await;
+    assert!(job["status"]["failed"].as_i64().unwrap_or(0) == 0, "{job}");
+    lab.kubectl("delete job patient").await.ok();
+    until_none(lab, "pods -l job-name=patient").await;
 }
 
 /// Deleting what owns, in every way, and a namespace with all in it.

@@ -4,12 +4,14 @@ use crate::server::Server;
 use crate::stamp;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
+use std::fmt::Display;
 use std::sync::Arc;
 use tricorn_meta::{Status, Timestamp, UserInfo};
 use tricorn_pki::{Claims, TokenError};
 use tricorn_registry::{Object, Version};
 
 const AUTHENTICATED: &str = "system:authenticated";
+const BAD_TOKEN: &str = "invalid bearer token";
 /// Something that should have been gone for so long has no say any more, even if a finalizer holds it.
 const FAREWELL_SECONDS: i64 = 60;
 
@@ -41,7 +43,15 @@ pub(crate) async fn authenticate(
         return Ok(user.clone());
     }
     if let Some(token) = bearer(headers) {
-        return token_user(server, token, std::slice::from_ref(&server.config.issuer)).await.map(|(user, _)| Arc::new(user));
+        return match token_user(server, token, std::slice::from_ref(&server.config.issuer)).await {
+            Ok((user, _)) => Ok(Arc::new(user)),
+            // Who has not logged in is not told what there is.
+            Err(refusal) if refusal.code() == 401 => {
+                tracing::debug!(why = refusal.message(), "a token was refused");
+                Err(Status::unauthorized(""))
+            }
+            Err(refusal) => Err(refusal),
+        };
     }
     if server.config.anonymous {
         return Ok(Arc::new(UserInfo::anonymous()));
@@ -55,7 +65,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim()).filter(|token| !token.is_empty())
 }
 
-/// The user whose token this is, and the audiences among `audiences` that it is good for.
+/// The user whose token this is, and the audiences among `audiences` that it is good for. A refusal says why, as a TokenReview does.
 pub(crate) async fn token_user(server: &Server, token: &str, audiences: &[String]) -> Result<(UserInfo, Vec<String>), Status> {
     let now = stamp::now().seconds();
     match server.config.service_account_verifier.verify(token, now, audiences) {
@@ -65,10 +75,7 @@ pub(crate) async fn token_user(server: &Server, token: &str, audiences: &[String
             return Ok((user, good));
         }
         Err(TokenError::NotOurs) => {}
-        Err(error) => {
-            tracing::debug!(%error, "a service account token was refused");
-            return Err(Status::unauthorized(""));
-        }
+        Err(error) => return Err(refused(error)),
     }
     // Those are for this API alone: whoever else is shown one must not take it for a login.
     let here = &server.config.issuer;
@@ -81,7 +88,12 @@ pub(crate) async fn token_user(server: &Server, token: &str, audiences: &[String
         }
         return Ok((user, vec![here.clone()]));
     }
-    Err(Status::unauthorized(""))
+    Err(Status::unauthorized(BAD_TOKEN))
+}
+
+/// The refusal of a service account's token.
+fn refused(why: impl Display) -> Status {
+    Status::unauthorized(format!("[{BAD_TOKEN}, {why}]"))
 }
 
 /// The user that the claims speak of, if what they are bound to is still there.
@@ -120,15 +132,19 @@ async fn service_account(server: &Server, claims: &Claims) -> Result<UserInfo, S
 /// Looks in the cache first and, before it says no, in the store.
 async fn still_there(server: &Server, resource: &str, namespace: &str, name: &str, uid: &str) -> Result<(), Status> {
     let endpoint = server.any_version("", resource).ok_or_else(|| Status::internal(format_args!("{resource} are not served")))?;
+    let is_account = resource == "serviceaccounts";
     for version in [Version::Any, Version::Latest] {
         match server.registry.get(&endpoint.stored, namespace, name, version).await {
             Ok(object) if object.uid() == uid && !is_overdue(&object) => return Ok(()),
             Ok(_) => {}
+            Err(refusal) if refusal.is_not_found() && is_account && matches!(version, Version::Latest) => {
+                return Err(refused(refusal.message()));
+            }
             Err(refusal) if refusal.is_not_found() => {}
             Err(refusal) => return Err(refusal),
         }
     }
-    Err(Status::unauthorized(""))
+    Err(refused("service account token has been invalidated"))
 }
 
 /// Whether an object should have been gone for a while.

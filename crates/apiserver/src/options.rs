@@ -239,6 +239,8 @@ pub(crate) struct DeleteParameters {
     pub uid: Option<String>,
     pub resource_version: Option<String>,
     pub dry_run: bool,
+    /// What the object's status says from the same moment on.
+    pub condition: Option<Value>,
 }
 
 impl DeleteParameters {
@@ -281,6 +283,7 @@ impl DeleteParameters {
             uid: precondition("uid"),
             resource_version: precondition("resourceVersion"),
             dry_run,
+            condition: None,
         })
     }
 }

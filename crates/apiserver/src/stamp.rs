@@ -61,6 +61,16 @@ pub(crate) fn put_field(fields: &mut Map<String, Value>, name: &str, value: Opti
     };
 }
 
+/// Puts a condition into the status, in the place of any of its type. It holds from now on, unless that one had the same `status`.
+pub(crate) fn put_condition(object: &mut Value, mut condition: Value) {
+    let mut all = tricorn_meta::json::list(object, "status.conditions").to_vec();
+    let old = all.iter().position(|old| old["type"] == condition["type"]).map(|place| all.remove(place));
+    let since = old.filter(|old| old["status"] == condition["status"]).map(|old| old["lastTransitionTime"].clone());
+    condition["lastTransitionTime"] = since.filter(Value::is_string).unwrap_or_else(|| now().rfc3339().into());
+    all.push(condition);
+    object["status"]["conditions"] = all.into();
+}
+
 /// The API version that an object is written in; empty if it does not say so.
 pub(crate) fn api_version(value: &Value) -> &str {
     value.get("apiVersion").and_then(Value::as_str).unwrap_or_default()

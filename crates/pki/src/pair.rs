@@ -8,7 +8,8 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 
 use crate::inspect::parse;
 
-const CERTIFICATE: &str = "CERTIFICATE";
+pub(crate) const CERTIFICATE: &str = "CERTIFICATE";
+pub(crate) const MALFORMED: &str = "x509: malformed certificate";
 /// The first byte of everything that a key can be in.
 const SEQUENCE: u8 = 0x30;
 
@@ -20,7 +21,7 @@ pub fn pair_complaint(certificate: &[u8], key: &[u8]) -> Option<String> {
         return Some(no_certificate(&labels(&certificate)));
     };
     let Some(key) = key.iter().find(|block| is_key(&block.label)) else { return Some(no_key(&labels(&key))) };
-    let Ok(leaf) = parse(&leaf.contents) else { return Some("x509: malformed certificate".to_owned()) };
+    let Ok(leaf) = parse(&leaf.contents) else { return Some(MALFORMED.to_owned()) };
     let private = PrivateKeyDer::try_from(key.contents.as_slice()).ok().filter(|_| key.contents.first() == Some(&SEQUENCE));
     let Some(private) = private else { return Some("tls: failed to parse private key".to_owned()) };
     let private = any_supported_type(&private).ok()?;
@@ -36,7 +37,7 @@ pub fn pair_complaint(certificate: &[u8], key: &[u8]) -> Option<String> {
     }
 }
 
-fn blocks(pem: &[u8]) -> Vec<Pem> {
+pub(crate) fn blocks(pem: &[u8]) -> Vec<Pem> {
     Pem::iter_from_buffer(pem).flatten().collect()
 }
 

@@ -84,13 +84,18 @@ pub enum TokenError {
     #[error("service account token is not valid yet")]
     NotYet,
     /// Meant for somebody else.
-    #[error("invalid bearer token, token audiences {found:?} is invalid for the target audiences {expected:?}")]
+    #[error("token audiences {} is invalid for the target audiences {}", quoted(.found), quoted(.expected))]
     Audience {
         /// In the token.
         found: Vec<String>,
         /// Wanted here.
         expected: Vec<String>,
     },
+}
+
+/// Texts as Go shows a list of them.
+fn quoted(texts: &[String]) -> String {
+    format!("[{}]", texts.iter().map(|text| format!("{text:?}")).collect::<Vec<_>>().join(" "))
 }
 
 /// A key that signs tokens (ECDSA P-256, ES256).

@@ -1,8 +1,8 @@
-"""Who may write what: the Pod Security Standards, limit ranges, quotas, accounts, nodes, roles and certificates."""
+"""Who may write what: the Pod Security Standards, limit ranges, quotas, accounts, nodes and roles."""
 
 import itertools
 
-from courses import Asked, tells, unattended
+from courses import Asked, steps, tells
 from verbs import JSON_PATCH, MERGE, STRATEGIC, named
 
 SECURITY = "pod-security.kubernetes.io/"
@@ -267,7 +267,4 @@ def roles():
 
 def questions(_servers):
     """Names, and how a server is asked."""
-    for area in (standards, modes, ranges, quotas, accounts, nodes, roles):
-        for number, step in enumerate(area()):
-            step = Asked(*step) if isinstance(step, tuple) else step
-            yield f"{area.__name__} {number} {step}", lambda server, step=step: unattended(step(server))
+    yield from steps(standards, modes, ranges, quotas, accounts, nodes, roles)

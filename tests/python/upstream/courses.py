@@ -395,12 +395,17 @@ def unattended(answer):
     return answer
 
 
+def steps(*areas):
+    """Names, and how a server is asked, of each step of these areas."""
+    for area in areas:
+        for number, step in enumerate(area()):
+            step = Asked(*step) if isinstance(step, tuple) else step
+            yield f"{area.__name__} {number} {step}", lambda server, step=step: unattended(step(server))
+
+
 def questions(servers):
     """Names, and how a server is asked."""
     for server in servers:
         server.send("POST", "/api/v1/namespaces", named("courses"))
         server.send("POST", f"/api/v1/{SPACE}/serviceaccounts", named("default"))
-    for area in (versions, names, scaling, spaces, twins, reviews, waiting, classes, volumes, addresses, pages, edges):
-        for number, step in enumerate(area()):
-            step = Asked(*step) if isinstance(step, tuple) else step
-            yield f"{area.__name__} {number} {step}", lambda server, step=step: unattended(step(server))
+    yield from steps(versions, names, scaling, spaces, twins, reviews, waiting, classes, volumes, addresses, pages, edges)

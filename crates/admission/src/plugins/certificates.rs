@@ -5,8 +5,7 @@ use base64::Engine;
 use serde_json::Value;
 use tricorn_authz::Attributes;
 use tricorn_meta::Status;
-use x509_parser::oid_registry::{OID_X509_COMMON_NAME, OID_X509_ORGANIZATION_NAME, Oid};
-use x509_parser::prelude::{FromDer, X509CertificationRequest};
+use tricorn_pki::SigningRequest;
 
 use crate::{Objects, Operation, Plugin, Request};
 
@@ -99,7 +98,7 @@ impl Plugin for CertificateSubjectRestriction {
     }
 
     async fn validate(&self, request: &mut Request<'_>, _objects: &dyn Objects) -> Result<(), Status> {
-        let organizations = asked(request, &OID_X509_ORGANIZATION_NAME)?;
+        let organizations = asked(request, SigningRequest::organizations)?;
         if organizations.iter().any(|o| o == SUPERUSERS) {
             return Err(request.forbidden(format!("use of {CLIENT_SIGNER} signer with {SUPERUSERS} group is not allowed")));
         }
@@ -111,27 +110,15 @@ impl Plugin for CertificateSubjectRestriction {
 pub(super) fn of_node(request: &Request<'_>) -> Result<(), Status> {
     let own = &request.user.name;
     let is_kubelets = request.creates(GROUP, RESOURCE) && KUBELET_SIGNERS.contains(&signer(request.new_object()));
-    if is_kubelets && asked(request, &OID_X509_COMMON_NAME)? != [own.as_str()] {
+    if is_kubelets && asked(request, SigningRequest::common_names)? != [own.as_str()] {
         return Err(request.forbidden(format!("can only create a node CSR with CN={own}")));
     }
     Ok(())
 }
 
 /// What a signing request asks for in one part of its subject.
-fn asked(request: &Request<'_>, part: &Oid<'_>) -> Result<Vec<String>, Status> {
+fn asked(request: &Request<'_>, part: fn(&SigningRequest) -> Result<Vec<String>, String>) -> Result<Vec<String>, Status> {
     let encoded = request.new_object().pointer("/spec/request").and_then(Value::as_str).unwrap_or_default();
-    in_subject(encoded, part).map_err(|why| request.forbidden(format!("unable to parse csr: {why}")))
-}
-
-/// `encoded` is base64 of PEM.
-fn in_subject(encoded: &str, part: &Oid<'_>) -> Result<Vec<String>, String> {
-    let pem = base64::engine::general_purpose::STANDARD.decode(encoded).map_err(|e| e.to_string())?;
-    let (_, pem) = x509_parser::pem::parse_x509_pem(&pem).map_err(|_| "PEM block type must be CERTIFICATE REQUEST".to_owned())?;
-    if pem.label != "CERTIFICATE REQUEST" {
-        return Err("PEM block type must be CERTIFICATE REQUEST".to_owned());
-    }
-    let (_, csr) = X509CertificationRequest::from_der(&pem.contents).map_err(|e| e.to_string())?;
-    let subject = &csr.certification_request_info.subject;
-    // Others may read what this cannot, and find superusers in it.
-    subject.iter_by_oid(part).map(|o| o.as_str().map(str::to_owned).map_err(|e| e.to_string())).collect()
+    let pem = base64::engine::general_purpose::STANDARD.decode(encoded).map_err(|error| error.to_string());
+    pem.and_then(|pem| part(&SigningRequest::read(&pem)?)).map_err(|why| request.forbidden(format!("unable to parse csr: {why}")))
 }

@@ -191,6 +191,20 @@ fn pod_security_by_namespace_label() {
 }
 
 #[test]
+fn a_stricter_namespace_is_told_of_its_first_pods_only() {
+    let world = World::new();
+    for number in 0..3001 {
+        let mut prying = pod(&format!("p{number:04}"));
+        prying["spec"]["hostPID"] = json!(true);
+        world.put("", "pods", prying);
+    }
+    let namespace = |level: &str| json!({"metadata": {"name": "a", "labels": {"pod-security.kubernetes.io/enforce": level}}});
+    let (_, warnings) = admit(&world, Ask::update("", "namespaces", "", namespace("privileged"), namespace("baseline"))).unwrap();
+    assert_eq!(warnings[0], "new PodSecurity enforce level only checked against the first 3000 of 3001 existing pods");
+    assert_eq!(warnings[2..], ["p0000 (and 2999 other pods): host namespaces"]);
+}
+
+#[test]
 fn priorities_are_resolved() {
     let world = World::new();
     let with = |class: &str| {

@@ -74,7 +74,9 @@ fn completed(mut user: UserInfo) -> UserInfo {
     {
         user.groups = UserInfo::service_account(namespace, name).groups;
     }
-    let group = if user.name == "system:anonymous" { "system:unauthenticated" } else { "system:authenticated" };
+    // Who says that somebody has not logged in wants to see what they may do then.
+    let is_unknown = user.name == "system:anonymous" || user.in_group("system:unauthenticated");
+    let group = if is_unknown { "system:unauthenticated" } else { "system:authenticated" };
     if !user.in_group(group) {
         user.groups.push(group.to_owned());
     }

@@ -16,7 +16,7 @@ pub(super) async fn token(server: &Server, spec: &Value) -> Result<Value, Status
     let audiences = if asked.is_empty() { vec![server.config.issuer.clone()] } else { asked };
     Ok(match authn::token_user(server, token, &audiences).await {
         Ok((user, audiences)) => json!({"authenticated": true, "user": info(&user), "audiences": audiences}),
-        Err(refusal) if refusal.code() == 401 => json!({"authenticated": false, "user": {}, "error": "invalid bearer token"}),
+        Err(refusal) if refusal.code() == 401 => json!({"authenticated": false, "user": {}, "error": refusal.message()}),
         Err(refusal) => return Err(refusal),
     })
 }

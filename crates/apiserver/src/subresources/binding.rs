@@ -92,14 +92,7 @@ fn copy_annotations(new: &mut Value, binding: &Value) {
 
 /// The condition PodScheduled becomes true, and the node that was only hoped for is forgotten.
 fn scheduled(new: &mut Value) {
-    let condition = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": stamp::now().rfc3339()});
-    if !new["status"]["conditions"].is_array() {
-        new["status"]["conditions"] = json!([]);
-    }
-    if let Some(conditions) = new["status"]["conditions"].as_array_mut() {
-        conditions.retain(|condition| condition["type"] != "PodScheduled");
-        conditions.push(condition);
-    }
+    stamp::put_condition(new, json!({"type": "PodScheduled", "status": "True"}));
     if let Some(status) = new["status"].as_object_mut() {
         status.shift_remove("nominatedNodeName");
     }

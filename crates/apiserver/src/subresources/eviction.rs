@@ -17,6 +17,9 @@ use std::sync::Arc;
 use tricorn_meta::{LabelSelector, Reason, Status, StatusCause, StatusDetails};
 use tricorn_registry::{ListQuery, Object, Paged, Step};
 
+/// Evicted pods that a budget remembers until its controller has seen them go; upstream's number.
+const UNCONFIRMED_PODS: usize = 2000;
+
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
     let mut parameters = WriteParameters::parse(context)?;
     let eviction = body::posted(&context.headers, bytes, ("policy", "v1", "Eviction"))?;
@@ -41,6 +44,9 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
         // By now the pod may be ready, and would have to be charged.
         deletion.resource_version = Some(pod.revision().to_string());
     }
+    // By this a Job's policy tells a drained node from a failure of its own.
+    deletion.condition =
+        Some(json!({"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting"}));
     let target = Target { subresource: "", ..target };
     match (delete_object(server, context, target, &deletion).await, unsure) {
         (Err(refusal), Some(budget)) if refusal.is_conflict() => return Err(refuse(in_process(&budget))),
@@ -76,13 +82,21 @@ async fn charge(server: &Server, context: &Context, pod: &Object, dry_run: bool)
     let mut covering = listing.objects.iter().filter(covers);
     let Some(budget) = covering.next() else { return Ok(None) };
     if covering.next().is_some() {
-        return Err(Status::internal("This pod has more than one PodDisruptionBudget, which the eviction subresource does not support."));
+        let message = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
+        return Err(Status::custom(500, Reason::Unknown, message, None));
     }
     let (name, pod_name) = (budget.name(), pod.name());
     if spares(budget.value(), pod.value()) {
         return Ok(Some(name.to_owned()));
     }
-    let change = |current: Arc<Object>| async move { disrupted(&current, pod_name) };
+    let target = Target { endpoint: &budgets, subresource: "status", namespace: pod.namespace(), name };
+    let change = |current: Arc<Object>| async move {
+        let mut step = disrupted(&current, pod_name)?;
+        if let Step::Put(new) = &mut step {
+            server.track(target, Some(current.value()), new, &WriteParameters::internal());
+        }
+        Ok(step)
+    };
     server.registry.update(&budgets.stored, pod.namespace(), name, context.write_options(dry_run), change).await.map(|_| None)
 }
 
@@ -110,12 +124,21 @@ fn disrupted(budget: &Object, pod: &str) -> Result<Step, Status> {
     if allowed < 0 {
         return Err(Status::forbidden("policy", "poddisruptionbudgets", name, "pdb disruptions allowed is negative"));
     }
+    if status["disruptedPods"].as_object().is_some_and(|pods| pods.len() > UNCONFIRMED_PODS) {
+        let why = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
+        return Err(Status::forbidden("policy", "poddisruptionbudgets", name, why));
+    }
     if allowed == 0 {
         let (desired, current) = (number(&status["desiredHealthy"]), number(&status["currentHealthy"]));
         return Err(refuse(format!("The disruption budget {name} needs {desired} healthy pods and has {current} currently")));
     }
     new["status"]["disruptionsAllowed"] = json!(allowed - 1);
     new["status"]["disruptedPods"][pod] = json!(stamp::now().rfc3339());
+    if allowed == 1 {
+        let seen = new["status"]["observedGeneration"].clone();
+        let spent = json!({"type": "DisruptionAllowed", "status": "False", "observedGeneration": seen, "reason": "InsufficientPods", "message": ""});
+        stamp::put_condition(&mut new, spent);
+    }
     Ok(Step::Put(new))
 }
 
@@ -207,6 +230,8 @@ mod tests {
         let counted = json!({"observedGeneration": 2, "disruptionsAllowed": 0, "desiredHealthy": 3, "currentHealthy": 2});
         assert_eq!(refused(counted), (429, None, reason, why));
         assert_eq!(refused(json!({"observedGeneration": 2, "disruptionsAllowed": -1})).0, 403);
+        let many: serde_json::Map<_, _> = (0..=UNCONFIRMED_PODS).map(|n| (n.to_string(), json!("2020-01-01T00:00:00Z"))).collect();
+        assert_eq!(refused(json!({"observedGeneration": 2, "disruptionsAllowed": 1, "disruptedPods": many})).0, 403);
         let Step::Put(charged) = budget(json!({"observedGeneration": 2, "disruptionsAllowed": 2})).unwrap() else {
             panic!("the budget is written")
         };

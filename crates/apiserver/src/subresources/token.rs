@@ -58,6 +58,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
     review["kind"] = json!("TokenRequest");
     review["metadata"]["name"] = json!(target.name);
     review["metadata"]["namespace"] = json!(target.namespace);
+    review["metadata"]["uid"] = json!(stamp::uid());
     review["metadata"]["creationTimestamp"] = json!(Timestamp::from_seconds(now).rfc3339());
     review["spec"]["audiences"] = json!(audiences);
     review["spec"]["expirationSeconds"] = json!(seconds);
@@ -77,32 +78,31 @@ fn check(target: Target<'_>, seconds: i64) -> Result<(), Status> {
 
 /// Looks up what the token is to be bound to.
 async fn bind(server: &Server, target: Target<'_>, wanted: &Value, claims: &mut KubernetesClaims) -> Result<(), Status> {
-    let Some(kind) = wanted["kind"].as_str() else { return Ok(()) };
-    let plural = match kind {
-        "Pod" => "pods",
-        "Secret" => "secrets",
-        "Node" => "nodes",
-        _ => return Err(Status::bad_request(format!("cannot bind token to object of type {}", GroupVersionKind::of(wanted)))),
+    if wanted.is_null() {
+        return Ok(());
+    }
+    let sort = GroupVersionKind::of(wanted);
+    let plural = match (sort.group.as_str(), sort.kind.as_str()) {
+        ("", "Pod") => "pods",
+        ("", "Secret") => "secrets",
+        ("", "Node") => "nodes",
+        _ => return Err(Status::bad_request(format!("cannot bind token to object of type {sort}"))),
     };
-    let name = wanted["name"].as_str().unwrap_or_default();
+    let name = wanted["name"].as_str().filter(|name| !name.is_empty()).ok_or_else(|| Status::bad_request("Name parameter required."))?;
     let object = read(server, plural, target.namespace, name).await?;
     let uid = wanted["uid"].as_str().unwrap_or_default();
     if !uid.is_empty() && uid != stamp::text(&object, "uid") {
-        let found = stamp::text(&object, "uid");
         let why = format!(
-            "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated; found {found}"
+            "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
         );
-        return Err(Status::conflict("", plural, name, why));
+        return Err(Status::conflict("", &sort.kind, name, why));
     }
     let reference = Reference { name: name.to_owned(), uid: stamp::text(&object, "uid").to_owned() };
     match plural {
         "pods" => {
             if object["spec"]["serviceAccountName"].as_str() != Some(target.name) {
-                let owner = object["spec"]["serviceAccountName"].as_str().unwrap_or_default();
-                let message = format!(
-                    "cannot bind token for serviceaccount {:?} to pod running with different serviceaccount name {owner:?}",
-                    target.name
-                );
+                let message =
+                    format!("cannot bind token for serviceaccount {:?} to pod running with different serviceaccount name.", target.name);
                 return Err(Status::bad_request(message));
             }
             let node = object["spec"]["nodeName"].as_str().unwrap_or_default();

@@ -151,6 +151,9 @@ fn plan(endpoint: &Endpoint, old: &Value, parameters: &DeleteParameters) -> Step
     }
     let mut new = old.clone();
     stamp::set_finalizers(&mut new, finalizers);
+    if let Some(condition) = &parameters.condition {
+        stamp::put_condition(&mut new, condition.clone());
+    }
     if !terminating || shorter {
         mark(&mut new, old, grace);
         if !terminating {

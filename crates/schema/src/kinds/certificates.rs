@@ -5,7 +5,9 @@ use std::collections::HashSet;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use tricorn_meta::json::list;
 use tricorn_meta::{FieldError, Timestamp, names};
+use tricorn_pki::{SigningRequest, check_issued};
 
 use super::check::{At, Errors};
 
@@ -40,8 +42,8 @@ pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
     let spec = at.get("spec");
     let request = spec.get("request");
     let pem = STANDARD.decode(request.text()).unwrap_or_default();
-    if !String::from_utf8_lossy(&pem).contains("-----BEGIN CERTIFICATE REQUEST-----") {
-        request.invalid("PEM block type must be CERTIFICATE REQUEST", errors);
+    if let Err(why) = SigningRequest::read(&pem).and_then(|request| request.check_signature()) {
+        request.invalid(&why, errors);
     }
     let usages = spec.get("usages");
     usages.need(errors);
@@ -97,9 +99,20 @@ fn conditions(list: &At<'_>, errors: &mut Errors) {
             _ => "",
         };
         if !other.is_empty() && seen.contains(&other) {
-            kind.invalid("Approved and Denied conditions are mutually exclusive", errors);
+            list.invalid_as(kind.text(), "Approved and Denied conditions are mutually exclusive", errors);
         }
         kind.unique(&mut seen, errors);
+    }
+}
+
+/// A write of the status leaves a decision as it was made, whatever it says of it: a signer's client may not know all its fields.
+pub(super) fn keep_decision(request: &mut Value, before: &Value) {
+    let decided = list(before, "status.conditions").iter().filter(|old| old["type"] == "Approved" || old["type"] == "Denied");
+    let Some(conditions) = request.pointer_mut("/status/conditions").and_then(Value::as_array_mut) else { return };
+    for old in decided {
+        if let Some(new) = conditions.iter_mut().find(|new| new["type"] == old["type"]) {
+            new.clone_from(old);
+        }
     }
 }
 
@@ -127,19 +140,13 @@ pub(super) fn change(at: &At<'_>, before: &At<'_>, part: Option<&str>, errors: &
     if part.is_some() {
         conditions(&list, errors);
     }
-    let of = |at: &At<'_>, kind: &str| {
-        at.at("status.conditions").items().filter(|c| c.get("type").text() == kind).map(|c| c.value.clone()).collect::<Vec<_>>()
-    };
+    let of = |at: &At<'_>, kind: &str| at.at("status.conditions").items().filter(|c| c.get("type").text() == kind).count();
     for kind in ["Approved", "Denied", "Failed"] {
         let (new, old) = (of(at, kind), of(before, kind));
-        if new.len() < old.len() {
+        if new < old {
             list.forbidden(&format!("updates may not remove a condition of type {kind:?}"), errors);
-        } else if part != Some("approval") && kind != "Failed" {
-            if new.len() > old.len() {
-                list.forbidden(&format!("updates may not add a condition of type {kind:?}"), errors);
-            } else if new != old {
-                list.forbidden(&format!("updates may not modify a condition of type {kind:?}"), errors);
-            }
+        } else if new > old && part != Some("approval") && kind != "Failed" {
+            list.forbidden(&format!("updates may not add a condition of type {kind:?}"), errors);
         }
     }
     let (certificate, was) = (at.at("status.certificate"), before.at("status.certificate"));
@@ -148,11 +155,8 @@ pub(super) fn change(at: &At<'_>, before: &At<'_>, part: Option<&str>, errors: &
             certificate.forbidden("updates may not set certificate content", errors);
         } else if !was.is_empty() {
             certificate.forbidden("updates may not modify existing certificate content", errors);
-        } else if !STANDARD
-            .decode(certificate.text())
-            .is_ok_and(|pem| String::from_utf8_lossy(&pem).contains("-----BEGIN CERTIFICATE-----"))
-        {
-            certificate.invalid_as("<certificate data>", "must contain at least one CERTIFICATE PEM block", errors);
+        } else if let Err(why) = check_issued(&STANDARD.decode(certificate.text()).unwrap_or_default()) {
+            certificate.invalid_as("<certificate data>", &why, errors);
         }
     }
 }

@@ -112,6 +112,7 @@ pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value,
         ("", "Namespace", None) => keep(new, old, &["spec", "status"]),
         ("", "Pod", Some("status")) => pod::prepare_status(new, old),
         ("certificates.k8s.io", "CertificateSigningRequest", None) => keep(new, old, &["spec"]),
+        ("certificates.k8s.io", "CertificateSigningRequest", Some("status")) => certificates::keep_decision(new, old),
         ("apiextensions.k8s.io", _, None) => definition::prepare(new),
         ("apiextensions.k8s.io", _, Some("status")) if list(new, "status.storedVersions").is_empty() => definition::prepare(new),
         _ => {}

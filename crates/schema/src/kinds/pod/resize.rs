@@ -20,6 +20,11 @@ pub(in crate::kinds) fn resize(new: &At<'_>, old: &At<'_>, errors: &mut Errors) 
     if class != qos_class(new.value) {
         now.invalid_as(class, "Pod QOS Class may not change as a result of resizing", errors);
     }
+    // A kubelet that can resize tells what its containers have.
+    let running = old.at("status.containerStatuses").items().find(|status| status.at("state.running").is_set());
+    if running.is_some_and(|status| !status.get("resources").is_set()) {
+        now.forbidden("Pod running on node without support for resize", errors);
+    }
     as_a_whole(&now, &then, errors);
     let found = errors.len();
     for list in ["containers", "initContainers"] {

@@ -114,7 +114,15 @@ fn what_flow_control_cannot_do_without_stays_as_it_is() {
 
 #[test]
 fn certificates() {
-    let pem = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0=";
+    let pem = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlHTE1EOENBUUF3RERFS01BZ0dBMVVFQXd3QllUQXFNQVVHQXl0bGNBTWhBRHc4Y3VheWtG\
+        U0NvaGhCNUxadgpNbTJIM0Q4NU5KYVNMMXVMRFRVcEQ0T0ZvQUF3QlFZREsyVndBMEVBWXNabVNIR2htcTVFRzBwZEdVbGZvVVliClFBdlV1RGd6S1BrNVZY\
+        NXEvZ1lLTVVSTDJBNmoxYzB4SEs2VWdYQjZNczg0Q1pkbGxRN0ExNTFTTXFhNENRPT0KLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==";
+    let issued = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCk1JSUJMRENCMzZBREFnRUNBaFFHWHlJL2ZUWFNWcGYyWWhYNzBZUjNRTU11K3pBRkJnTXJaWEF3RERFS01B\
+        Z0cKQTFVRUF3d0JZVEFlRncweU5qRXlNamd3T0RVMk1qVmFGdzB5TnpBeE1qY3dPRFUyTWpWYU1Bd3hDakFJQmdOVgpCQU1NQVdFd0tqQUZCZ01yWlhBRElR\
+        QjhBY3RHZml5TUliWXBneUNvcktrVkhhU1RNUVA5ZE9jaWJHRHczbzZkCitLTlRNRkV3SFFZRFZSME9CQllFRk00eHc4WlZtcGZRWXAyMUlNRVdWWFcwTWo4\
+        TE1COEdBMVVkSXdRWU1CYUEKRk00eHc4WlZtcGZRWXAyMUlNRVdWWFcwTWo4TE1BOEdBMVVkRXdFQi93UUZNQU1CQWY4d0JRWURLMlZ3QTBFQQpua2swN0xr\
+        UllFbi9iNWdhZ3hSdXB3U2ZjTFdRcDNpSjUzZHRtdHNER2M1NXorYWEzQnFJU1RkMzBTc2IvSXk4CnNpNEg4ZTgxZHpNWVB5Zld6U01IRGc9PQotLS0tLUVO\
+        RCBDRVJUSUZJQ0FURS0tLS0tCg==";
     let requests = Of::new(
         "certificates.k8s.io",
         "CertificateSigningRequest",
@@ -158,14 +166,19 @@ fn certificates() {
             (
                 json!({}),
                 json!({"status": {"conditions": [{"type": "Approved", "status": "True"}, {"type": "Denied", "status": "True"}]}}),
-                "status.conditions[1].type: Invalid value: \"Denied\": Approved and Denied conditions are mutually exclusive",
+                "status.conditions: Invalid value: \"Denied\": Approved and Denied conditions are mutually exclusive",
             ),
         ],
     );
     requests.changes(
         Some("status"),
         &[
-            (json!({}), json!({"status": {"certificate": "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0t"}}), ""),
+            (json!({}), json!({"status": {"certificate": issued}}), ""),
+            (
+                json!({}),
+                json!({"status": {"certificate": pem}}),
+                "status.certificate: Invalid value: \"<certificate data>\": only CERTIFICATE PEM",
+            ),
             (
                 json!({}),
                 json!({"status": {"certificate": "YQ=="}}),
