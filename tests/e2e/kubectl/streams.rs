@@ -136,4 +136,5 @@ async fn proxy(k: &Kubectl) {
     assert!(ask("/version").await.contains("Forbidden"));
     assert!(ask(&format!("{space}/services/site:81/proxy/")).await.contains("no service port 81 found for service \\\"site\\\""));
     k.says("get --raw /api/v1/nodes/w1/proxy/healthz", &["ok"]).await;
+    k.says("get --raw /api/v1/nodes/w1:10250/proxy/healthz", &["ok"]).await;
 }

@@ -1,4 +1,4 @@
-"""What is asked of things that are in use: pods are evicted and resized, claims grow."""
+"""What is asked of things that are in use: pods are evicted, resized, reported on, reached and deleted; claims grow."""
 
 import itertools
 
@@ -88,6 +88,64 @@ def growing():
         yield from (("PATCH", f"{path}/growing{DRY}", {"spec": change}, MERGE) for change in changes[5:7])
 
 
+def leaving():
+    """How long a pod has when it is deleted, by where and how it is; what a kind does with its dependents unless it is told."""
+    path = f"{SPACES}/leaving/pods"
+    yield from space("leaving")
+    options = [{}, *({"gracePeriodSeconds": seconds} for seconds in [-5, 0, 7]), {"propagationPolicy": "Foreground"}, {"orphanDependents": True}]
+    sorts = itertools.product([{}, {"nodeName": "n"}, {"nodeName": "n", "terminationGracePeriodSeconds": 0}], ["Running", "Failed"], [[], ["a/a"]])
+    for number, (spec, phase, finalizers) in enumerate(sorts):
+        yield prepared("POST", path, pod(f"p{number}", {"finalizers": finalizers}, **spec))
+        yield prepared("PATCH", f"{path}/p{number}/status", {"status": {"phase": phase}}, MERGE)
+        yield from (("DELETE", f"{path}/p{number}", option | {"dryRun": ["All"]}) for option in options)
+    template = {"metadata": {"labels": {"a": "b"}}, "spec": pod()["spec"]}
+    job = {"suspend": True, "managedBy": "a/b", "template": {"spec": pod(restartPolicy="Never")["spec"]}}
+    kinds = [("/api/v1", "replicationcontrollers", {"replicas": 0, "template": template}), ("/apis/batch/v1", "jobs", job)]
+    kinds += [("/apis/batch/v1", "cronjobs", {"schedule": "@daily", "jobTemplate": {"spec": {"template": job["template"]}}})]
+    for group, resource, spec in kinds:
+        yield prepared("POST", f"{group}/namespaces/leaving/{resource}", named("a", spec=spec))
+        for option in [*options, {"propagationPolicy": "Background"}, {"orphanDependents": False}]:
+            yield "DELETE", f"{group}/namespaces/leaving/{resource}/a", option | {"dryRun": ["All"]}
+
+
+def reporting():
+    """What the status of a pod may say after what it has said."""
+    def state(name="a", **said):
+        return [{"name": name, "image": "i", "imageID": "i", "ready": False, "restartCount": 0, "state": said}]
+
+    path, runs = f"{SPACES}/reporting/pods", {"running": {}}
+    yield from space("reporting")
+    for policy, code in itertools.product(["Always", "OnFailure", "Never"], [0, 1]):
+        name, ended = f"{policy.lower()}-{code}", {"terminated": {"exitCode": code}}
+        yield prepared("POST", path, pod(name, restartPolicy=policy, initContainers=[container("b"), container("c", restartPolicy="Always")]))
+        said = {"phase": "Succeeded", "containerStatuses": state(**ended), "initContainerStatuses": state("b", **ended) + state("c", **ended)}
+        yield prepared("PATCH", f"{path}/{name}/status", {"status": said}, MERGE)
+        changes = [{"containerStatuses": state(**runs)}, {"initContainerStatuses": state("b", **runs) + state("c", **ended)}]
+        changes += [{"initContainerStatuses": state("b", **ended) + state("c", **runs)}, {"containerStatuses": None}, {"phase": "Running"}, {"qosClass": "Guaranteed"}]
+        yield from (("PATCH", f"{path}/{name}/status{DRY}", {"status": change}, MERGE) for change in changes)
+
+
+def reaching():
+    """Ways to pods, Services and nodes that lead nowhere."""
+    path = f"{SPACES}/reaching"
+    yield from space("reaching")
+    yield prepared("POST", f"{path}/pods", pod("waiting"))
+    yield prepared("POST", f"{path}/pods", pod("lost", nodeName="none", containers=[container("a"), container("b")], initContainers=[container("c")]))
+    parts = ["log", "log?container=a", "log?container=x", "exec?command=a", "exec?command=a&stdout=1&container=a", "exec?command=a&stdout=1&container=x"]
+    parts += ["attach?stdout=1", "attach?stdout=1&container=c", "portforward", "portforward?ports=x", "proxy/"]
+    yield from (("GET", f"{path}/pods/{name}/{part}") for name in ["waiting", "lost", "none"] for part in parts)
+    yield prepared("POST", f"{path}/services", named("a", spec={"ports": [{"name": "web", "port": 80}]}))
+    for name in ["none", "a", "a:web", "a:80", "a:81", "https:a:web", "ftp:a:web", "a:b:c:d", ":80"]:
+        yield "GET", f"{path}/services/{name}/proxy/"
+    # Addresses that are no pod's, or another one's.
+    yield prepared("PATCH", f"{path}/pods/waiting/status", {"status": {"podIP": "192.0.2.8"}}, MERGE)
+    references = [{}, *({"targetRef": {"kind": kind, "namespace": "reaching", "name": name}} for kind, name in [("Pod", "waiting"), ("Pod", "none"), ("Node", "n")])]
+    subset = {"addresses": [{"ip": f"192.0.2.{number}"} | to for number, to in enumerate(references, 1)], "ports": [{"port": 80}]}
+    yield prepared("POST", f"{path}/endpoints", named("b", subsets=[subset]))
+    yield "GET", f"{path}/services/b/proxy"
+    yield from (("GET", f"{where}/proxy/") for where in [f"{path}/pods/ftp:lost:1", f"{path}/pods/lost:x", "/api/v1/nodes/none:1", "/api/v1/nodes/a:b:c:d"])
+
+
 def questions(_servers):
     """Names, and how a server is asked."""
-    return steps(evictions, resizing, growing)
+    return steps(evictions, resizing, growing, leaving, reporting, reaching)

@@ -65,11 +65,8 @@ fn container(context: &Context, pod_name: &str, pod: &Value) -> Result<String, S
                 (Some(name), _) => Ok(name.to_owned()),
                 (None, [only]) => Ok(only.clone()),
                 (None, _) => {
-                    let mut choice = format!("[{}]", containers.join(" "));
-                    if !inits.is_empty() {
-                        choice += &format!(" or one of the init containers: [{}]", inits.join(" "));
-                    }
-                    Err(Status::bad_request(format!("a container name must be specified for pod {pod_name}, choose one of: {choice}")))
+                    let choice = [inits, containers, ephemerals].concat().join(" ");
+                    Err(Status::bad_request(format!("a container name must be specified for pod {pod_name}, choose one of: [{choice}]")))
                 }
             }
         }
@@ -138,6 +135,7 @@ pub(super) async fn stream(server: &Arc<Server>, context: &Context, endpoint: &E
     let action = context.info.subresource.as_str();
     let target = Target::new(endpoint, context);
     let (pod, node, container) = if action == "portforward" {
+        check_ports(context)?;
         let pod = server.registry.read(&endpoint.stored, target.namespace, target.name).await?;
         let node = pod.value()["spec"]["nodeName"].as_str().unwrap_or_default().to_owned();
         (pod.shared(), node, String::new())
@@ -171,6 +169,15 @@ pub(super) async fn stream(server: &Arc<Server>, context: &Context, endpoint: &E
     } else {
         forward(server, kubelet, &path, request, Some(HEAD_DEADLINE)).await
     }
+}
+
+/// They become part of the kubelet's path.
+fn check_ports(context: &Context) -> Result<(), Status> {
+    let lists = context.query.all("ports");
+    let wrong = lists.iter().flat_map(|list| list.split(',')).find(|port| !port.is_empty() && port.parse::<u16>().is_err());
+    let Some(port) = wrong else { return Ok(()) };
+    let why = if port.bytes().all(|byte| byte.is_ascii_digit()) { "value out of range" } else { "invalid syntax" };
+    Err(Status::bad_request(format!("cannot convert to []int32: strconv.ParseUint: parsing {port:?}: {why}")))
 }
 
 /// Outputs are on unless the client says otherwise, as upstream defaults them.

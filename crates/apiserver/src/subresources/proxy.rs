@@ -25,12 +25,16 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 use tricorn_client::streams::{carry, keep_alive};
 use tricorn_meta::Status;
+use tricorn_meta::json::{list, text};
 use tricorn_pki::unverified_client_config;
 
 /// Reaching the other side, TLS included, takes at most this long.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 /// A kubelet's own answer begins within this time. What is behind a proxy may take as long as it likes.
 pub(super) const HEAD_DEADLINE: Duration = Duration::from_secs(60);
+
+/// So many of a Service's addresses are looked at for one that is its pod's: each takes a read.
+const TRIED_ADDRESSES: usize = 16;
 
 /// The other side.
 pub(super) struct Upstream {
@@ -44,7 +48,7 @@ pub(super) struct Upstream {
 pub(super) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, request: Request<Body>) -> Answer {
     let target = Target::new(endpoint, context);
     let upstream = match endpoint.plural.as_str() {
-        "nodes" => kubelet_of(server, target.name).await?,
+        "nodes" => node(server, target).await?,
         "pods" => pod(server, endpoint, target).await?,
         _ => service(server, endpoint, target).await?,
     };
@@ -77,14 +81,35 @@ fn redirected(prefix: &str, authority: &str, location: &str) -> Option<String> {
     Some(if path.starts_with(prefix) { path.to_owned() } else { format!("{prefix}{path}") })
 }
 
-/// `[scheme:]name[:port]`, as proxy paths have it.
-fn split(text: &str) -> (bool, &str, &str) {
-    match text.split(':').collect::<Vec<_>>().as_slice() {
-        ["https", name, port] => (true, *name, *port),
-        ["http" | "", name, port] => (false, *name, *port),
-        [name, port] => (false, *name, *port),
-        _ => (false, text, ""),
+/// `[scheme:]name[:port]`, as proxy paths have it of a `kind`.
+fn split<'a>(kind: &str, asked: &'a str) -> Result<(bool, &'a str, &'a str), Status> {
+    let parts = match *asked.split(':').collect::<Vec<_>>() {
+        [scheme @ ("https" | "http" | ""), name, port] => Some((scheme == "https", name, port)),
+        [name, port] => Some((false, name, port)),
+        [name] => Some((false, name, "")),
+        _ => None,
+    };
+    parts.filter(|(_, name, _)| !name.is_empty()).ok_or_else(|| Status::bad_request(format!("invalid {kind} request {asked:?}")))
+}
+
+/// A node's kubelet, or another port of it, where the server shows no certificate.
+async fn node(server: &Server, target: Target<'_>) -> Result<Upstream, Status> {
+    let (tls, name, port) = split("node", target.name)?;
+    let kubelet = kubelet_of(server, name).await?;
+    match port.parse() {
+        _ if port.is_empty() => Ok(kubelet),
+        Ok(port) if port == kubelet.port => Ok(kubelet),
+        Ok(port) => elsewhere(&kubelet.host, port, tls),
+        Err(_) => Err(Status::bad_request(format!("invalid node request {:?}", target.name))),
     }
+}
+
+/// The port of an address that somebody has written into a status.
+fn elsewhere(address: &str, port: u16, tls: bool) -> Result<Upstream, Status> {
+    if !address.parse().is_ok_and(is_elsewhere) {
+        return Err(Status::bad_request("address not allowed"));
+    }
+    Ok(Upstream { host: address.to_owned(), port, tls: tls.then(unverified).transpose()? })
 }
 
 /// TLS to pods and what is behind Services: they sign for themselves.
@@ -93,14 +118,10 @@ fn unverified() -> Result<Arc<ClientConfig>, Status> {
 }
 
 async fn pod(server: &Server, endpoint: &Endpoint, target: Target<'_>) -> Result<Upstream, Status> {
-    let (tls, name, port) = split(target.name);
+    let (tls, name, port) = split("pod", target.name)?;
     let pod = server.registry.read(&endpoint.stored, target.namespace, name).await?;
-    let address = pod.value()["status"]["podIP"].as_str().unwrap_or_default();
-    if !address.parse().is_ok_and(is_elsewhere) {
-        return Err(Status::bad_request("address not allowed"));
-    }
     let port = port.parse().ok().or_else(|| first_port(pod.value())).unwrap_or(if tls { 443 } else { 80 });
-    Ok(Upstream { host: address.to_owned(), port, tls: tls.then(unverified).transpose()? })
+    elsewhere(text(pod.value(), "status.podIP"), port, tls)
 }
 
 /// Whether an address may be a pod's. Who writes a pod's status must not be led to what only this machine reaches.
@@ -120,7 +141,7 @@ fn first_port(pod: &Value) -> Option<u16> {
 }
 
 async fn service(server: &Server, endpoint: &Endpoint, target: Target<'_>) -> Result<Upstream, Status> {
-    let (tls, name, asked) = split(target.name);
+    let (tls, name, asked) = split("service", target.name)?;
     let mut port = asked.to_owned();
     // A number is that of the Service; where its pods listen is found by the port's name.
     if let Ok(number) = asked.parse::<u64>() {
@@ -130,9 +151,21 @@ async fn service(server: &Server, endpoint: &Endpoint, target: Target<'_>) -> Re
     }
     let endpoints = server.any_version("", "endpoints").ok_or_else(|| Status::internal("endpoints are not served"))?;
     let found = server.registry.read(&endpoints.stored, target.namespace, name).await?;
-    let (host, port) = listener(found.value(), &port)
-        .ok_or_else(|| Status::service_unavailable(format!("no endpoints available for service {name:?}")))?;
-    Ok(Upstream { host, port, tls: tls.then(unverified).transpose()? })
+    let pods = server.any_version("", "pods").ok_or_else(|| Status::internal("pods are not served"))?;
+    // Who writes Endpoints can name any address, and must not be led to all that the server reaches.
+    let of_pod = |address: &Value| text(address, "targetRef.kind") == "Pod" && text(address, "targetRef.namespace") == target.namespace;
+    let candidates: Vec<_> = listeners(found.value(), &port).filter(|(address, _)| of_pod(address)).take(TRIED_ADDRESSES).collect();
+    for (address, port) in candidates {
+        let host = text(address, "ip");
+        match server.registry.read(&pods.stored, target.namespace, text(address, "targetRef.name")).await {
+            Ok(pod) if list(pod.value(), "status.podIPs").iter().any(|own| own["ip"] == host) => {
+                return Ok(Upstream { host: host.to_owned(), port, tls: tls.then(unverified).transpose()? });
+            }
+            Err(refusal) if !refusal.is_not_found() => return Err(refusal),
+            _ => {}
+        }
+    }
+    Err(Status::service_unavailable(format!("no endpoints available for service {name:?}")))
 }
 
 /// The name of the Service's port `number`; an only port may have none.
@@ -141,13 +174,13 @@ fn port_name(service: &Value, number: u64) -> Option<String> {
     Some(port["name"].as_str().unwrap_or_default().to_owned())
 }
 
-/// An address behind the Service, and where it listens for the port of that name.
-fn listener(endpoints: &Value, name: &str) -> Option<(String, u16)> {
-    endpoints["subsets"].as_array()?.iter().find_map(|subset| {
-        let address = subset["addresses"][0]["ip"].as_str()?;
-        let port = subset["ports"].as_array()?.iter().find(|port| port["name"].as_str().unwrap_or_default() == name)?;
-        Some((address.to_owned(), u16::try_from(port["port"].as_u64()?).ok()?))
-    })
+/// The addresses behind the Service, and where each listens for the port of that name.
+fn listeners<'a>(endpoints: &'a Value, name: &'a str) -> impl Iterator<Item = (&'a Value, u16)> {
+    let subsets = list(endpoints, "subsets").iter().filter_map(move |subset| {
+        let port = list(subset, "ports").iter().find(|port| text(port, "name") == name)?;
+        Some((list(subset, "addresses"), u16::try_from(port["port"].as_u64()?).ok()?))
+    });
+    subsets.flat_map(|(addresses, port)| addresses.iter().map(move |address| (address, port)))
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -291,7 +324,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         // No client could write this address.
-        let behind = json!({"metadata": {"name": "a"}, "subsets": [{"addresses": [{"ip": "127.0.0.1"}], "ports": [{"port": port}]}]});
+        let address = json!({"ip": "127.0.0.1", "targetRef": {"kind": "Pod", "namespace": "default", "name": "a"}});
+        world.create_pod("a", &json!({"podIP": "127.0.0.1"})).await;
+        let behind = json!({"metadata": {"name": "a"}, "subsets": [{"addresses": [address], "ports": [{"port": port}]}]});
         let endpoints = world.server.any_version("", "endpoints").unwrap();
         world.server.registry.create(&endpoints.stored, "default", "a", behind, Default::default()).await.unwrap();
         let proxy = "/api/v1/namespaces/default/services/https:a:/proxy";
@@ -338,6 +373,8 @@ mod tests {
 
     #[test]
     fn proxy_names_may_carry_scheme_and_port() {
+        assert!(["ftp:a:1", "a:b:c:d", ":1"].iter().all(|wrong| split("pod", wrong).is_err()));
+        let split = |name| split("pod", name).unwrap();
         assert_eq!(split("a"), (false, "a", ""));
         assert_eq!(split("a:80"), (false, "a", "80"));
         assert_eq!(split("https:a:web"), (true, "a", "web"));
@@ -356,6 +393,7 @@ mod tests {
             {"notReadyAddresses": [{"ip": "10.0.0.1"}], "ports": [{"port": 8080}]},
             {"addresses": [{"ip": "10.0.0.2"}], "ports": [{"name": "more", "port": 8081}, {"port": 8080}]},
         ]});
+        let listener = |endpoints, name| listeners(endpoints, name).next().map(|(address, port)| (text(address, "ip").to_owned(), port));
         assert_eq!(listener(&endpoints, ""), Some(("10.0.0.2".to_owned(), 8080)));
         assert_eq!(listener(&endpoints, "more"), Some(("10.0.0.2".to_owned(), 8081)));
         assert_eq!(listener(&endpoints, "web"), None);
