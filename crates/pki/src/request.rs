@@ -12,14 +12,20 @@ use crate::pair::{CERTIFICATE, MALFORMED, blocks};
 /// Bits of the RSA keys whose signatures ring checks.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
+const LABEL: &str = "CERTIFICATE REQUEST";
+
 /// The first block of a PEM document, which says that it is a request. Each question fails with a complaint if it is none.
 pub struct SigningRequest(Pem);
 
 impl SigningRequest {
-    /// Finds the block.
+    /// Finds the block. Readers of PEM differ in which faulty blocks they skip: among several requests, a signer might find another than
+    /// the one that was judged here, so there must be no second.
     pub fn read(pem: &[u8]) -> Result<Self, String> {
-        let first = blocks(pem).into_iter().next().filter(|block| block.label == "CERTIFICATE REQUEST");
-        first.map(Self).ok_or_else(|| "PEM block type must be CERTIFICATE REQUEST".to_owned())
+        if String::from_utf8_lossy(pem).matches(&format!("-----BEGIN {LABEL}")).count() > 1 {
+            return Err(format!("must contain only one {LABEL} PEM block"));
+        }
+        let first = blocks(pem).into_iter().next().filter(|block| block.label == LABEL);
+        first.map(Self).ok_or_else(|| format!("PEM block type must be {LABEL}"))
     }
 
     /// All common names of the subject.
@@ -76,6 +82,17 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519};
+
+    #[test]
+    fn no_request_hides_beside_another() {
+        let plain = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap();
+        let only_go_reads = plain.replacen("-----\n", "-----\nComment: a\n\n", 1);
+        let only_go_skips = plain.replace("END CERTIFICATE REQUEST", "END OTHER");
+        for first in [only_go_reads, only_go_skips] {
+            assert!(SigningRequest::read(format!("{first}{plain}").as_bytes()).is_err(), "{first}");
+        }
+        assert!(SigningRequest::read(format!("text before\n{plain}and behind").as_bytes()).is_ok());
+    }
 
     #[test]
     fn a_request_that_was_changed_after_it_was_signed_is_refused() {
