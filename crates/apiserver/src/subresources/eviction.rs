@@ -91,11 +91,9 @@ async fn charge(server: &Server, context: &Context, pod: &Object, dry_run: bool)
     }
     let target = Target { endpoint: &budgets, subresource: "status", namespace: pod.namespace(), name };
     let change = |current: Arc<Object>| async move {
-        let mut step = disrupted(&current, pod_name)?;
-        if let Step::Put(new) = &mut step {
-            server.track(target, Some(current.value()), new, &WriteParameters::internal());
-        }
-        Ok(step)
+        let mut new = disrupted(&current, pod_name)?;
+        server.track(target, Some(current.value()), &mut new, &WriteParameters::internal());
+        Ok(Step::Put(new))
     };
     server.registry.update(&budgets.stored, pod.namespace(), name, context.write_options(dry_run), change).await.map(|_| None)
 }
@@ -113,7 +111,7 @@ fn in_process(budget: &str) -> String {
     format!("The disruption budget {budget} is still being processed by the server.")
 }
 
-fn disrupted(budget: &Object, pod: &str) -> Result<Step, Status> {
+fn disrupted(budget: &Object, pod: &str) -> Result<Value, Status> {
     let (mut new, name) = (budget.value().clone(), budget.name());
     let number = |value: &Value| value.as_i64().unwrap_or(0);
     let status = &new["status"];
@@ -139,7 +137,7 @@ fn disrupted(budget: &Object, pod: &str) -> Result<Step, Status> {
         let spent = json!({"type": "DisruptionAllowed", "status": "False", "observedGeneration": seen, "reason": "InsufficientPods", "message": ""});
         stamp::put_condition(&mut new, spent);
     }
-    Ok(Step::Put(new))
+    Ok(new)
 }
 
 #[cfg(test)]
@@ -232,9 +230,7 @@ mod tests {
         assert_eq!(refused(json!({"observedGeneration": 2, "disruptionsAllowed": -1})).0, 403);
         let many: serde_json::Map<_, _> = (0..=UNCONFIRMED_PODS).map(|n| (n.to_string(), json!("2020-01-01T00:00:00Z"))).collect();
         assert_eq!(refused(json!({"observedGeneration": 2, "disruptionsAllowed": 1, "disruptedPods": many})).0, 403);
-        let Step::Put(charged) = budget(json!({"observedGeneration": 2, "disruptionsAllowed": 2})).unwrap() else {
-            panic!("the budget is written")
-        };
+        let charged = budget(json!({"observedGeneration": 2, "disruptionsAllowed": 2})).unwrap();
         assert_eq!(charged["status"]["disruptionsAllowed"], 1);
         assert!(charged["status"]["disruptedPods"]["a"].is_string());
     }
