@@ -1,11 +1,7 @@
 //! The disk as the store sees it: ordered tables, batches that are written whole, and a line between what is written and
 //! what would survive a crash.
 
-mod blobs;
-mod brake;
-mod litter;
 mod memory;
-mod moment;
 mod rocks;
 mod wal;
 

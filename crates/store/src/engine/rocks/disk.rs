@@ -1,0 +1,255 @@
+//! The directory that holds RocksDB beside the log's own files, and how RocksDB is set up in it.
+
+use super::brake::MOST_FILES;
+use super::{RocksEngine, failed};
+use crate::engine::wal::Wal;
+use crate::engine::{Disk, Engine, Purpose, private_dir, sync_dir};
+use rocksdb::{
+    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompactionStyle, DBCompressionType, Env, Options, UniversalCompactOptions,
+};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tricorn_mvcc::Table;
+
+/// How much memory RocksDB may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RocksOptions {
+    /// Bytes of blocks kept in memory, shared by all engines of one disk.
+    pub cache_bytes: usize,
+    /// Bytes written before the state goes to disk by itself, give or take an eighth.
+    pub write_buffer_bytes: usize,
+}
+
+impl Default for RocksOptions {
+    fn default() -> Self {
+        // Small enough for the processor's caches to hold most of what a write looks at.
+        Self { cache_bytes: 256 << 20, write_buffer_bytes: 16 << 20 }
+    }
+}
+
+/// Values from this size on lie in files of their own: merging tables moves the keys then, and leaves the values where they are. One more
+/// read for each is the price, which smaller ones would pay in ranges.
+const APART_BYTES: u64 = 4 << 10;
+
+/// Files of history that are merged together: each row is copied once until there are so many times as many.
+pub(super) const PAST_RUNS: i32 = 16;
+
+/// Seconds after which all of history is merged, though too little is written for that to happen by itself: what was forgotten gives its
+/// room back then. To merge whenever much was forgotten would copy the rest again and again for as long as more is being forgotten.
+const PAST_SECONDS: u64 = 24 * 60 * 60;
+
+/// A file with so many deletions in a row is merged at once: until then, every range there goes through them and through what they hide.
+const MASS_DELETION: usize = 8192;
+
+/// The blocks of a file that has been merged into others leave the cache with it. Left to age out, they would fill all of the cache on any
+/// member that is written to, however little it holds. The number says how long RocksDB looks for them: to the end.
+const UNCACHE: &str = "uncache_aggressiveness=10000";
+
+/// Bytes of a table that go to the disk at once. A sync of the log waits for all that the disk has been given. A limit on their rate would help
+/// it more, but a thread that gives way to others is late for each of its turns, and merging falls behind until writes stop.
+const BURST_BYTES: u64 = 256 << 10;
+
+/// Bytes of a file. A sync of the log also waits while a file is removed, where the file system tells the disk of it (`discard`): the longer the
+/// larger the file is.
+pub(super) const FILE_BYTES: u64 = 8 << 20;
+/// Steps in which memory is taken for what is not on disk yet: small, so that buffers of nearly the same size are full at different times.
+const BUFFER_STEP: usize = 256 << 10;
+
+/// Merging takes a core for seconds, and whoever waits for an answer goes first. But not always: with this it gets a quarter of a core that
+/// another thread wants all of. With RocksDB's own lower priority it gets a seventieth, and writes stand still for as long as the machine is busy.
+pub(super) const MERGING_NICE: i32 = 5;
+
+/// What every engine's directory has in it.
+const IN_USE: &str = "LOCK";
+
+/// A directory with the state's databases and the log in it.
+pub struct RocksDisk {
+    pub(super) root: PathBuf,
+    pub(super) options: RocksOptions,
+    pub(super) cache: Cache,
+    /// See [`PAST_SECONDS`].
+    pub(super) past_seconds: u64,
+}
+
+/// What lies in a directory; nothing if it is not there.
+pub(super) fn listed(path: &Path) -> io::Result<Vec<PathBuf>> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.map(|entry| entry.map(|entry| entry.path())).collect(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// The same for an engine, in the order in which it can go: what tells that there is one comes last, so that it is found again when a crash
+/// has left half of it.
+pub(super) fn removable(path: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = listed(path)?;
+    paths.sort_by_key(|path| path.ends_with(IN_USE));
+    Ok(paths)
+}
+
+/// Who has removed something does not matter.
+fn removed(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Starts the thread that merges tables, for all engines of the process, unless it is there. It has the priority of whoever starts it.
+fn merging_gives_way() -> io::Result<Env> {
+    let start = || {
+        // SAFETY: `nice` takes a number and touches no memory. On Linux it concerns the calling thread alone, which ends here.
+        unsafe { libc::nice(MERGING_NICE) };
+        let mut env = Env::new().map_err(failed)?;
+        env.set_background_threads(1);
+        Ok(env)
+    };
+    std::thread::Builder::new().spawn(start)?.join().map_err(|_| io::Error::other("the thread that merges tables could not be started"))?
+}
+
+/// Files are merged with others that are at most twice as large as all before them.
+fn like_with_like() -> UniversalCompactOptions {
+    let mut options = UniversalCompactOptions::default();
+    options.set_size_ratio(100);
+    options.set_min_merge_width(PAST_RUNS / 2);
+    // Never everything only because there is much that is new.
+    options.set_max_size_amplification_percent(1_000_000);
+    options
+}
+
+impl RocksDisk {
+    /// A disk in `root`; nothing is made before the first engine or file is.
+    #[must_use]
+    pub fn new(root: impl Into<PathBuf>, options: RocksOptions) -> Self {
+        // All members write the same. If they all went to disk with it at the same time, there would be no quorum of quick ones.
+        let (mean, eighth) = (options.write_buffer_bytes, options.write_buffer_bytes / 8);
+        let options = RocksOptions { write_buffer_bytes: rand::random_range(mean - eighth..=mean + eighth), ..options };
+        Self { root: root.into(), options, cache: Cache::new_lru_cache(options.cache_bytes), past_seconds: PAST_SECONDS }
+    }
+
+    pub(super) fn database(&self) -> io::Result<Options> {
+        // Room that was set aside for a file and is not needed would be given back as that of a removed one is.
+        let mut options = Options::default().get_options_from_string("allow_fallocate=false").map_err(failed)?;
+        options.set_env(&merging_gives_way()?);
+        options.create_if_missing(true);
+        options.create_missing_column_families(true);
+        options.set_max_background_jobs(2);
+        options.set_keep_log_file_num(2);
+        options.set_max_log_file_size(8 << 20);
+        options.set_max_open_files(512);
+        options.set_bytes_per_sync(BURST_BYTES);
+        options.set_writable_file_max_buffer_size(BURST_BYTES);
+        options.set_atomic_flush(true);
+        options.set_db_write_buffer_size(self.options.write_buffer_bytes);
+        // One thread writes: it need not agree with others on where.
+        options.set_allow_concurrent_memtable_write(false);
+        Ok(options)
+    }
+
+    pub(super) fn family(&self, table: Table) -> io::Result<Options> {
+        let mut options = Options::default().get_options_from_string(UNCACHE).map_err(failed)?;
+        let mut blocks = BlockBasedOptions::default();
+        blocks.set_block_cache(&self.cache);
+        blocks.set_cache_index_and_filter_blocks(true);
+        if table == Table::CURRENT {
+            // Files of gigabytes of keys are larger, so that all of them can stay open.
+            options.set_target_file_size_multiplier(2);
+            // It is what ranges go through: fewer blocks to look up, and below fewer files to merge.
+            blocks.set_block_size(32 << 10);
+            // Each new key is looked for first, and is not among what is still in memory either.
+            options.set_memtable_whole_key_filtering(true);
+            options.set_memtable_prefix_bloom_ratio(0.01);
+        }
+        if table == Table::CURRENT || table == Table::LEASE_KEY {
+            options.add_compact_on_deletion_collector_factory(MASS_DELETION, MASS_DELETION * 7 / 8, 0.0);
+        }
+        if table != Table::LOG {
+            blocks.set_bloom_filter(10.0, false);
+        }
+        options.set_block_based_table_factory(&blocks);
+        options.set_compression_type(DBCompressionType::Lz4);
+        options.set_write_buffer_size(self.options.write_buffer_bytes / 2);
+        options.set_arena_block_size(BUFFER_STEP);
+        options.set_target_file_size_base(FILE_BYTES);
+        options.set_level_compaction_dynamic_level_bytes(true);
+        // Files are merged less often, and more at a time: a read that has to look into a few more of them asks their filters first.
+        options.set_level_zero_file_num_compaction_trigger(if table == Table::CURRENT { 4 } else { 8 });
+        options.set_level_zero_slowdown_writes_trigger(MOST_FILES);
+        options.set_level_zero_stop_writes_trigger(MOST_FILES * 2);
+        if table == Table::OLD || table == Table::LOG {
+            // It is written once, seldom read, and soon forgotten. In levels, what is new would be merged again and again into all of it.
+            options.set_compaction_style(DBCompactionStyle::Universal);
+            options.set_universal_compaction_options(&like_with_like());
+            // What is merged is cut into files only if there is a level for it.
+            options.set_num_levels(PAST_RUNS * 2);
+            options.set_periodic_compaction_seconds(self.past_seconds);
+            options.set_level_zero_file_num_compaction_trigger(PAST_RUNS);
+        }
+        if table == Table::CURRENT || table == Table::OLD {
+            options.set_enable_blob_files(true);
+            options.set_min_blob_size(APART_BYTES);
+            options.set_blob_file_size(FILE_BYTES);
+            options.set_blob_compression_type(DBCompressionType::Lz4);
+            // What is old is forgotten in the order in which it was written, so its files empty themselves.
+            options.set_enable_blob_gc(table == Table::CURRENT);
+            // Merges begin before anybody has looked.
+            options.set_blob_gc_age_cutoff(0.0);
+            options.set_blob_gc_force_threshold(0.5);
+        }
+        Ok(options)
+    }
+}
+
+impl Disk for RocksDisk {
+    fn open(&self, name: &str, purpose: Purpose) -> io::Result<Arc<dyn Engine>> {
+        let path = self.root.join(name);
+        let what = |reason: &dyn std::fmt::Display| format!("open {}: {reason}", path.display());
+        if purpose == Purpose::Log {
+            return Ok(Arc::new(Wal::open(&path).map_err(|error| io::Error::new(error.kind(), what(&error)))?));
+        }
+        private_dir(&path)?;
+        let family = |table: Table| Ok(ColumnFamilyDescriptor::new(table.name(), self.family(table)?));
+        let families = Table::ALL.into_iter().map(family).collect::<io::Result<Vec<_>>>()?;
+        let db = DB::open_cf_descriptors(&self.database()?, &path, families).map_err(|error| io::Error::other(what(&error)))?;
+        Ok(Arc::new(RocksEngine::new(db)))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        let path = self.root.join(name);
+        for inside in removable(&path)? {
+            removed(if inside.is_dir() { fs::remove_dir_all(inside) } else { fs::remove_file(inside) })?;
+        }
+        removed(fs::remove_dir_all(path))
+    }
+
+    fn engines(&self) -> io::Result<Vec<String>> {
+        let engines = listed(&self.root)?.into_iter().filter(|path| path.join(IN_USE).is_file());
+        Ok(engines.filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned())).collect())
+    }
+
+    fn read(&self, file: &str) -> io::Result<Option<Vec<u8>>> {
+        match fs::read(self.root.join(file)) {
+            Ok(content) => Ok(Some(content)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn replace(&self, file: &str, content: &[u8]) -> io::Result<()> {
+        fs::create_dir_all(&self.root)?;
+        let path = self.root.join(file);
+        let fresh = path.with_extension("new");
+        let mut out = File::create(&fresh)?;
+        out.write_all(content)?;
+        out.sync_all()?;
+        fs::rename(&fresh, &path)?;
+        sync_dir(&self.root)
+    }
+
+    fn location(&self) -> String {
+        self.root.display().to_string()
+    }
+}

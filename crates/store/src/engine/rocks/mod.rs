@@ -1,0 +1,293 @@
+//! RocksDB behind the engine trait.
+
+mod blobs;
+mod brake;
+mod disk;
+mod litter;
+mod moment;
+#[cfg(test)]
+mod tests;
+
+pub use disk::{RocksDisk, RocksOptions};
+
+use super::Engine;
+use blobs::Blobs;
+use brake::Brake;
+use bytes::Bytes;
+use litter::Litter;
+use moment::{Moment, Walk};
+use parking_lot::Mutex;
+use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, FlushOptions, WriteBatch, WriteOptions};
+use std::cell::Cell;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
+
+/// The share of the files of large values, oldest first, whose living values are moved on while keys are merged, so that the files can go.
+const MOVED_ON: &str = "blob_garbage_collection_age_cutoff";
+/// So often it is looked whether that share still suits, as long as anything is written.
+const MOVING_LOOK: Duration = Duration::from_secs(1);
+
+/// What a row takes in a batch beside its bytes, at most.
+const ROW_BYTES: usize = 16;
+
+/// What a table takes. Not files that stay only for somebody who is reading: a backup would use the quota up.
+const SIZES: [&str; 3] = ["rocksdb.live-sst-files-size", "rocksdb.live-blob-file-size", "rocksdb.cur-size-all-mem-tables"];
+
+fn failed(error: rocksdb::Error) -> io::Error {
+    io::Error::other(error)
+}
+
+struct RocksEngine {
+    db: Arc<DB>,
+    brake: Brake,
+    /// See [`Litter`]: both are of [`Table::CURRENT`].
+    read: AtomicU64,
+    written: AtomicU64,
+    /// The last merge that readers have asked for: when it began, and the thread that waits for it.
+    tidying: Mutex<Option<(Instant, JoinHandle<()>)>>,
+    /// Held by a defragmentation for as long as it takes.
+    moving: Mutex<Moving>,
+    has_ceased: AtomicBool,
+}
+
+/// What [`MOVED_ON`] is, and when that was last found to be right.
+struct Moving {
+    share: f64,
+    looked: Option<Instant>,
+}
+
+impl RocksEngine {
+    fn new(db: DB) -> Self {
+        Self {
+            db: Arc::new(db),
+            brake: Brake::default(),
+            read: AtomicU64::new(0),
+            // Nobody knows what the last run has left.
+            written: AtomicU64::new(u64::from(u32::MAX)),
+            tidying: Mutex::new(None),
+            moving: Mutex::new(Moving { share: 0.0, looked: None }),
+            has_ceased: AtomicBool::new(false),
+        }
+    }
+
+    fn family(&self, table: Table) -> Result<&ColumnFamily> {
+        self.db.cf_handle(table.name()).ok_or_else(|| Error::State(format!("no table {}", table.name())))
+    }
+
+    fn commit(&self, batch: WriteBatch) -> io::Result<()> {
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+        let pause = self.brake.after(batch.size_in_bytes() as u64, || self.waiting());
+        #[allow(clippy::disallowed_methods)] // who writes here waits for the disk anyway, and is no thread of the runtime's
+        std::thread::sleep(pause);
+        if let Some(mut moving) = self.moving.try_lock()
+            && moving.looked.is_none_or(|looked| looked.elapsed() >= MOVING_LOOK)
+            && let Err(error) = self.move_on(&mut moving, self.blobs().moved_on())
+        {
+            tracing::warn!(%error, "large values go on being moved as they were");
+        }
+        self.db.write_opt(batch, &options).map_err(failed)
+    }
+
+    /// The most files of any table that wait to be merged.
+    fn waiting(&self) -> u64 {
+        self.of_tables("rocksdb.num-files-at-level0").max().unwrap_or(0)
+    }
+
+    /// Hears that a reader has gone through so many rows, and begins a merge if that is worth it. Does not wait for it.
+    fn tidy_after(&self, rows: u64) {
+        let read = self.read.fetch_add(rows, Ordering::Relaxed) + rows;
+        if read % litter::STEP >= rows {
+            return;
+        }
+        let Some(mut last) = self.tidying.try_lock().filter(|last| last.as_ref().is_none_or(|(_, thread)| thread.is_finished())) else {
+            return;
+        };
+        let of_current = |property| self.of_table(Table::CURRENT, property).unwrap_or(0);
+        let litter = Litter {
+            read,
+            written: self.written.load(Ordering::Relaxed),
+            since: last.as_ref().map(|(begun, _)| begun.elapsed()),
+            rows: of_current("rocksdb.estimate-num-keys"),
+            bytes: SIZES.into_iter().map(of_current).sum(),
+            waiting: self.waiting(),
+        };
+        if !litter.is_worth_merging() {
+            return;
+        }
+        self.read.store(0, Ordering::Relaxed);
+        self.written.store(0, Ordering::Relaxed);
+        let db = self.db.clone();
+        let merge = move || {
+            if let Some(family) = db.cf_handle(Table::CURRENT.name()) {
+                db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
+            }
+        };
+        match std::thread::Builder::new().name("tidying".into()).spawn(merge) {
+            Ok(thread) => *last = Some((Instant::now(), thread)),
+            Err(error) => tracing::warn!(%error, "ranges go on passing keys that are overwritten or deleted"),
+        }
+    }
+
+    fn blobs(&self) -> Blobs {
+        let of_current = |property| self.of_table(Table::CURRENT, property).unwrap_or(0);
+        Blobs {
+            files: of_current("rocksdb.num-blob-files"),
+            bytes: of_current("rocksdb.live-blob-file-size"),
+            dead: of_current("rocksdb.live-blob-file-garbage-size"),
+        }
+    }
+
+    /// Sets [`MOVED_ON`]. RocksDB writes a file for that, so not if it is so already.
+    fn move_on(&self, moving: &mut Moving, share: f64) -> io::Result<()> {
+        moving.looked = Some(Instant::now());
+        if moving.share.total_cmp(&share).is_ne() && !self.has_ceased.load(Ordering::Relaxed) {
+            self.db.set_options_cf(self.family(Table::CURRENT)?, &[(MOVED_ON, &share.to_string())]).map_err(failed)?;
+            moving.share = share;
+        }
+        Ok(())
+    }
+
+    /// A number that RocksDB keeps of a table.
+    fn of_table(&self, table: Table, property: &str) -> Option<u64> {
+        // Some it only tells as text.
+        self.db.property_value_cf(self.family(table).ok()?, property).ok()??.parse().ok()
+    }
+
+    /// The same of each.
+    fn of_tables<'a>(&'a self, property: &'a str) -> impl Iterator<Item = u64> + 'a {
+        Table::ALL.into_iter().filter_map(move |table| self.of_table(table, property))
+    }
+}
+
+impl Drop for RocksEngine {
+    /// The directory is free when this returns.
+    fn drop(&mut self) {
+        if let Some((_, thread)) = self.tidying.get_mut().take() {
+            self.db.cancel_all_background_work(true);
+            drop(thread.join());
+        }
+    }
+}
+
+impl Engine for RocksEngine {
+    fn view(&self) -> io::Result<Box<dyn View + '_>> {
+        Ok(Box::new(RocksView { engine: self, moment: Moment::of(&self.db), read: Cell::new(0) }))
+    }
+
+    fn get(&self, table: Table, key: &[u8]) -> io::Result<Option<Bytes>> {
+        let family = self.family(table)?;
+        Ok(self.db.get_cf(family, key).map_err(failed)?.map(Bytes::from))
+    }
+
+    fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
+        // A large batch that grows step by step is copied as often.
+        let bytes = |change: &Change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len) + ROW_BYTES;
+        let mut batch = WriteBatch::with_capacity_bytes(changes.iter().map(bytes).sum());
+        for changes in changes.chunk_by(|one, next| one.table == next.table) {
+            let Some(Change { table, .. }) = changes.first() else { continue };
+            let family = self.family(*table)?;
+            if *table == Table::CURRENT {
+                self.written.fetch_add(changes.len() as u64, Ordering::Relaxed);
+            }
+            for change in changes {
+                match &change.value {
+                    Some(value) => batch.put_cf(family, &change.key, value),
+                    None => batch.delete_cf(family, &change.key),
+                }
+            }
+        }
+        self.commit(batch)?;
+        if sync { self.flush() } else { Ok(()) }
+    }
+
+    fn delete_range(&self, table: Table, start: &[u8], end: &[u8]) -> io::Result<()> {
+        let family = self.family(table)?;
+        let mut batch = WriteBatch::default();
+        batch.delete_range_cf(family, start, end);
+        self.commit(batch)
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        let families = Table::ALL.iter().map(|table| self.family(*table)).collect::<Result<Vec<_>>>()?;
+        let mut options = FlushOptions::default();
+        options.set_wait(true);
+        self.db.flush_cfs_opt(&families, &options).map_err(failed)
+    }
+
+    fn size(&self) -> u64 {
+        SIZES.into_iter().flat_map(|kind| self.of_tables(kind)).sum()
+    }
+
+    fn reclaim(&self) -> io::Result<()> {
+        let mut moving = self.moving.lock();
+        // Only merging tells which large values are dead.
+        self.move_on(&mut moving, 0.0)?;
+        for table in Table::ALL {
+            self.db.compact_range_cf(self.family(table)?, None::<&[u8]>, None::<&[u8]>);
+        }
+        let at_first = self.blobs();
+        let step = at_first.round(self.of_table(Table::CURRENT, "rocksdb.live-sst-files-size").unwrap_or(0));
+        let mut all = CompactOptions::default();
+        all.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        for _ in (0..at_first.files.div_ceil(step)).take_while(|_| self.blobs().are_worth_moving()) {
+            self.move_on(&mut moving, self.blobs().share_of(step))?;
+            self.db.compact_range_cf_opt(self.family(Table::CURRENT)?, None::<&[u8]>, None::<&[u8]>, &all);
+        }
+        // RocksDB does not say that it has left off.
+        if self.has_ceased.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        self.move_on(&mut moving, self.blobs().moved_on())
+    }
+
+    fn cease(&self) {
+        self.has_ceased.store(true, Ordering::Relaxed);
+        self.db.cancel_all_background_work(true);
+        // Until a defragmentation has left.
+        drop(self.moving.lock());
+    }
+}
+
+struct RocksView<'a> {
+    engine: &'a RocksEngine,
+    moment: Moment<'a>,
+    /// Rows of [`Table::CURRENT`] that ranges have gone through.
+    read: Cell<u64>,
+}
+
+impl RocksView<'_> {
+    fn walk<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>, walk: Walk) -> Result<Box<dyn Cursor + 'a>> {
+        let mut rows = self.moment.rows(self.engine.family(table)?, start, end, walk)?;
+        if table == Table::CURRENT && walk != Walk::RowsOnce {
+            rows.count_in(&self.read);
+        }
+        Ok(Box::new(rows))
+    }
+}
+
+impl Drop for RocksView<'_> {
+    fn drop(&mut self) {
+        if self.read.get() > 0 {
+            self.engine.tidy_after(self.read.get());
+        }
+    }
+}
+
+impl View for RocksView<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
+        self.moment.get(self.engine.family(table)?, key)
+    }
+
+    fn scan<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
+        self.walk(table, start, end, if start.is_empty() && end.is_none() { Walk::RowsOnce } else { Walk::Rows })
+    }
+
+    fn keys<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
+        self.walk(table, start, end, Walk::Keys)
+    }
+}

@@ -1,0 +1,317 @@
+//! What merging keeps, gives back and costs, on real files.
+#![allow(clippy::unwrap_used)]
+
+use super::disk::{FILE_BYTES, MERGING_NICE, PAST_RUNS, listed, removable};
+use super::*;
+use crate::engine::{Disk, Purpose};
+use rocksdb::{ColumnFamilyDescriptor, DBCompactionStyle};
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+/// Rows of history, of a kilobyte each that cannot be compressed.
+fn past(rows: Range<u32>) -> Vec<Change> {
+    let value = || (0..125).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect::<Vec<u8>>();
+    rows.map(|n| Change { table: Table::OLD, key: n.to_be_bytes().to_vec().into(), value: Some(value().into()) }).collect()
+}
+
+/// Forgets them.
+fn gone(rows: Range<u32>) -> Vec<Change> {
+    rows.map(|n| Change { table: Table::OLD, key: n.to_be_bytes().to_vec().into(), value: None }).collect()
+}
+
+/// Waits until merging has made some sizes what is wanted.
+async fn until_merged<T: std::fmt::Debug>(sizes: impl Fn() -> T, wanted: impl Fn(&T) -> bool) -> T {
+    let begun = Instant::now();
+    loop {
+        let sizes = sizes();
+        if wanted(&sizes) {
+            return sizes;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(30), "{sizes:?} bytes are left");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn until_small(engine: &dyn Engine) {
+    until_merged(|| engine.size(), |size| *size <= 2_000_000).await;
+}
+
+#[test]
+fn merging_gives_way_to_others_and_is_not_starved_by_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+    // proc_pid_stat(5): the name is the second field, and the nice value the nineteenth.
+    let nice = |stat: &str| stat.rsplit(") ").next().unwrap().split(' ').nth(16).unwrap().parse::<i32>().unwrap();
+    let threads = listed(Path::new("/proc/self/task")).unwrap().into_iter().filter_map(|task| fs::read_to_string(task.join("stat")).ok());
+    let merging: Vec<i32> = threads.filter(|stat| stat.contains("(rocksdb:low)")).map(|stat| nice(&stat)).collect();
+    let own = nice(&fs::read_to_string("/proc/thread-self/stat").unwrap());
+    assert_eq!(merging, [(own + MERGING_NICE).min(19)]);
+    drop(engine);
+}
+
+#[test]
+fn files_that_wait_to_be_merged_slow_writes_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let families = Table::ALL.map(|table| {
+        let mut options = disk.family(table).unwrap();
+        options.set_disable_auto_compactions(true);
+        ColumnFamilyDescriptor::new(table.name(), options)
+    });
+    let db = DB::open_cf_descriptors(&disk.database().unwrap(), dir.path(), families).unwrap();
+    let engine = RocksEngine::new(db);
+    (0..60).for_each(|_| engine.write(past(0..1), true).unwrap());
+    let (megabyte, begun) = (past(0..1000), Instant::now());
+    engine.write(megabyte, false).unwrap();
+    assert!(begun.elapsed() >= Duration::from_millis(200), "{:?}", begun.elapsed());
+}
+
+#[test]
+fn history_that_an_earlier_build_kept_in_levels_is_read_and_gives_its_room_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let families = Table::ALL.map(|table| {
+        let mut options = disk.family(table).unwrap();
+        options.set_compaction_style(DBCompactionStyle::Level);
+        options.set_num_levels(7);
+        ColumnFamilyDescriptor::new(table.name(), options)
+    });
+    let db = DB::open_cf_descriptors(&disk.database().unwrap(), dir.path().join("state"), families).unwrap();
+    let earlier = RocksEngine::new(db);
+    earlier.write(past(0..2000), true).unwrap();
+    // These go to the lowest level, and the next ones stay above them.
+    earlier.reclaim().unwrap();
+    earlier.write(past(2000..4000), true).unwrap();
+    drop(earlier);
+
+    let engine = disk.open("state", Purpose::State).unwrap();
+    engine.write(gone(0..3900), true).unwrap();
+    let gives_back = |_| {
+        engine.reclaim().unwrap();
+        engine.size() < 2_000_000
+    };
+    assert!((0..10).any(gives_back), "{} bytes are left", engine.size());
+    let view = engine.view().unwrap();
+    let mut cursor = view.scan(Table::OLD, &[], None).unwrap();
+    for n in 3900..4000_u32 {
+        assert_eq!(cursor.row().unwrap().0, n.to_be_bytes());
+        cursor.advance().unwrap();
+    }
+    assert_eq!(cursor.row(), None);
+}
+
+#[test]
+fn forgotten_history_gives_its_room_back_while_more_is_written() {
+    const ROWS: u32 = 200;
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+    let gives_back = |round: u32| {
+        let mut changes = past(round * ROWS..(round + 1) * ROWS);
+        changes.extend(gone(round.saturating_sub(1) * ROWS..round * ROWS));
+        engine.write(changes, true).unwrap();
+        // Twelve megabytes have been written by then.
+        round > 60 && engine.size() < 6_000_000
+    };
+    assert!((0..1000).any(gives_back), "{} bytes are left", engine.size());
+}
+
+#[tokio::test]
+async fn forgotten_history_gives_its_room_back_though_nothing_more_is_written() {
+    let dir = tempfile::tempdir().unwrap();
+    // A day is over in a second here.
+    let disk = RocksDisk { past_seconds: 1, ..RocksDisk::new(dir.path(), RocksOptions::default()) };
+    let engine = disk.open("state", Purpose::State).unwrap();
+    engine.write(past(0..4000), true).unwrap();
+    engine.write(gone(0..3900), true).unwrap();
+    until_small(engine.as_ref()).await;
+}
+
+#[tokio::test]
+async fn many_keys_that_are_deleted_at_once_leave_nothing_for_ranges_to_go_through() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+    for rows in [past(0..10_000), gone(0..10_000)] {
+        engine.write(rows.into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect(), true).unwrap();
+    }
+    until_small(engine.as_ref()).await;
+}
+
+/// 10,000 keys in two files and the buffer: written twice, and every other one deleted then.
+fn littered(disk: &RocksDisk) -> RocksEngine {
+    let families = Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), disk.family(table).unwrap()));
+    let engine = RocksEngine::new(DB::open_cf_descriptors(&disk.database().unwrap(), disk.root.join("state"), families).unwrap());
+    let row = |n: u32, value: Option<u8>| Change {
+        table: Table::CURRENT,
+        key: n.to_be_bytes().to_vec().into(),
+        value: value.map(|value| vec![value].into()),
+    };
+    (1..=2).for_each(|version| engine.write((0..10_000).map(|n| row(n, Some(version))).collect(), true).unwrap());
+    engine.write((0..10_000).step_by(2).map(|n| row(n, None)).collect(), false).unwrap();
+    engine
+}
+
+/// Reads what is left of them.
+fn range(engine: &RocksEngine, start: &[u8]) {
+    let view = engine.view().unwrap();
+    let mut cursor = view.scan(Table::CURRENT, start, None).unwrap();
+    for n in (1..10_000_u32).step_by(2) {
+        assert_eq!(cursor.row(), Some((&n.to_be_bytes()[..], &[2][..])));
+        cursor.advance().unwrap();
+    }
+    assert_eq!(cursor.row(), None);
+}
+
+#[tokio::test]
+async fn what_ranges_pass_again_and_again_is_merged_away() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = littered(&RocksDisk::new(dir.path(), RocksOptions::default()));
+    // Neither backups nor a few ranges are a reason.
+    (0..40).for_each(|_| range(&engine, &[]));
+    (0..19).for_each(|_| range(&engine, &[0]));
+    assert!(engine.tidying.lock().is_none());
+    range(&engine, &[0]);
+    let rows_in_files = || engine.db.live_files().unwrap().iter().map(|file| file.num_entries).sum::<u64>();
+    until_merged(rows_in_files, |rows| *rows == 5000).await;
+    range(&engine, &[0]);
+}
+
+#[test]
+fn an_engine_that_is_closed_while_it_merges_for_readers_can_be_opened_at_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let engine = littered(&disk);
+    engine.tidy_after(litter::STEP);
+    assert!(engine.tidying.lock().is_some());
+    drop(engine);
+    assert_eq!(disk.open("state", Purpose::State).unwrap().get(Table::CURRENT, &[0, 0, 0, 1]).unwrap().unwrap()[..], [2]);
+}
+
+#[tokio::test]
+async fn history_that_is_merged_makes_no_large_file() {
+    const ROWS: u32 = 1500;
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+    let runs = PAST_RUNS.cast_unsigned();
+    (0..runs).for_each(|run| engine.write(past(run * ROWS..(run + 1) * ROWS), true).unwrap());
+    let sizes = || -> Vec<u64> {
+        let tables = listed(&dir.path().join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("sst".as_ref()));
+        tables.filter_map(|path| Some(path.metadata().ok()?.len())).collect()
+    };
+    let sizes = until_merged(sizes, |sizes| sizes.len() < runs as usize).await;
+    assert!(sizes.iter().all(|size| *size < FILE_BYTES + (1 << 20)), "{sizes:?}");
+}
+
+/// Rows of 64 KiB that cannot be compressed.
+fn large(rows: Range<u32>) -> Vec<Change> {
+    let value: Bytes = (0..8192).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect();
+    rows.map(|n| Change { table: Table::CURRENT, key: n.reverse_bits().to_be_bytes().to_vec().into(), value: Some(value.clone()) })
+        .collect()
+}
+
+#[test]
+fn many_large_values_lie_still_until_some_are_dead_and_give_their_room_back_then() {
+    const ROWS: u32 = 4800;
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+    (0..ROWS).step_by(100).for_each(|n| engine.write(large(n..n + 100), false).unwrap());
+    engine.reclaim().unwrap();
+    let files = || listed(&dir.path().join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("blob".as_ref()));
+    let before: Vec<PathBuf> = files().collect();
+    // Their keys lie among those of all files, and are merged with them.
+    (ROWS..ROWS + 8).for_each(|n| engine.write(large(n..n + 1), true).unwrap());
+    engine.reclaim().unwrap();
+    assert!(before.len() > 30 && before.iter().all(|file| file.exists()), "{before:?}");
+
+    let (whole, all) = (engine.size(), large(0..ROWS));
+    engine.write(all.iter().step_by(2).map(|row| Change { value: None, ..row.clone() }).collect(), true).unwrap();
+    engine.reclaim().unwrap();
+    assert!(engine.size() < whole / 100 * 55, "{} of {whole} bytes are left", engine.size());
+    assert!(all.iter().skip(1).step_by(2).all(|row| engine.get(row.table, &row.key).unwrap().is_some_and(|value| value.len() == 64 << 10)));
+}
+
+#[test]
+fn keys_are_walked_without_their_large_values_and_a_damaged_value_is_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+    engine.write(large(0..20), true).unwrap();
+    for file in listed(&dir.path().join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("blob".as_ref())) {
+        let damaged: Vec<u8> = fs::read(&file).unwrap().into_iter().map(|byte| !byte).collect();
+        fs::write(file, damaged).unwrap();
+    }
+    let view = engine.view().unwrap();
+    engine.write(large(20..30), false).unwrap();
+    let (mut cursor, mut keys) = (view.keys(Table::CURRENT, &[], None).unwrap(), 0);
+    while cursor.row().is_some() {
+        keys += 1;
+        cursor.advance().unwrap();
+    }
+    assert_eq!(keys, 20);
+    // To go on from the end leads nowhere.
+    cursor.advance().unwrap();
+    assert_eq!(cursor.row(), None);
+    for error in [view.scan(Table::CURRENT, &[], None).err(), view.get(Table::CURRENT, &[0; 4]).err()] {
+        assert!(matches!(&error, Some(Error::State(reason)) if reason.starts_with("Corruption")), "{error:?}");
+    }
+}
+
+#[test]
+fn an_engine_that_has_ceased_gives_no_room_back_and_says_so() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+    engine.write(past(0..3000), true).unwrap();
+    engine.write(gone(0..3000), true).unwrap();
+    engine.cease();
+    assert_eq!(engine.reclaim().unwrap_err().kind(), io::ErrorKind::Interrupted);
+    assert!(engine.size() > 2_000_000, "{} bytes are left", engine.size());
+}
+
+#[test]
+fn an_engine_that_a_crash_has_left_half_removed_is_found_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    drop(disk.open("state-1", Purpose::State).unwrap());
+    let files = removable(&dir.path().join("state-1")).unwrap();
+    assert!(files.len() > 2, "{files:?}");
+    for file in files {
+        assert_eq!(disk.engines().unwrap(), ["state-1"], "{} is still there", file.display());
+        fs::remove_file(file).unwrap();
+    }
+    disk.remove("state-1").unwrap();
+    assert!(!dir.path().join("state-1").exists());
+}
+
+#[test]
+fn the_cache_keeps_nothing_of_files_that_are_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let engine = disk.open("state", Purpose::State).unwrap();
+    // The same two megabytes, ten times over.
+    for _ in 0..10 {
+        let rows: Vec<_> = past(0..2000).into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect();
+        engine.write(rows.clone(), true).unwrap();
+        assert!(rows.iter().all(|row| engine.get(row.table, &row.key).unwrap() == row.value));
+        engine.reclaim().unwrap();
+    }
+    assert!(disk.cache.get_usage() < 6_000_000, "{} bytes are kept", disk.cache.get_usage());
+}
+
+#[test]
+fn a_walk_through_a_whole_table_leaves_the_cache_to_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let engine = disk.open("state", Purpose::State).unwrap();
+    let row = |n: u32| Change { table: Table::CURRENT, key: n.to_be_bytes().to_vec().into(), value: Some(vec![7_u8; 1000].into()) };
+    engine.write((0..2000).map(row).collect(), true).unwrap();
+    let cached_after = |start: &[u8]| {
+        let view = engine.view().unwrap();
+        let mut cursor = view.scan(Table::CURRENT, start, None).unwrap();
+        while cursor.row().is_some() {
+            cursor.advance().unwrap();
+        }
+        drop(cursor);
+        disk.cache.get_usage()
+    };
+    assert!(cached_after(&[]) < 1_000_000);
+    assert!(cached_after(&[0]) > 1_900_000);
+}
