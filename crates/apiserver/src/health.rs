@@ -37,18 +37,23 @@ pub(crate) fn is_ready(server: &Server) -> bool {
 
 /// Whether the path is one of these.
 pub(crate) fn is_health_path(path: &str) -> bool {
-    ["healthz", "livez", "readyz"].iter().any(|name| path.trim_start_matches('/').split('/').next() == Some(name))
+    endpoint(path).is_some()
+}
+
+fn endpoint(path: &str) -> Option<&'static str> {
+    ["healthz", "livez", "readyz"].into_iter().find(|name| path.trim_start_matches('/').split('/').next() == Some(name))
 }
 
 pub(crate) fn serve(server: &Server, context: &Context) -> Answer {
-    let mut parts = context.info.path.trim_matches('/').splitn(2, '/');
-    let endpoint = parts.next().unwrap_or_default();
-    let only = parts.next();
+    let endpoint = endpoint(&context.info.path).unwrap_or_default();
     let checks = if endpoint == "livez" { live_checks() } else { ready_checks(server) };
-    if let Some(only) = only {
+    if let Some((_, only)) = context.info.path.trim_matches('/').split_once('/') {
         return one(only, &checks);
     }
     let excluded: Vec<String> = context.query.all("exclude").into_iter().filter(|name| !name.is_empty()).collect();
+    for (name, passes) in checks.iter().filter(|(name, _)| !excluded.iter().any(|excluded| excluded == name)) {
+        server.metrics.checked(endpoint, name, *passes);
+    }
     let (fine, report) = report(endpoint, &checks, &excluded);
     let verbose = !context.query.all("verbose").is_empty();
     let code = if fine { StatusCode::OK } else { StatusCode::INTERNAL_SERVER_ERROR };

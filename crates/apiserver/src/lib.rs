@@ -54,3 +54,8 @@ pub const KUBERNETES_VERSION: &str = "v1.36.2";
 
 /// The answer of every handler.
 pub(crate) type Answer = Result<http::Response<axum::body::Body>, tricorn_meta::Status>;
+
+/// The version of Kubernetes with our own, as clients are told it.
+fn git_version() -> String {
+    format!("{KUBERNETES_VERSION}+tricorn{}", env!("CARGO_PKG_VERSION"))
+}

@@ -1,85 +1,175 @@
-//! What the server counts.
+//! What the server counts, with kube-apiserver's names, labels and buckets: dashboards and alerts select by all three.
 
-use parking_lot::Mutex;
-use prometheus_client::encoding::EncodeLabelSet;
+mod labels;
+
+pub(crate) use labels::Asked;
+
+use crate::server::Server;
+use labels::{About, Answered};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use std::time::Duration;
+use tricorn_meta::Status;
 
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct RequestLabels {
-    verb: String,
-    group: String,
-    version: String,
-    resource: String,
-    subresource: String,
-    code: u16,
-}
+/// Upper bounds of the buckets of times, in seconds.
+const SECONDS: [f64; 23] =
+    [0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0, 45.0, 60.0];
+/// The same of sizes, in bytes.
+const BYTES: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct VerbLabels {
-    verb: String,
-    resource: String,
-}
-
-/// Verbs and methods that are labels. A client can make up others.
-const VERBS: [&str; 12] =
-    ["get", "list", "watch", "create", "update", "patch", "delete", "deletecollection", "head", "options", "post", "put"];
-
-/// Upper bounds of the latency buckets, in seconds.
-const BUCKETS: [f64; 10] = [0.005, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 15.0, 60.0];
+/// Labels whose values are the server's own words.
+type Words<const N: usize> = [(&'static str, &'static str); N];
 
 /// What the server counts.
 pub(crate) struct Metrics {
-    registry: Mutex<Registry>,
-    requests: Family<RequestLabels, Counter>,
-    durations: Family<VerbLabels, Histogram>,
-    pub in_flight: Gauge,
+    requests: Family<Answered, Counter>,
+    durations: Family<Asked, Histogram>,
+    sizes: Family<About, Histogram>,
+    in_flight: Family<Words<1>, Gauge>,
+    long_running: Family<About, Gauge>,
+    health: Family<Words<2>, Gauge>,
+    health_checks: Family<Words<3>, Counter>,
+}
+
+/// Counts as one until it is dropped.
+pub(crate) struct Counted(Gauge);
+
+impl Counted {
+    fn new(gauge: &Gauge) -> Self {
+        gauge.inc();
+        Self(gauge.clone())
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
 }
 
 impl Metrics {
     pub(crate) fn new() -> Self {
-        let mut registry = Registry::default();
-        let requests = Family::<RequestLabels, Counter>::default();
-        let durations = Family::<VerbLabels, Histogram>::new_with_constructor(|| Histogram::new(BUCKETS));
-        let in_flight = Gauge::default();
-        registry.register("apiserver_request", "Requests, by verb, resource and HTTP status code", requests.clone());
-        registry.register(
-            "apiserver_request_duration_seconds",
-            "Response latency in seconds, by verb and resource; watches are left out",
-            durations.clone(),
-        );
-        registry.register("apiserver_current_inflight_requests", "Requests that are being worked on", in_flight.clone());
-        Self { registry: Mutex::new(registry), requests, durations, in_flight }
-    }
-
-    /// One request is done. Only what it was about if that `is_known` becomes a label: anybody could make up new ones.
-    pub(crate) fn done(&self, info: &crate::info::RequestInfo, is_known: bool, code: u16, took: Duration, long_running: bool) {
-        let verb = if VERBS.contains(&info.verb.as_str()) { info.verb.to_uppercase() } else { "other".to_owned() };
-        let part = |text: &str| if is_known { text.to_owned() } else { String::new() };
-        let labels = RequestLabels {
-            verb: verb.clone(),
-            group: part(&info.group),
-            version: part(&info.version),
-            resource: part(&info.resource),
-            subresource: part(&info.subresource),
-            code,
-        };
-        self.requests.get_or_create(&labels).inc();
-        if !long_running {
-            self.durations.get_or_create(&VerbLabels { verb, resource: part(&info.resource) }).observe(took.as_secs_f64());
+        Self {
+            requests: Family::default(),
+            durations: Family::new_with_constructor(|| Histogram::new(SECONDS)),
+            sizes: Family::new_with_constructor(|| Histogram::new(BYTES)),
+            in_flight: Family::default(),
+            long_running: Family::default(),
+            health: Family::default(),
+            health_checks: Family::default(),
         }
     }
 
-    pub(crate) fn text(&self) -> String {
-        let mut text = String::new();
-        match encode(&mut text, &self.registry.lock()) {
-            Ok(()) => text,
-            Err(error) => format!("# {error}\n"),
+    /// A request is being worked on.
+    pub(crate) fn in_flight(&self, is_mutating: bool) -> Counted {
+        Counted::new(&self.in_flight.get_or_create(&[("request_kind", if is_mutating { "mutating" } else { "readOnly" })]))
+    }
+
+    /// It has its answer, of so many bytes if that is known beforehand.
+    pub(crate) fn done(&self, asked: Asked, code: u16, took: Duration, bytes: Option<u64>) {
+        self.durations.get_or_create(&asked).observe(took.as_secs_f64());
+        if let Some(bytes) = bytes.filter(|_| asked.is_read()) {
+            self.sizes.get_or_create(&asked.about).observe(bytes as f64);
         }
+        self.requests.get_or_create(&Answered { code, asked }).inc();
+    }
+
+    /// The answer to a watch or stream begins. It is not timed.
+    pub(crate) fn begun(&self, asked: Asked, code: u16) -> Counted {
+        let running = Counted::new(&self.long_running.get_or_create(&asked.about));
+        self.requests.get_or_create(&Answered { code, asked }).inc();
+        running
+    }
+
+    /// A check of `/healthz`, `/livez` or `/readyz` has been made.
+    pub(crate) fn checked(&self, endpoint: &'static str, name: &'static str, passes: bool) {
+        self.health.get_or_create(&[("name", name), ("type", endpoint)]).set(passes.into());
+        let status = if passes { "success" } else { "error" };
+        self.health_checks.get_or_create(&[("name", name), ("status", status), ("type", endpoint)]).inc();
+    }
+}
+
+/// `/metrics`.
+pub(crate) fn all(server: &Server) -> Result<String, Status> {
+    let Metrics { requests, durations, sizes, in_flight, long_running, .. } = &server.metrics;
+    let mut all = Registry::default();
+    all.register("apiserver_request", "Requests that have been answered", requests.clone());
+    all.register("apiserver_request_duration_seconds", "Time until the answer began, without watches and streams", durations.clone());
+    all.register("apiserver_request_sli_duration_seconds", "The same, as no webhook or queue is waited for", durations.clone());
+    all.register("apiserver_response_sizes", "Bytes of answers to gets and lists, where they are known beforehand", sizes.clone());
+    all.register("apiserver_current_inflight_requests", "Requests that are being worked on", in_flight.clone());
+    all.register("apiserver_longrunning_requests", "Watches and logs that are being sent", long_running.clone());
+    let objects = Family::<[(&str, String); 1], Gauge>::default();
+    for endpoint in server.endpoints.load().all() {
+        if let Some(count) = server.registry.count(&endpoint.stored) {
+            let resource = format!("{}.{}", endpoint.plural, endpoint.stored_group()).trim_end_matches('.').to_owned();
+            objects.get_or_create(&[("resource", resource)]).set(count.try_into().unwrap_or(i64::MAX));
+        }
+    }
+    all.register("apiserver_storage_objects", "Objects of each resource that this server has been asked about", objects);
+    let size = ConstGauge::new(server.registry.store().status().db_size as f64);
+    let store = all.sub_registry_with_label(("storage_cluster_id".into(), "etcd-0".into()));
+    store.register("apiserver_storage_size_bytes", "What this server's store takes", size);
+    let build = all.sub_registry_with_label(("git_version".into(), crate::git_version().into()));
+    build.register("kubernetes_build_info", "Always 1", ConstGauge::new(1_i64));
+    text(&all)
+}
+
+/// `/metrics/slis`.
+pub(crate) fn of_health(server: &Server) -> Result<String, Status> {
+    let mut all = Registry::default();
+    all.register("kubernetes_healthcheck", "Whether a check passed when it was last made", server.metrics.health.clone());
+    all.register("kubernetes_healthchecks", "Checks that have been made", server.metrics.health_checks.clone());
+    text(&all)
+}
+
+fn text(all: &Registry) -> Result<String, Status> {
+    let mut text = tricorn_store::process_metrics();
+    encode(&mut text, all).map_err(Status::internal)?;
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use crate::testing::World;
+    use http::Request;
+
+    /// The value of the one series that has all these words.
+    fn value(text: &str, words: &[&str]) -> f64 {
+        let mut lines = text.lines().filter(|line| words.iter().all(|word| line.contains(word)));
+        let (Some(line), None) = (lines.next(), lines.next()) else { panic!("not one line has {words:?}: {text}") };
+        line.rsplit(' ').next().unwrap().parse().unwrap()
+    }
+
+    #[tokio::test]
+    async fn watches_count_while_they_last_and_objects_while_they_are_there() {
+        let world = World::start().await;
+        let now = |words: &[&str]| value(&super::all(&world.server).unwrap(), words);
+        let watches = ["apiserver_longrunning_requests{", "verb=\"WATCH\"", "scope=\"cluster\""];
+        let watch = world.request(Request::get("/api/v1/namespaces?watch=1&resourceVersion=0"), "").await;
+        assert_eq!(now(&watches), 1.0);
+        drop(watch);
+        assert_eq!(now(&watches), 0.0);
+        world.get("/api/v1/namespaces", "").await;
+        assert_eq!(now(&["apiserver_storage_objects{resource=\"namespaces\"}"]), 1.0);
+        world.stop().await;
+    }
+
+    #[tokio::test]
+    async fn health_checks_are_counted_unless_they_were_excluded() {
+        let world = World::start().await;
+        for path in ["/readyz", "/readyz?exclude=ping"] {
+            world.request(Request::get(path), "").await;
+        }
+        let text = super::of_health(&world.server).unwrap();
+        assert_eq!(value(&text, &[r#"kubernetes_healthchecks_total{name="ping",status="success",type="readyz"}"#]), 1.0);
+        assert_eq!(value(&text, &["bootstrap-roles", "status=\"error\""]), 2.0);
+        assert_eq!(value(&text, &[r#"kubernetes_healthcheck{name="etcd",type="readyz"}"#]), 1.0);
+        world.stop().await;
     }
 }

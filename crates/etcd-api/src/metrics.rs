@@ -3,7 +3,7 @@
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tricorn_store::{BUCKETS, Store, TimingSnapshot};
+use tricorn_store::{BUCKETS, Store, TimingSnapshot, process_metrics};
 
 use crate::config::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 
@@ -150,7 +150,7 @@ impl Metrics {
             "Bytes received from clients.",
             self.received.load(Ordering::Relaxed),
         );
-        process_metrics(&mut text);
+        text.0 += &process_metrics();
         text.0
     }
 
@@ -218,29 +218,6 @@ fn store_metrics(text: &mut Text, store: &Store) {
     text.head(name, "histogram", "Heartbeats of a leader and their answers.");
     for (member, trips) in counters.round_trips() {
         text.timing(name, &format!("To=\"{member:x}\""), &trips);
-    }
-}
-
-/// What the kernel says of this process; what cannot be read is left out.
-fn process_metrics(text: &mut Text) {
-    let field = |file: &str, at: usize| -> Option<u64> {
-        let content = std::fs::read_to_string(file).ok()?;
-        // The command's name may hold spaces; everything behind its parenthesis does not.
-        let fields = content.rsplit_once(')').map_or(content.as_str(), |(_, rest)| rest);
-        fields.split_whitespace().nth(at)?.parse().ok()
-    };
-    if let Some(pages) = field("/proc/self/statm", 1) {
-        text.gauge("process_resident_memory_bytes", "Memory in use.", pages * 4096);
-    }
-    if let (Some(user), Some(system)) = (field("/proc/self/stat", 11), field("/proc/self/stat", 12)) {
-        // The kernel counts hundredths of a second.
-        #[allow(clippy::cast_precision_loss)]
-        let seconds = (user + system) as f64 / 100.0;
-        text.head("process_cpu_seconds_total", "counter", "Processor time used.");
-        text.sample("process_cpu_seconds_total", "", seconds);
-    }
-    if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
-        text.gauge("process_open_fds", "Open files and sockets.", open.count());
     }
 }
 

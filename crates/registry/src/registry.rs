@@ -69,6 +69,12 @@ impl Registry {
         caches.entry(resource.prefix.clone()).or_insert_with(new).clone()
     }
 
+    /// How many objects a resource has, if its cache knows: none is filled for this.
+    pub fn count(&self, resource: &StoredResource) -> Option<usize> {
+        let cache = self.inner.caches.read().get(&resource.prefix).filter(|cache| cache.is_ready())?.clone();
+        Some(cache.state.read().objects().len())
+    }
+
     /// Ends all caches; watches and waiting readers end with an error.
     pub async fn shutdown(&self) {
         let mut feeds = std::mem::take(&mut *self.inner.feeds.lock());

@@ -16,6 +16,7 @@ import courses
 import definitions
 import discovery
 import fields
+import itself
 import running
 import stories
 import trust
@@ -27,7 +28,7 @@ lines = (pathlib.Path(__file__).parent / "known.txt").read_text(encoding="utf-8"
 known = [re.compile(line) for line in lines if line and not line.startswith("#")]
 servers = [Server(path) for path in sys.argv[1:3]]
 counts, met = collections.Counter(), set()
-for area in (discovery, verbs, definitions, stories, courses, admission, trust, running, fields, chance):
+for area in (itself, discovery, verbs, definitions, stories, courses, admission, trust, running, fields, chance):
     for name, ask in area.questions(servers):
         verdict = "alike"
         for difference in differences(*map(ask, servers)):

@@ -1,8 +1,9 @@
-//! What every cluster has from its start: namespaces, roles, priority classes, flow schemas, the Service `kubernetes` with all servers behind it. Every server
+//! What every cluster has from its start: namespaces, roles, priority classes, flow schemas, APIServices, the Service `kubernetes` with all servers behind it. Every server
 //! makes what is missing; making it twice does no harm.
 
 mod endpoints;
 mod flow;
+mod groups;
 mod objects;
 mod obsolete;
 

@@ -1,6 +1,6 @@
 //! The objects that every cluster has from its start, but for endpoints.
 
-use super::flow;
+use super::{flow, groups};
 use crate::server::Server;
 use serde_json::{Value, json};
 
@@ -25,6 +25,7 @@ pub(super) fn all(server: &Server) -> Vec<Value> {
         }));
     }
     all.extend(flow::all());
+    all.extend(groups::all(&server.endpoints.load()));
     let address = server.allocator.first().to_string();
     all.push(json!({
         "apiVersion": "v1", "kind": "Service",

@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::endpoint::Endpoint;
 use crate::info::RequestInfo;
 use crate::server::Server;
-use crate::{discovery, health, openapi, respond, reviews, subresources, verbs};
+use crate::{discovery, health, metrics, openapi, respond, reviews, subresources, verbs};
 use axum::body::Body;
 use http::{Method, Request, StatusCode};
 use serde_json::json;
@@ -74,7 +74,8 @@ fn path(server: &Server, context: &Context) -> Answer {
         "/version" | "/.well-known/openid-configuration" | "/openid/v1/jwks" | "/api" if !only_reads => Err(Status::method_not_allowed()),
         _ if health::is_health_path(path) => health::serve(server, context),
         "/version" => respond::page(context, &version()),
-        "/metrics" => Ok(respond::text(StatusCode::OK, server.metrics.text())),
+        "/metrics" => Ok(respond::text(StatusCode::OK, metrics::all(server)?)),
+        "/metrics/slis" => Ok(respond::text(StatusCode::OK, metrics::of_health(server)?)),
         "/.well-known/openid-configuration" => {
             let keys = format!("https://{}:{}/openid/v1/jwks", server.config.advertise_address, server.config.advertise_port);
             respond::json_document(context, &server.config.service_account_verifier.discovery(&keys))
@@ -91,7 +92,6 @@ fn path(server: &Server, context: &Context) -> Answer {
 }
 
 fn version() -> serde_json::Value {
-    let ours = env!("CARGO_PKG_VERSION");
     json!({
         "major": "1",
         "minor": "36",
@@ -99,7 +99,7 @@ fn version() -> serde_json::Value {
         "emulationMinor": "36",
         "minCompatibilityMajor": "1",
         "minCompatibilityMinor": "35",
-        "gitVersion": format!("{}+tricorn{ours}", crate::KUBERNETES_VERSION),
+        "gitVersion": crate::git_version(),
         "gitCommit": option_env!("TRICORN_COMMIT").unwrap_or_default(),
         "gitTreeState": "clean",
         "buildDate": "1970-01-01T00:00:00Z",

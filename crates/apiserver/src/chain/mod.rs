@@ -10,9 +10,10 @@ use crate::authn;
 use crate::context::Context;
 use crate::health;
 use crate::info::{Query, RequestInfo};
+use crate::metrics::Asked;
 use crate::respond;
 use crate::server::Server;
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::header::{CACHE_CONTROL, HeaderName, HeaderValue, WARNING};
@@ -41,22 +42,6 @@ const MAX_WARNING_BYTES: usize = 512;
 /// Requests below this path are answered by the routes that the server was given.
 pub(crate) const OWN_ROUTES: &str = "/tricorn/";
 
-/// Counts a request that is worked on, to its end or until its client has gone and the work is dropped.
-struct InFlight(Arc<Server>);
-
-impl InFlight {
-    fn enter(server: Arc<Server>) -> Self {
-        server.metrics.in_flight.inc();
-        Self(server)
-    }
-}
-
-impl Drop for InFlight {
-    fn drop(&mut self) {
-        self.0.metrics.in_flight.dec();
-    }
-}
-
 /// Answers one request.
 pub(crate) async fn handle(server: Arc<Server>, request: Request<Body>, caller: Caller) -> Response<Body> {
     let began = Instant::now();
@@ -64,7 +49,8 @@ pub(crate) async fn handle(server: Arc<Server>, request: Request<Body>, caller: 
     let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
     let long_running = info.is_long_running();
     let audit_id = request.headers().get(&AUDIT_ID).cloned();
-    let in_flight = InFlight::enter(server.clone());
+    let asked = Asked::new(&info, &query, request.headers());
+    let in_flight = (!long_running).then(|| server.metrics.in_flight(info.is_mutating()));
     let work = AssertUnwindSafe(Box::pin(guarded(server.clone(), request, caller, info.clone(), query)));
     let mut response = match work.catch_unwind().await {
         Ok(response) => response,
@@ -77,7 +63,12 @@ pub(crate) async fn handle(server: Arc<Server>, request: Request<Body>, caller: 
     let code = response.status().as_u16();
     // Only who is refused has asked for what there may not be.
     let is_known = info.is_resource && (code < 400 || is_served(&server, &info));
-    server.metrics.done(&info, is_known, code, began.elapsed(), long_running);
+    let asked = if is_known { asked.of(info) } else { asked };
+    if long_running && code < 300 {
+        response = place::holding(response, server.metrics.begun(asked, code));
+    } else {
+        server.metrics.done(asked, code, began.elapsed(), response.body().size_hint().exact());
+    }
     let id = audit_id.or_else(|| HeaderValue::from_str(&crate::stamp::uid()).ok());
     if let Some(id) = id {
         response.headers_mut().insert(AUDIT_ID, id);
@@ -357,7 +348,7 @@ mod tests {
             let answer = within(handle(world.server.clone(), request, Caller::Local { user: nobody.clone(), fence: None })).await;
             assert_eq!(answer.status().as_u16(), 403, "{method} {path}");
         }
-        let text = world.server.metrics.text();
+        let text = crate::metrics::all(&world.server).unwrap();
         assert!(!text.to_lowercase().contains("strange") && text.contains("\"DELETE\"") && text.contains("\"pods\""), "{text}");
         world.stop().await;
     }
@@ -370,7 +361,7 @@ mod tests {
         let admin = Arc::new(UserInfo::new("admin", ["system:masters"]));
         let answer = handle(world.server.clone(), request, Caller::Local { user: admin, fence: None }).now_or_never();
         assert!(answer.is_none());
-        assert_eq!(world.server.metrics.in_flight.get(), 0);
+        assert!(crate::metrics::all(&world.server).unwrap().contains("{request_kind=\"mutating\"} 0"));
         world.stop().await;
     }
 

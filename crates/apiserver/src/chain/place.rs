@@ -24,13 +24,18 @@ pub(super) fn keep(answer: Response, place: OwnedSemaphorePermit, patience: Opti
         (Some(_), Some(length)) if length <= PIECE_BYTES as u64 => answer,
         (Some(patience), Some(_)) => answer.map(|body| Body::new(Untaken::new(body, place, patience))),
         // A watch or stream keeps its place for as long as its body lives.
-        _ => answer.map(|body| {
-            Body::new(body.map_frame(move |frame| {
-                let _held = &place;
-                frame
-            }))
-        }),
+        _ => holding(answer, place),
     }
+}
+
+/// The answer with something that is dropped when its body is.
+pub(super) fn holding(answer: Response, held: impl Send + 'static) -> Response {
+    answer.map(|body| {
+        Body::new(body.map_frame(move |frame| {
+            let _held = &held;
+            frame
+        }))
+    })
 }
 
 /// What a client has still to take of an answer.

@@ -55,7 +55,7 @@ impl State {
         self.objects.get(key).cloned()
     }
 
-    pub(crate) fn objects(&self) -> impl Iterator<Item = Arc<Object>> + '_ {
+    pub(crate) fn objects(&self) -> impl ExactSizeIterator<Item = Arc<Object>> + '_ {
         self.objects.values().cloned()
     }
 

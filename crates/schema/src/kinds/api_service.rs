@@ -1,9 +1,20 @@
 //! Aggregated servers.
 
-use tricorn_meta::names;
+use serde_json::{Value, json};
+use tricorn_meta::{Timestamp, names};
 
 use super::check::{At, Errors};
 use super::metadata;
+
+/// A new one that names no Service is available from now on.
+pub(super) fn date_local(new: &mut Value, now: Timestamp) {
+    if let (true, Some(new)) = (new["spec"]["service"].is_null(), new.as_object_mut()) {
+        let why = "Local APIServices are always available";
+        let available =
+            json!({"type": "Available", "status": "True", "lastTransitionTime": now.rfc3339(), "reason": "Local", "message": why});
+        new.insert("status".to_owned(), json!({"conditions": [available]}));
+    }
+}
 
 /// The rules for an APIService.
 pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {

@@ -6,7 +6,7 @@ use tricorn_meta::Timestamp;
 use tricorn_meta::json::{ensure_object, get, int, list, remove, set};
 
 use super::check::same;
-use super::{certificates, core, definition, devices, disabled, job, node, pod, service, volume, workload};
+use super::{api_service, certificates, core, definition, devices, disabled, job, node, pod, service, volume, workload};
 
 /// Kinds whose status is written through the `status` subresource alone, and the status a new object begins with.
 fn first_status(group: &str, kind: &str) -> Option<Value> {
@@ -126,6 +126,7 @@ pub fn date(group: &str, kind: &str, new: &mut Value, old: &Value, subresource: 
         ("certificates.k8s.io", "CertificateSigningRequest", "status" | "approval") => certificates::date_conditions(new, old, now),
         ("", "PersistentVolume", "" | "status") => volume::persistent::date_phase(new, old, now),
         ("resource.k8s.io", "ResourceSlice", "") => devices::date_taints(new, old, now),
+        ("apiregistration.k8s.io", "APIService", "") if old.is_null() => api_service::date_local(new, now),
         _ => {}
     }
 }
