@@ -1,6 +1,7 @@
 //! The calling side.
 
-use super::{ANSWER_BYTES, CLUSTER, CONNECTION_WINDOW, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, written};
+use super::line::Line;
+use super::{ANSWER_BYTES, CLUSTER, CONNECTION_WINDOW, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, Wire, written};
 use crate::link::{Lane, Link, LinkError, LinkResult, Transport};
 use async_trait::async_trait;
 use futures::stream::BoxStream;
@@ -15,7 +16,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -77,7 +77,7 @@ impl Transport for GrpcTransport {
     fn link(&self, member: Option<u64>, urls: &[String], lane: Lane) -> Arc<dyn Link> {
         let stamp = Stamp { cluster: self.cluster.clone(), to: member.and_then(written) };
         let clients = urls.iter().filter_map(|url| self.channel(url, lane)).map(|channel| client(channel, &stamp)).collect();
-        Arc::new(GrpcLink { clients, turn: AtomicUsize::new(0) })
+        Arc::new(GrpcLink { clients, turn: AtomicUsize::new(0), forwards: Line::default(), read_indices: Line::default() })
     }
 }
 
@@ -114,55 +114,17 @@ fn client(channel: Channel, stamp: &Stamp) -> Client {
     client.max_decoding_message_size(ANSWER_BYTES).max_encoding_message_size(MESSAGE_BYTES)
 }
 
-async fn connect(uri: &Uri, secure: bool, tls: Option<Arc<rustls::ClientConfig>>) -> io::Result<Wire> {
+async fn connect(uri: &Uri, secure: bool, tls: Option<Arc<rustls::ClientConfig>>) -> io::Result<Box<dyn Wire>> {
     let host = uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']').to_owned();
     let port = uri.port_u16().unwrap_or(2380);
     let stream = TcpStream::connect((host.as_str(), port)).await?;
     stream.set_nodelay(true)?;
     if !secure {
-        return Ok(Wire::Plain(stream));
+        return Ok(Box::new(stream));
     }
     let tls = tls.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "an https peer URL, but no peer TLS is configured"))?;
     let name = ServerName::try_from(host).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-    Ok(Wire::Secure(Box::new(TlsConnector::from(tls).connect(name, stream).await?)))
-}
-
-/// A connection, secured or not.
-pub(super) enum Wire {
-    Plain(TcpStream),
-    Secure(Box<tokio_rustls::client::TlsStream<TcpStream>>),
-}
-
-impl AsyncRead for Wire {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Self::Secure(stream) => Pin::new(stream).poll_read(context, buffer),
-        }
-    }
-}
-
-impl AsyncWrite for Wire {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Self::Secure(stream) => Pin::new(stream).poll_write(context, bytes),
-        }
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Self::Secure(stream) => Pin::new(stream).poll_flush(context),
-        }
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Self::Secure(stream) => Pin::new(stream).poll_shutdown(context),
-        }
-    }
+    Ok(Box::new(TlsConnector::from(tls).connect(name, stream).await?))
 }
 
 /// A boxed stream with a name of its own: without one the compiler cannot follow its lifetime through a call.
@@ -180,6 +142,8 @@ impl<T> Stream for Outgoing<T> {
 struct GrpcLink {
     clients: Vec<Client>,
     turn: AtomicUsize,
+    forwards: Line<peer::ForwardRequest, peer::Answer>,
+    read_indices: Line<peer::ReadIndexRequest, peer::ReadIndexReply>,
 }
 
 fn failed(status: &Status) -> LinkError {
@@ -242,11 +206,25 @@ impl Link for GrpcLink {
     }
 
     async fn forward(&self, request: peer::ForwardRequest, within: Duration) -> LinkResult<peer::Answer> {
-        self.within(within, self.client()?.forward(request)).await
+        let mut client = self.client()?;
+        let asked = async {
+            match self.forwards.turn(|requests| client.forward_line(requests)).await? {
+                Some(turn) => turn.ask(request).await,
+                None => client.forward(request).await,
+            }
+        };
+        self.within(within, asked).await
     }
 
     async fn read_index(&self, request: peer::ReadIndexRequest, within: Duration) -> LinkResult<peer::ReadIndexReply> {
-        self.within(within, self.client()?.read_index(request)).await
+        let mut client = self.client()?;
+        let asked = async {
+            match self.read_indices.turn(|requests| client.read_index_line(requests)).await? {
+                Some(turn) => turn.ask(request).await,
+                None => client.read_index(request).await,
+            }
+        };
+        self.within(within, asked).await
     }
 
     async fn keep_alive(&self, lease: i64, within: Duration) -> LinkResult<peer::LeaseReply> {

@@ -1,12 +1,14 @@
 //! Members over gRPC, with mutual TLS when it is configured.
 
 mod client;
+mod line;
 mod server;
 
 pub(crate) use client::GrpcTransport;
 pub(crate) use server::serve;
 
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::metadata::{Ascii, MetadataValue};
 
 /// Largest message taken: a batch of log entries, or one large entry.
@@ -15,12 +17,18 @@ pub(crate) const MESSAGE_BYTES: usize = 64 << 20;
 const ANSWER_BYTES: usize = crate::state::ANSWERS_BYTES + MESSAGE_BYTES;
 /// A connection that does not answer for this long is given up.
 pub(crate) const SILENCE: Duration = Duration::from_secs(3);
+/// Each frame of HTTP/2 is a system call, and with its own 16 KiB a group of writes would take several.
+const FRAME_BYTES: u32 = 128 << 10;
 pub(crate) const STREAM_WINDOW: u32 = 4 << 20;
 pub(crate) const CONNECTION_WINDOW: u32 = 16 << 20;
 /// Goes with every request: the id of the cluster that the asking member is of, as etcd's members tell it.
 pub(crate) const CLUSTER: &str = "x-etcd-cluster-id";
 /// Goes with every request whose sender knows it: the id of the member that it is for.
 pub(crate) const TO: &str = "x-raft-to";
+
+/// A connection, secured or not.
+trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
 
 fn written(id: u64) -> Option<MetadataValue<Ascii>> {
     format!("{id:x}").parse().ok()
@@ -34,7 +42,7 @@ mod tests {
     use std::sync::Arc;
 
     /// A group of one, and where others would reach it.
-    async fn member() -> (Store, String) {
+    pub(super) async fn member() -> (Store, String) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let mut config = StoreConfig::new("a", "");

@@ -1,9 +1,9 @@
 //! The answering side.
 
-use super::{ANSWER_BYTES, CLUSTER, CONNECTION_WINDOW, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, written};
+use super::{ANSWER_BYTES, CLUSTER, CONNECTION_WINDOW, FRAME_BYTES, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, Wire, written};
 use crate::handler::Handler;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -62,6 +62,7 @@ pub(crate) fn serve(
         .http2_keepalive_timeout(Some(SILENCE))
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_frame_size(FRAME_BYTES)
         .max_concurrent_streams(Some(65_536))
         .http2_max_pending_accept_reset_streams(Some(ABANDONED))
         .add_service(service);
@@ -107,10 +108,10 @@ async fn accept(
 async fn greet(stream: TcpStream, acceptor: Option<TlsAcceptor>, ready: mpsc::Sender<io::Result<Connection>>, stop: CancellationToken) {
     // Latency only.
     let _slower = stream.set_nodelay(true);
-    let wire = match acceptor {
-        None => Wire::Plain(stream),
+    let wire: Box<dyn Wire> = match acceptor {
+        None => Box::new(stream),
         Some(acceptor) => match tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await {
-            Ok(Ok(stream)) => Wire::Secure(Box::new(stream)),
+            Ok(Ok(stream)) => Box::new(stream),
             Ok(Err(error)) => {
                 tracing::warn!(%error, "a peer's TLS handshake failed");
                 return;
@@ -122,14 +123,9 @@ async fn greet(stream: TcpStream, acceptor: Option<TlsAcceptor>, ready: mpsc::Se
     let _stopping = ready.send(Ok(Connection { wire, stopped: Box::pin(stop.cancelled_owned()) })).await;
 }
 
-enum Wire {
-    Plain(TcpStream),
-    Secure(Box<tokio_rustls::server::TlsStream<TcpStream>>),
-}
-
 /// A connection that breaks when the member stops: its streams have no end of their own.
 struct Connection {
-    wire: Wire,
+    wire: Box<dyn Wire>,
     stopped: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
@@ -144,35 +140,25 @@ impl AsyncRead for Connection {
         if this.stopped.as_mut().poll(context).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        match &mut this.wire {
-            Wire::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Wire::Secure(stream) => Pin::new(stream).poll_read(context, buffer),
-        }
+        Pin::new(&mut this.wire).poll_read(context, buffer)
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match &mut self.get_mut().wire {
-            Wire::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Wire::Secure(stream) => Pin::new(stream).poll_write(context, bytes),
-        }
+        Pin::new(&mut self.get_mut().wire).poll_write(context, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.get_mut().wire {
-            Wire::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Wire::Secure(stream) => Pin::new(stream).poll_flush(context),
-        }
+        Pin::new(&mut self.get_mut().wire).poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.get_mut().wire {
-            Wire::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Wire::Secure(stream) => Pin::new(stream).poll_shutdown(context),
-        }
+        Pin::new(&mut self.get_mut().wire).poll_shutdown(context)
     }
 }
+
+type Answers<A> = BoxStream<'static, Result<A, Status>>;
 
 struct Service {
     handler: Arc<Handler>,
@@ -202,6 +188,19 @@ impl Service {
         }
         Err(Status::failed_precondition(refusal))
     }
+
+    /// Answers the questions of a stream one after the other.
+    fn line<Q: 'static, F>(
+        &self,
+        request: Request<Streaming<Q>>,
+        answer: fn(Arc<Handler>, Q) -> F,
+    ) -> Result<Response<Answers<F::Output>>, Status>
+    where
+        F: Future + Send + 'static,
+    {
+        let handler = self.handler.clone();
+        Ok(Response::new(self.ours(request)?.and_then(move |question| answer(handler.clone(), question).map(Ok)).boxed()))
+    }
 }
 
 fn internal(error: impl std::fmt::Display) -> Status {
@@ -210,7 +209,7 @@ fn internal(error: impl std::fmt::Display) -> Status {
 
 #[tonic::async_trait]
 impl Peer for Service {
-    type AppendStream = BoxStream<'static, Result<peer::AppendReply, Status>>;
+    type AppendStream = Answers<peer::AppendReply>;
 
     async fn append(&self, request: Request<Streaming<peer::AppendRequest>>) -> Result<Response<Self::AppendStream>, Status> {
         let requests = self.ours(request)?.scan((), |(), request| alive(request));
@@ -237,6 +236,21 @@ impl Peer for Service {
 
     async fn read_index(&self, request: Request<peer::ReadIndexRequest>) -> Result<Response<peer::ReadIndexReply>, Status> {
         Ok(Response::new(self.handler.read_index(self.ours(request)?).await))
+    }
+
+    type ForwardLineStream = Answers<peer::Answer>;
+
+    async fn forward_line(&self, request: Request<Streaming<peer::ForwardRequest>>) -> Result<Response<Self::ForwardLineStream>, Status> {
+        self.line(request, |handler, request| async move { handler.forward(request).await })
+    }
+
+    type ReadIndexLineStream = Answers<peer::ReadIndexReply>;
+
+    async fn read_index_line(
+        &self,
+        request: Request<Streaming<peer::ReadIndexRequest>>,
+    ) -> Result<Response<Self::ReadIndexLineStream>, Status> {
+        self.line(request, |handler, request| async move { handler.read_index(request).await })
     }
 
     async fn keep_alive(&self, request: Request<peer::KeepAliveRequest>) -> Result<Response<peer::LeaseReply>, Status> {

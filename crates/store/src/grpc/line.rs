@@ -1,0 +1,122 @@
+//! A stream that stays open for questions which come one after the other. A call for each would cost headers, trailers and a task on
+//! either side, which is more than a short question and its answer do.
+
+use futures::FutureExt;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Response, Status, Streaming};
+
+/// A stream keeps the room of its largest message, on both sides: one that has carried more than this is closed.
+const MOST_BYTES: usize = 256 << 10;
+
+/// The stream that nobody is using, if there is one.
+#[derive(Default)]
+pub(super) struct Line<Q, A>(Mutex<Option<Open<Q, A>>>);
+
+struct Open<Q, A> {
+    questions: mpsc::Sender<Q>,
+    answers: Streaming<A>,
+}
+
+/// The line for one question. Who drops it closes the stream, so that a late answer is not taken for the next one's.
+pub(super) struct Turn<'a, Q, A> {
+    line: &'a Line<Q, A>,
+    open: Open<Q, A>,
+}
+
+impl<Q, A> Line<Q, A> {
+    /// The stream that is there, or one that `dial` opens. `None`: the other member is of a release without such streams.
+    pub async fn turn<F>(&self, dial: impl FnOnce(ReceiverStream<Q>) -> F) -> Result<Option<Turn<'_, Q, A>>, Status>
+    where
+        F: Future<Output = Result<Response<Streaming<A>>, Status>>,
+    {
+        let kept = self.0.lock().take();
+        // Nothing comes unasked but its end. Of a question into a stream that has ended, nobody could tell that it was never sent.
+        if let Some(mut open) = kept
+            && open.answers.message().now_or_never().is_none()
+        {
+            return Ok(Some(Turn { line: self, open }));
+        }
+        let (questions, asked) = mpsc::channel(1);
+        match dial(ReceiverStream::new(asked)).await {
+            Ok(answers) => Ok(Some(Turn { line: self, open: Open { questions, answers: answers.into_inner() } })),
+            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            Err(status) => Err(status),
+        }
+    }
+}
+
+impl<Q: Message, A: Message> Turn<'_, Q, A> {
+    /// Asks once. After an error the other member may have seen the question.
+    pub async fn ask(mut self, question: Q) -> Result<Response<A>, Status> {
+        let ended = || Status::unavailable("the stream to the other member has ended");
+        let bytes = question.encoded_len();
+        self.open.questions.send(question).await.map_err(|_| ended())?;
+        let answer = self.open.answers.message().await?.ok_or_else(ended)?;
+        if bytes.max(answer.encoded_len()) <= MOST_BYTES {
+            *self.line.0.lock() = Some(self.open);
+        }
+        Ok(Response::new(answer))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::super::tests::member;
+    use super::super::{CLUSTER, SILENCE, written};
+    use super::*;
+    use std::cell::Cell;
+    use tonic::Request;
+    use tricorn_proto::etcdserverpb::PutRequest;
+    use tricorn_proto::peer::answer::Reply;
+    use tricorn_proto::peer::command::Op;
+    use tricorn_proto::peer::peer_client::PeerClient;
+    use tricorn_proto::peer::{Answer, Command, ForwardRequest};
+
+    fn put(bytes: usize) -> ForwardRequest {
+        let put = PutRequest { key: "a".into(), value: vec![0; bytes].into(), ..PutRequest::default() };
+        ForwardRequest { command: Command { op: Some(Op::Put(put)), ..Command::default() }.encode_to_vec().into() }
+    }
+
+    #[tokio::test]
+    async fn a_stream_is_kept_until_it_is_given_up_has_grown_or_has_ended() {
+        let (store, url) = member().await;
+        tokio::time::timeout(SILENCE * 10, store.leadership().wait_for(|now| now.is_leader)).await.unwrap().unwrap();
+        let (client, cluster) = (PeerClient::connect(url).await.unwrap(), written(store.cluster_id()).unwrap());
+        let (line, dials) = (Line::default(), Cell::new(0));
+        let dial = |questions| {
+            dials.set(dials.get() + 1);
+            let (mut client, mut request) = (client.clone(), Request::new(questions));
+            request.metadata_mut().insert(CLUSTER, cluster.clone());
+            async move { client.forward_line(request).await }
+        };
+        let dials_after = async |bytes| {
+            let answer = line.turn(dial).await.unwrap().unwrap().ask(put(bytes)).await.unwrap().into_inner();
+            assert!(matches!(answer.reply, Some(Reply::Put(_))), "{answer:?}");
+            dials.get()
+        };
+        assert_eq!([dials_after(1).await, dials_after(MOST_BYTES).await, dials_after(1).await], [1, 1, 2]);
+        // Its answer would be a refusal.
+        let nonsense = ForwardRequest { command: vec![0xff].into() };
+        assert!(line.turn(dial).await.unwrap().unwrap().ask(nonsense).now_or_never().is_none());
+        assert_eq!(dials_after(1).await, 3);
+
+        store.shutdown().await.unwrap();
+        let refused = async {
+            while let Ok(turn) = line.turn(dial).await {
+                *line.0.lock() = turn.map(|turn| turn.open);
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(SILENCE * 10, refused).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn an_older_member_has_no_line() {
+        let line = Line::<ForwardRequest, Answer>::default();
+        assert!(line.turn(|_| async { Err(Status::unimplemented("")) }).await.unwrap().is_none());
+    }
+}
