@@ -6,7 +6,8 @@
 //! they keep coming.
 //!
 //! Clients that write when their own time has come keep coming too, and to wait for them only makes everybody late. They are told from the
-//! others by coming as often while a group is under way as while one waits; groups then seldom wait at all.
+//! others by coming as often while a group is under way as while one waits; groups then seldom wait at all. Where most of them
+//! write alone it is not even tried: each try makes one of few writes late, and that is the 99th percentile.
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -32,6 +33,9 @@ const REMEMBERED: f64 = 0.875;
 const GIVEN_UP: f64 = -1.0;
 const PROVEN: f64 = 2.0;
 
+/// The share of groups that must have had company for anybody to be waited for. Two clients that wait for their answers nearly always meet.
+const CROWDED: f64 = 0.5;
+
 /// How many asks there are of a member's own clients, and how many of other members. A member comes back as soon as it has been answered
 /// whenever it has much to forward, whatever its clients are like: so that says nothing about the leader's own.
 pub(crate) type Asks = [usize; 2];
@@ -46,6 +50,8 @@ pub(crate) struct Gathering {
     gap: Duration,
     /// When it sets off, if no other ask comes.
     quiet: Instant,
+    /// The share of groups that had more than one ask, or were followed by one before their answer; the latest count most.
+    company: f64,
     crowds: [Crowd; 2],
 }
 
@@ -79,12 +85,14 @@ struct Wait {
 impl Gathering {
     /// Nothing has been asked yet.
     pub fn new(now: Instant) -> Self {
-        Self { left: now, landed: now, usual: Duration::ZERO, gap: Duration::ZERO, quiet: now, crowds: Default::default() }
+        Self { left: now, landed: now, usual: Duration::ZERO, gap: Duration::ZERO, quiet: now, company: 1.0, crowds: Default::default() }
     }
 
     /// The last group has been answered, and these have come while it was under way.
     pub fn answered(&mut self, now: Instant, waiting: Asks) {
         let round = now - self.left;
+        let had_company = self.crowds.iter().map(|crowd| crowd.last).chain(waiting).sum::<usize>() > 1;
+        self.company = self.company * REMEMBERED + f64::from(had_company) * (1.0 - REMEMBERED);
         self.crowds.iter_mut().zip(waiting).for_each(|(crowd, waiting)| crowd.answered(round, waiting));
         self.usual = self.usual.mul_f64(REMEMBERED) + (now - self.landed).mul_f64(1.0 - REMEMBERED);
         let round = round.min(LONGEST_ROUND);
@@ -102,7 +110,7 @@ impl Gathering {
 
     /// Until when these wait for more. None where there is nothing to wait for: they count as having set off now.
     pub fn holds(&mut self, now: Instant, asks: Asks) -> Option<Instant> {
-        let (mut until, may_wait) = (None, now < self.quiet && asks.iter().sum::<usize>() < GROUP);
+        let (mut until, may_wait) = (None, self.company >= CROWDED && now < self.quiet && asks.iter().sum::<usize>() < GROUP);
         for (crowd, asks) in self.crowds.iter_mut().zip(asks).filter(|(crowd, asks)| may_wait && *asks < crowd.wanted) {
             if (crowd.wanted - asks) * 2 <= crowd.last {
                 crowd.patience = crowd.patience.min(self.gap.max((now - self.landed) * HALVES));
@@ -247,6 +255,22 @@ mod tests {
             let by_chance = play(&mut Gathering::new(now), &mut now, 0, |_| dice.random_ratio(1, every)).1;
             assert!(even < 1.6 && by_chance < 1.6, "every {every} ticks: {even} and {by_chance} rounds");
         }
+    }
+
+    #[test]
+    fn where_most_write_alone_nobody_waits_for_the_one_before() {
+        let mut now = Instant::now();
+        let mut gathering = Gathering::new(now);
+        play(&mut gathering, &mut now, 0, |tick| tick % (2 * TICKS) == 0);
+        // By turns through this member and through another, and now and then two meet.
+        for (group, asks) in [[1, 0], [0, 1], [1, 0], [0, 2], [0, 1]].into_iter().cycle().take(1000).enumerate() {
+            gathering.came(now);
+            assert_eq!(gathering.holds(now, asks), None, "group {group}");
+            answer(&mut gathering, &mut now, [0, 0]);
+            now += ROUND / 2;
+        }
+        let (group, _) = play(&mut gathering, &mut now, 2, |_| false);
+        assert!(group > 1.9, "two who come back travel together again: {group}");
     }
 
     #[test]
