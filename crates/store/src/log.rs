@@ -28,8 +28,10 @@ use tricorn_proto::peer;
 const VOTE: &[u8] = b"vote";
 const COMMITTED: &[u8] = b"committed";
 const PURGED: &[u8] = b"purged";
-/// Bytes of entries kept in memory.
+/// Bytes of entries kept in memory, at most.
 const CACHE_BYTES: usize = 4 << 20;
+/// Apply and followers are seldom behind by more entries than this. Older ones are kept only as far as replication takes them at once.
+const NEAR_ENTRIES: usize = 16;
 /// Bytes of entries handed to replication at once.
 const READ_BYTES: usize = 1 << 20;
 /// Writes waiting for the worker.
@@ -67,7 +69,8 @@ impl Inner {
     }
 
     fn evict(&mut self) {
-        while self.bytes > CACHE_BYTES && self.first <= self.persisted {
+        let most = |entries: usize| if entries > NEAR_ENTRIES { READ_BYTES } else { CACHE_BYTES };
+        while self.bytes > most(self.recent.len()) && self.first <= self.persisted {
             let Some(entry) = self.recent.pop_front() else { break };
             self.bytes -= weight(&entry);
             self.first = entry.log_id.index + 1;

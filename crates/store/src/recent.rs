@@ -9,6 +9,8 @@ use tricorn_mvcc::{Change, Cursor, Result, Table, View};
 
 /// Bytes of rows in one generation; there are two.
 const GENERATION_BYTES: usize = 4 << 20;
+/// The same over a thrifty engine.
+const THRIFTY_BYTES: usize = 512 << 10;
 /// What a row takes beside its bytes.
 const ROW_BYTES: usize = 128;
 
@@ -20,6 +22,7 @@ pub(crate) struct Recent {
     young: Rows,
     old: Rows,
     bytes: usize,
+    pub is_thrifty: bool,
 }
 
 impl Recent {
@@ -35,7 +38,8 @@ impl Recent {
     fn insert(&mut self, key: Bytes, row: Option<Bytes>) {
         self.bytes += key.len() + row.as_ref().map_or(0, Bytes::len) + ROW_BYTES;
         self.young.insert(key, row);
-        if self.bytes > GENERATION_BYTES {
+        let most = if self.is_thrifty { THRIFTY_BYTES } else { GENERATION_BYTES };
+        if self.bytes > most {
             // The new one takes over the room of the oldest: it need not grow again, which hashes every key anew.
             std::mem::swap(&mut self.young, &mut self.old);
             self.young.clear();

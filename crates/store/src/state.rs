@@ -393,6 +393,7 @@ impl Applier {
         let engine = self.state.engine();
         let view = engine.view()?;
         let recent = std::mem::take(&mut self.recent);
+        recent.borrow_mut().is_thrifty = engine.is_thrifty();
         let rows = Remembered { base: view.as_ref(), recent: &recent };
         let mut pending = Pending::new(&rows);
         let mut effects = Effects::default();

@@ -43,6 +43,11 @@ pub trait Engine: Send + Sync + 'static {
     /// Gives space back that deleted rows still take.
     fn reclaim(&self) -> io::Result<()>;
 
+    /// Whether it keeps few rows in memory for now, and who stands on it should too.
+    fn is_thrifty(&self) -> bool {
+        false
+    }
+
     /// Gives up what goes on in the background, [`Engine::reclaim`] too. Nothing is written after it.
     fn cease(&self) {}
 }

@@ -81,7 +81,7 @@ pub struct Args {
     /// join again with empty data directories; start this one without the flag afterwards
     #[arg(long)]
     force_new_cluster: bool,
-    /// Mebibytes of the store's rows kept in memory
+    /// Mebibytes of the store's rows kept in memory, at most
     #[arg(long, env = "TRICORN_STORE_CACHE_MIB", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=65536))]
     store_cache_mib: u64,
 }

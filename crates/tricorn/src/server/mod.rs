@@ -258,7 +258,7 @@ async fn open_store(config: &Config, trust: &Trust, certificates: &Certificates,
         server: Arc::new(server_config(certificates.peer.clone(), &peers, &[])?),
         client: Arc::new(client_config(trust.etcd_ca.certificate_pem(), Some(certificates.peer.clone()), &[])?),
     };
-    let options = RocksOptions { cache_bytes: config.cache_bytes, ..RocksOptions::default() };
+    let options = RocksOptions { cache_bytes: config.cache_bytes, is_thrifty: true, ..RocksOptions::default() };
     let mut store = StoreConfig::new(&config.name, &config.data_dir);
     store.storage = Storage::Dir { path: config.data_dir.clone(), options };
     store.bootstrap = bootstrap;

@@ -20,12 +20,14 @@ pub struct RocksOptions {
     pub cache_bytes: usize,
     /// Bytes written before the state goes to disk by itself, give or take an eighth.
     pub write_buffer_bytes: usize,
+    /// Takes less of both while the state is small and seldom read.
+    pub is_thrifty: bool,
 }
 
 impl Default for RocksOptions {
     fn default() -> Self {
         // Small enough for the processor's caches to hold most of what a write looks at.
-        Self { cache_bytes: 256 << 20, write_buffer_bytes: 16 << 20 }
+        Self { cache_bytes: 256 << 20, write_buffer_bytes: 16 << 20, is_thrifty: false }
     }
 }
 
@@ -127,7 +129,7 @@ impl RocksDisk {
         // All members write the same. If they all went to disk with it at the same time, there would be no quorum of quick ones.
         let (mean, eighth) = (options.write_buffer_bytes, options.write_buffer_bytes / 8);
         let options = RocksOptions { write_buffer_bytes: rand::random_range(mean - eighth..=mean + eighth), ..options };
-        Self { root: root.into(), options, cache: Cache::new_lru_cache(options.cache_bytes), past_seconds: PAST_SECONDS }
+        Self { root: root.into(), options, cache: Cache::new_lru_cache(options.at_first().cache_bytes), past_seconds: PAST_SECONDS }
     }
 
     pub(super) fn database(&self) -> io::Result<Options> {
@@ -171,7 +173,7 @@ impl RocksDisk {
         }
         options.set_block_based_table_factory(&blocks);
         options.set_compression_type(DBCompressionType::Lz4);
-        options.set_write_buffer_size(self.options.write_buffer_bytes / 2);
+        options.set_write_buffer_size(self.options.at_first().table_buffer_bytes());
         options.set_arena_block_size(BUFFER_STEP);
         options.set_target_file_size_base(FILE_BYTES);
         options.set_level_compaction_dynamic_level_bytes(true);
@@ -214,7 +216,7 @@ impl Disk for RocksDisk {
         let family = |table: Table| Ok(ColumnFamilyDescriptor::new(table.name(), self.family(table)?));
         let families = Table::ALL.into_iter().map(family).collect::<io::Result<Vec<_>>>()?;
         let db = DB::open_cf_descriptors(&self.database()?, &path, families).map_err(|error| io::Error::other(what(&error)))?;
-        Ok(Arc::new(RocksEngine::new(db)))
+        Ok(Arc::new(RocksEngine::new(db, self)))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {

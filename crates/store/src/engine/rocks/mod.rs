@@ -7,6 +7,7 @@ mod litter;
 mod moment;
 #[cfg(test)]
 mod tests;
+mod thrift;
 
 pub use disk::{RocksDisk, RocksOptions};
 
@@ -24,11 +25,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use thrift::Thrift;
 use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
 
 /// The share of the files of large values, oldest first, whose living values are moved on while keys are merged, so that the files can go.
 const MOVED_ON: &str = "blob_garbage_collection_age_cutoff";
-/// So often it is looked whether that share still suits, as long as anything is written.
+/// So often it is looked whether that share and the buffers still suit, as long as anything is written.
 const MOVING_LOOK: Duration = Duration::from_secs(1);
 
 /// What a row takes in a batch beside its bytes, at most.
@@ -44,6 +46,7 @@ fn failed(error: rocksdb::Error) -> io::Error {
 struct RocksEngine {
     db: Arc<DB>,
     brake: Brake,
+    thrift: Thrift,
     /// See [`Litter`]: both are of [`Table::CURRENT`].
     read: AtomicU64,
     written: AtomicU64,
@@ -61,10 +64,11 @@ struct Moving {
 }
 
 impl RocksEngine {
-    fn new(db: DB) -> Self {
+    fn new(db: DB, disk: &RocksDisk) -> Self {
         Self {
             db: Arc::new(db),
             brake: Brake::default(),
+            thrift: Thrift::new(disk.options, disk.cache.clone()),
             read: AtomicU64::new(0),
             // Nobody knows what the last run has left.
             written: AtomicU64::new(u64::from(u32::MAX)),
@@ -86,11 +90,19 @@ impl RocksEngine {
         std::thread::sleep(pause);
         if let Some(mut moving) = self.moving.try_lock()
             && moving.looked.is_none_or(|looked| looked.elapsed() >= MOVING_LOOK)
-            && let Err(error) = self.move_on(&mut moving, self.blobs().moved_on())
+            && let Err(error) = self.move_on(&mut moving, self.blobs().moved_on()).and(self.grow())
         {
-            tracing::warn!(%error, "large values go on being moved as they were");
+            tracing::warn!(%error, "the state's options stay as they were, though others would suit it better");
         }
         self.db.write_opt(batch, &options).map_err(failed)
+    }
+
+    /// Takes larger buffers, if the state has just outgrown its small ones.
+    fn grow(&self) -> io::Result<()> {
+        let Some(bytes) = self.thrift.outgrown(|| self.size()) else { return Ok(()) };
+        // RocksDB writes a file for each, and the others have short rows.
+        let widen = |table| self.db.set_options_cf(self.family(table)?, &[("write_buffer_size", &bytes.to_string())]).map_err(failed);
+        [Table::CURRENT, Table::OLD].into_iter().try_for_each(widen)
     }
 
     /// The most files of any table that wait to be merged.
@@ -181,6 +193,7 @@ impl Engine for RocksEngine {
 
     fn get(&self, table: Table, key: &[u8]) -> io::Result<Option<Bytes>> {
         let family = self.family(table)?;
+        self.thrift.read(1);
         Ok(self.db.get_cf(family, key).map_err(failed)?.map(Bytes::from))
     }
 
@@ -245,6 +258,10 @@ impl Engine for RocksEngine {
         self.move_on(&mut moving, self.blobs().moved_on())
     }
 
+    fn is_thrifty(&self) -> bool {
+        self.thrift.lasts()
+    }
+
     fn cease(&self) {
         self.has_ceased.store(true, Ordering::Relaxed);
         self.db.cancel_all_background_work(true);
@@ -273,6 +290,7 @@ impl RocksView<'_> {
 impl Drop for RocksView<'_> {
     fn drop(&mut self) {
         if self.read.get() > 0 {
+            self.engine.thrift.read(self.read.get());
             self.engine.tidy_after(self.read.get());
         }
     }

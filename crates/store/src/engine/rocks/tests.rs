@@ -60,7 +60,7 @@ fn files_that_wait_to_be_merged_slow_writes_down() {
         ColumnFamilyDescriptor::new(table.name(), options)
     });
     let db = DB::open_cf_descriptors(&disk.database().unwrap(), dir.path(), families).unwrap();
-    let engine = RocksEngine::new(db);
+    let engine = RocksEngine::new(db, &disk);
     (0..60).for_each(|_| engine.write(past(0..1), true).unwrap());
     let (megabyte, begun) = (past(0..1000), Instant::now());
     engine.write(megabyte, false).unwrap();
@@ -78,7 +78,7 @@ fn history_that_an_earlier_build_kept_in_levels_is_read_and_gives_its_room_back(
         ColumnFamilyDescriptor::new(table.name(), options)
     });
     let db = DB::open_cf_descriptors(&disk.database().unwrap(), dir.path().join("state"), families).unwrap();
-    let earlier = RocksEngine::new(db);
+    let earlier = RocksEngine::new(db, &disk);
     earlier.write(past(0..2000), true).unwrap();
     // These go to the lowest level, and the next ones stay above them.
     earlier.reclaim().unwrap();
@@ -140,7 +140,7 @@ async fn many_keys_that_are_deleted_at_once_leave_nothing_for_ranges_to_go_throu
 /// 10,000 keys in two files and the buffer: written twice, and every other one deleted then.
 fn littered(disk: &RocksDisk) -> RocksEngine {
     let families = Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), disk.family(table).unwrap()));
-    let engine = RocksEngine::new(DB::open_cf_descriptors(&disk.database().unwrap(), disk.root.join("state"), families).unwrap());
+    let engine = RocksEngine::new(DB::open_cf_descriptors(&disk.database().unwrap(), disk.root.join("state"), families).unwrap(), disk);
     let row = |n: u32, value: Option<u8>| Change {
         table: Table::CURRENT,
         key: n.to_be_bytes().to_vec().into(),
@@ -314,4 +314,30 @@ fn a_walk_through_a_whole_table_leaves_the_cache_to_others() {
     };
     assert!(cached_after(&[]) < 1_000_000);
     assert!(cached_after(&[0]) > 1_900_000);
+}
+
+#[test]
+fn a_thrifty_engine_takes_memory_when_it_is_much_read_or_large() {
+    let dir = tempfile::tempdir().unwrap();
+    let most = RocksOptions { is_thrifty: true, ..RocksOptions::default() };
+    let [read, grown] = ["read", "grown"].map(|name| {
+        fs::create_dir(dir.path().join(name)).unwrap();
+        littered(&RocksDisk::new(dir.path().join(name), most))
+    });
+    let cache_mib = |engine: &RocksEngine| engine.of_table(Table::CURRENT, "rocksdb.block-cache-capacity").unwrap() >> 20;
+    (1..thrift::MANY_ROWS / 5000).for_each(|_| range(&read, &[0]));
+    assert_eq!(cache_mib(&read), 4);
+    (0..5000).for_each(|_| drop(read.get(Table::CURRENT, b"a")));
+    assert_eq!((cache_mib(&read), read.is_thrifty()), (256, true));
+
+    let buffers_six_megabytes = || {
+        grown.flush().unwrap();
+        (0..60).for_each(|n| grown.write(past(n * 100..n * 100 + 100), false).unwrap());
+        grown.of_table(Table::OLD, "rocksdb.num-entries-active-mem-table") == Some(6000)
+    };
+    assert!(!buffers_six_megabytes());
+    grown.write(large(0..u32::try_from(thrift::SMALL_BYTES >> 16).unwrap()), true).unwrap();
+    grown.moving.lock().looked = None;
+    grown.write(past(0..1), false).unwrap();
+    assert_eq!((cache_mib(&grown), grown.is_thrifty(), buffers_six_megabytes()), (256, false, true));
 }

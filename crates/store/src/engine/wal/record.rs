@@ -54,6 +54,11 @@ impl Batch {
         Self { bytes: vec![0; HEADER], operations: Vec::new() }
     }
 
+    /// Makes room for operations whose keys and values have so many bytes each.
+    pub fn reserve(&mut self, operations: impl Iterator<Item = usize>) {
+        self.bytes.reserve(operations.map(|bytes| OPERATION + bytes).sum::<usize>() + ALIGNED);
+    }
+
     /// What it does, with places in the bytes of [`Self::finish`].
     pub fn take_operations(&mut self) -> Vec<Operation> {
         std::mem::take(&mut self.operations)
