@@ -23,15 +23,19 @@ where
     let run = Run::begin(pids);
     let mut writers: JoinSet<_> = writers.collect();
     let (told, wanted) = channel(None);
-    let mut readers: JoinSet<_> = watches.into_iter().map(|watch| read(watch, epoch, wanted.clone())).collect();
+    let reading = |(mut watch, wanted)| async move { (read(&mut watch, epoch, wanted).await, watch) };
+    let mut readers: JoinSet<_> = watches.into_iter().zip(std::iter::repeat(wanted)).map(reading).collect();
     let mut written = 0;
     while let Some(done) = writers.join_next().await {
         written += done.context("a writer ended early")?.context("write what is watched")?;
     }
     told.send_replace(Some(written));
-    let mut tally = Tally::default();
+    // To close the watches is no more a part of the load than to open them.
+    let (mut tally, mut open) = (Tally::default(), Vec::new());
     while let Some(done) = readers.join_next().await {
-        tally.merge(done.context("a watch ended early")?);
+        let (own, watch) = done.context("a watch ended early")?;
+        tally.merge(own);
+        open.push(watch);
     }
     Ok(run.end("watch", tally))
 }

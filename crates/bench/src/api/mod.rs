@@ -1,6 +1,7 @@
 //! `tricorn bench api`: what a Kubernetes API server does in a second, and what each request costs: writes and reads of single
 //! objects, lists in three ways, and events on their way to many watches.
 
+mod events;
 mod load;
 mod objects;
 mod watch;

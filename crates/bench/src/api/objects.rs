@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
-use futures::{Stream, StreamExt};
+use anyhow::{Context, Result, bail};
+use futures::Stream;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
-use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams, WatchEvent, WatchParams};
+use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams, WatchParams};
 use kube::core::Request;
 use kube::{Api, Client, Resource};
 use rand::Rng;
@@ -47,28 +47,6 @@ impl Numbers {
 struct Page {
     metadata: ListMeta,
     items: Vec<IgnoredAny>,
-}
-
-/// The part of an object that a watch looks at.
-#[derive(Clone, Deserialize)]
-struct Touched {
-    #[serde(default)]
-    data: TouchedData,
-}
-
-#[derive(Clone, Default, Deserialize)]
-struct TouchedData {
-    touched: Option<String>,
-}
-
-/// The moment that an event's object holds; nothing for objects that nobody stamped.
-fn moment(event: kube::Result<WatchEvent<Touched>>) -> Option<Result<Duration>> {
-    match event {
-        Ok(WatchEvent::Modified(object)) => object.data.touched?.parse().ok().map(|micros| Ok(Duration::from_micros(micros))),
-        Ok(WatchEvent::Error(status)) => Some(Err(anyhow!("the watch ended: {}", status.message))),
-        Ok(_) => None,
-        Err(error) => Some(Err(error.into())),
-    }
 }
 
 /// The objects as one client sees them.
@@ -181,8 +159,8 @@ impl Objects {
     /// When that was written which a new watch of the namespace tells of, counted as its writer counts.
     pub async fn watch(&self, version: &str) -> Result<impl Stream<Item = Result<Duration>> + Send + use<>> {
         let params = WatchParams { bookmarks: false, ..WatchParams::default() };
-        let events = self.client.request_events::<Touched>(self.request().watch(&params, version)?).await.context("open a watch")?;
-        Ok(events.filter_map(|event| std::future::ready(moment(event))))
+        let request = self.request().watch(&params, version)?;
+        Ok(super::events::moments(self.client.request_stream(request).await.context("open a watch")?))
     }
 
     /// The version that the namespace's objects have now.
