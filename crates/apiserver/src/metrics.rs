@@ -21,6 +21,9 @@ const SECONDS: [f64; 23] =
 /// The same of sizes, in bytes.
 const BYTES: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 
+/// Answers that anybody can get, for every verb and resource. They are only counted: with histograms they would come to tens of megabytes.
+const TURNED_AWAY: [u16; 4] = [400, 401, 403, 429];
+
 /// Labels whose values are the server's own words.
 type Words<const N: usize> = [(&'static str, &'static str); N];
 
@@ -70,10 +73,14 @@ impl Metrics {
     }
 
     /// It has its answer, of so many bytes if that is known beforehand.
-    pub(crate) fn done(&self, asked: Asked, code: u16, took: Duration, bytes: Option<u64>) {
-        self.durations.get_or_create(&asked).observe(took.as_secs_f64());
-        if let Some(bytes) = bytes.filter(|_| asked.is_read()) {
-            self.sizes.get_or_create(&asked.about).observe(bytes as f64);
+    pub(crate) fn done(&self, mut asked: Asked, code: u16, took: Duration, bytes: Option<u64>) {
+        if TURNED_AWAY.contains(&code) {
+            asked.dry_run = "";
+        } else {
+            self.durations.get_or_create(&asked).observe(took.as_secs_f64());
+            if let Some(bytes) = bytes.filter(|_| asked.is_read()) {
+                self.sizes.get_or_create(&asked.about).observe(bytes as f64);
+            }
         }
         self.requests.get_or_create(&Answered { code, asked }).inc();
     }
@@ -157,6 +164,17 @@ mod tests {
         assert_eq!(now(&watches), 0.0);
         world.get("/api/v1/namespaces", "").await;
         assert_eq!(now(&["apiserver_storage_objects{resource=\"namespaces\"}"]), 1.0);
+        world.stop().await;
+    }
+
+    #[tokio::test]
+    async fn who_may_do_nothing_makes_no_histograms() {
+        let world = World::start().await;
+        for query in ["", "dryRun=All", "dryRun=a", "timeout=a"] {
+            world.eve(Request::get(format!("/api/v1/secrets?{query}")), "").await;
+        }
+        let text = super::all(&world.server).unwrap();
+        assert_eq!((text.matches("secrets").count(), value(&text, &["secrets", "403"])), (2, 3.0), "{text}");
         world.stop().await;
     }
 

@@ -21,7 +21,7 @@ pub(super) struct About {
 /// The labels of a request that has no answer yet.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub(crate) struct Asked {
-    dry_run: &'static str,
+    pub(super) dry_run: &'static str,
     #[prometheus(flatten)]
     pub(super) about: About,
 }
