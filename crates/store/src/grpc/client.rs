@@ -1,6 +1,6 @@
 //! The calling side.
 
-use super::line::Line;
+use super::line::{self, Line};
 use super::{ANSWER_BYTES, CLUSTER, CONNECTION_WINDOW, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, Wire, written};
 use crate::link::{Lane, Link, LinkError, LinkResult, Transport};
 use async_trait::async_trait;
@@ -208,6 +208,9 @@ impl Link for GrpcLink {
     async fn forward(&self, request: peer::ForwardRequest, within: Duration) -> LinkResult<peer::Answer> {
         let mut client = self.client()?;
         let asked = async {
+            if request.command.len() > line::MOST_BYTES {
+                return client.forward(request).await;
+            }
             match self.forwards.turn(|requests| client.forward_line(requests)).await? {
                 Some(turn) => turn.ask(request).await,
                 None => client.forward(request).await,

@@ -9,7 +9,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status, Streaming};
 
 /// A stream keeps the room of its largest message, on both sides: one that has carried more than this is closed.
-const MOST_BYTES: usize = 256 << 10;
+pub(super) const MOST_BYTES: usize = 256 << 10;
 
 /// The stream that nobody is using, if there is one.
 #[derive(Default)]
