@@ -41,6 +41,7 @@ lint: setup-build ## Check formatting, clippy, licences and the house's layers; 
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --release --workspace --all-targets -- -D warnings
 	$(CARGO) xtask house
+	$(CARGO) xtask schema-tables --check protobuf
 	deploy/cargo-deny --log-level error check bans licenses sources
 
 fix: setup-build ## Format, and let clippy mend what it can

@@ -76,6 +76,21 @@ fn refused<T: std::fmt::Debug>(code: u16, answer: kube::Result<T>) -> Result<(),
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn kubectl_explains_every_kind() {
+    let Some(program) = upstream("kubectl").await else { return };
+    let server = LoneServer::start().await;
+    let (home, kubeconfig) = (server.scratch("home"), server.kubeconfig());
+    let kubectl = async |line: &[&str]| run(&program, line, &[("KUBECONFIG", &kubeconfig), ("HOME", &home)]).await.ok();
+    let resources = kubectl(&["api-resources", "--no-headers"]).await;
+    assert!(resources.lines().count() > 60, "{resources}");
+    for line in resources.lines() {
+        let [name, .., version, _, kind] = line.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let said = kubectl(&["explain", name, "--api-version", version, "--recursive"]).await;
+        assert!(said.contains(kind) && said.contains("ownerReferences") && !said.contains("<empty>"), "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn helm_installs_upgrades_rolls_back_and_uninstalls() {
     let Some(helm) = upstream("helm").await else { return };
     let server = LoneServer::start().await;

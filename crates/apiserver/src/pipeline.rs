@@ -165,6 +165,25 @@ pub(crate) fn settle(target: Target<'_>, value: &mut Value) -> Result<(), Status
     Ok(())
 }
 
+/// Has `create` make the object under names that begin with `base`, until one is not taken.
+async fn under_a_free_name<T, F>(base: &str, value: &Value, mut create: impl FnMut(Value) -> F) -> Result<T, Status>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let mut value = value.clone();
+        if let Some(metadata) = stamp::metadata(&mut value) {
+            metadata.insert("name".to_owned(), stamp::generated_name(base).into());
+        }
+        match create(value).await {
+            Err(refusal) if refusal.is_already_exists() && attempts < NAME_ATTEMPTS => {}
+            result => return result,
+        }
+    }
+}
+
 impl Server {
     /// Stores a new object. `value` has been settled and pruned.
     pub(crate) async fn create_object(&self, write: Write<'_>, mut value: Value) -> Result<Arc<Object>, Status> {
@@ -180,18 +199,7 @@ impl Server {
             }
             return self.create_named(write, value).await;
         }
-        let mut attempts = 0;
-        loop {
-            attempts += 1;
-            let mut value = value.clone();
-            if let Some(metadata) = stamp::metadata(&mut value) {
-                metadata.insert("name".to_owned(), stamp::generated_name(&base).into());
-            }
-            match self.create_named(write, value).await {
-                Err(refusal) if refusal.is_already_exists() && attempts < NAME_ATTEMPTS => {}
-                result => return result,
-            }
-        }
+        under_a_free_name(&base, &value, |named| self.create_named(write, named)).await
     }
 
     async fn create_named(&self, write: Write<'_>, mut value: Value) -> Result<Arc<Object>, Status> {

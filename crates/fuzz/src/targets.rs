@@ -13,6 +13,7 @@ use tricorn_mvcc::{Change, HistoryLimits, Limits, Machine, Pending, Place, Reade
 use tricorn_patch::{FieldSet, Writer, apply, json_patch, merge_patch, reset_fields, strategic_merge, track_update};
 use tricorn_proto::etcdserverpb::{RangeRequest, WatchRequest};
 use tricorn_proto::peer::{AppendRequest, Command};
+use tricorn_registry::Continuation;
 use tricorn_schema::{Node, Resource, catalog, protobuf};
 use tricorn_store::{Disk, MemoryDisk, Purpose, inspect, inspect_etcd, inspect_log, is_etcd};
 
@@ -172,5 +173,6 @@ fn words(bytes: &[u8]) -> bool {
         assert!(again.is_ok_and(|again| again == *quantity), "{text:?} is written as {quantity}");
     }
     let time = Timestamp::parse(text).map(Timestamp::rfc3339);
-    label || field || quantity.is_ok() || time.is_some()
+    let token = Continuation::decode(text).is_ok();
+    label || field || token || quantity.is_ok() || time.is_some()
 }

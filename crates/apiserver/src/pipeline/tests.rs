@@ -1,6 +1,7 @@
 use crate::testing::World;
 use http::Method;
 use serde_json::json;
+use tricorn_meta::Status;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const ANOTHER: &str = "11111111-2222-3333-4444-555555555555";
@@ -227,4 +228,19 @@ async fn nothing_is_stored_that_clients_with_types_cannot_read() {
     let set = world.create("/apis/apps/v1/namespaces/default/statefulsets", &set).await;
     assert!(serde_json::from_value::<k8s_openapi::api::apps::v1::StatefulSet>(set).is_ok());
     world.stop().await;
+}
+
+#[tokio::test]
+async fn a_generated_name_that_is_taken_is_made_anew_some_times() {
+    let (taken, wrong) = (Status::generate_name_conflict("", "pods", "a"), Status::bad_request("wrong"));
+    for (refusal, refusals, expected) in [(&taken, 7, (true, 8)), (&taken, 8, (false, 8)), (&wrong, 1, (false, 1))] {
+        let mut names = Vec::new();
+        let create = |named: serde_json::Value| {
+            names.push(named["metadata"]["name"].clone());
+            std::future::ready(if names.len() > refusals { Ok(()) } else { Err(refusal.clone()) })
+        };
+        let made = super::under_a_free_name("a-", &json!({"metadata": {}}), create).await;
+        names.dedup();
+        assert_eq!((made.is_ok(), names.len()), expected, "{names:?}");
+    }
 }

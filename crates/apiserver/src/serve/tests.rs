@@ -44,6 +44,18 @@ async fn connections_end_when_nothing_is_asked_on_them() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_server_that_drains_finishes_its_answers_and_then_closes() {
+    let ((mut client, server), stop) = (duplex(4096), CancellationToken::new());
+    tokio::spawn(talk(server, stop.clone(), word));
+    let (began, mut said) = (Instant::now(), String::new());
+    client.write_all(b"GET /late HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+    client.read_u8().await.unwrap();
+    stop.cancel();
+    client.read_to_string(&mut said).await.unwrap();
+    assert!(said.contains("word") && began.elapsed() < LONG + IDLE_DEADLINE / 2, "{said:?} in {:?}", began.elapsed());
+}
+
 /// Its client answers pings for as long as it lives.
 #[tokio::test(start_paused = true)]
 async fn an_idle_http2_connection_ends_though_its_client_is_there() {

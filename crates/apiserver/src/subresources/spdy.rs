@@ -141,4 +141,17 @@ mod tests {
         assert_eq!(frames, [Frame::Taken(3), last, Frame::Ping(2), Frame::Reset(5), Frame::Other]);
         assert!(read(&mut [0x80, 3, 0, 2, 0, 0, 0, 9, 1].as_slice()).await.is_err(), "an end within a frame");
     }
+
+    proptest::proptest! {
+        #[test]
+        fn spoilt_frames_are_read_to_their_end_or_refused(spoils in proptest::collection::vec((0..80_usize, 0..=u8::MAX), 0..6), end in 0..80_usize) {
+            let mut sent = [control(SYN_REPLY, &[0; 6]), pong(2), data(3, b"", true), open(1, "error", true)].concat();
+            spoils.into_iter().for_each(|(at, byte)| sent[at] = byte);
+            let (mut from, mut frames) = (&sent[..end], 0);
+            while let Ok(Some(_)) = futures::executor::block_on(read(&mut from)) {
+                frames += 1;
+                proptest::prop_assert!(frames <= end / 8);
+            }
+        }
+    }
 }

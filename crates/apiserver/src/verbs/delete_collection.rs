@@ -50,3 +50,29 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
     drop(running);
     respond::list(context, endpoint, listing)
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use crate::testing::World;
+    use serde_json::{Value, json};
+
+    #[tokio::test]
+    async fn pages_take_what_was_there_when_the_first_was_deleted() {
+        let (world, maps) = (World::start().await, "/api/v1/namespaces/default/configmaps");
+        let names =
+            |list: &Value| list["items"].as_array().unwrap().iter().filter_map(|one| one["metadata"]["name"].as_str()).collect::<String>();
+        for name in ["a", "b", "c", "d", "e"] {
+            world.create(maps, &json!({"metadata": {"name": name}})).await;
+        }
+        let mut token = String::new();
+        for (deleted, left, new) in [("ab", "cde", "x"), ("cd", "ex", "y"), ("e", "xy", "z")] {
+            let (_, page) = world.delete(&format!("{maps}?limit=2&continue={token}")).await;
+            assert_eq!([names(&page), names(&world.get(maps, "").await.1)], [deleted, left]);
+            token = page["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
+            world.create(maps, &json!({"metadata": {"name": new}})).await;
+        }
+        assert_eq!(token, "");
+        world.stop().await;
+    }
+}

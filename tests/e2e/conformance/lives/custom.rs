@@ -171,6 +171,9 @@ pub async fn definitions(api: &Api, case: &Case) {
         if found { Err(legacy) } else { Ok(()) }
     })
     .await;
+    for path in ["/openapi/v2", &format!("/openapi/v3/apis/{GROUP}/v1")] {
+        case.check("OpenAPI has forgotten it", !api.get(path).await.body.to_string().contains("/passers"), path);
+    }
     if established(api, case, &definition("passers", "Passer", "Cluster", &json!([version("v1", true, &plain)]))).await {
         case.equal("a new definition begins empty", api.get(&all).await.names().len(), 0);
     }

@@ -93,8 +93,11 @@ pub async fn watches(api: &Api, case: &Case) {
     };
     case.equal("two watches from the same version", versions().await, versions().await);
     let one = format!("{}/kube-root-ca.crt?timeoutSeconds=1", all.replacen("/namespaces/", "/watch/namespaces/", 1));
-    let one = api.watch(&one).await.until(|_| false).await;
-    case.check("a watch of one object", one.iter().all(|event| event["object"]["metadata"]["name"] == "kube-root-ca.crt"), &one);
+    case.soon("a watch of one object", async || match &*api.watch(&one).await.until(|_| false).await {
+        [only] if only["object"]["metadata"]["name"] == "kube-root-ca.crt" => Ok(()),
+        events => Err(events.to_vec()),
+    })
+    .await;
     for query in [
         "resourceVersionMatch=NotOlderThan",
         "resourceVersion=nonsense",

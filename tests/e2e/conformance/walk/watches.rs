@@ -64,7 +64,11 @@ async fn live(subject: &Subject<'_>) {
     // Only its own: those of a kind without namespaces come and go with other cases.
     let path = format!("{}?watch=true&timeoutSeconds=1&resourceVersion=0&labelSelector=walk%3Dconformance", subject.all());
     let ended = api.watch(&path).await.until(|_| false).await;
-    case.check("a watch ends when it is to", ended.iter().all(|event| is(event, "ADDED") || is(event, "MODIFIED")), &ended);
+    case.check(
+        "a watch ends when it is to",
+        !ended.is_empty() && ended.iter().all(|event| is(event, "ADDED") || is(event, "MODIFIED")),
+        &ended,
+    );
     let refused = api.get(&format!("{}?watch=true&sendInitialEvents=true", subject.all())).await;
     case.refused("a streamed list without a match", &refused, 422, "Invalid", "resourceVersionMatch");
     subject.remove(5).await;

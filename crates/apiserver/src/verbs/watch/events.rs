@@ -21,24 +21,26 @@ pub(super) struct Events {
     shown: Shown,
     /// Only the first Table of a watch says what its columns are.
     columns_told: bool,
-    /// The name of the form that events have for all watches with the same wishes; `None`: it is this watch's own.
-    common: Option<Arc<str>>,
+    /// The name of the form that events have for all watches with the same wishes.
+    common: Arc<str>,
 }
 
 impl Events {
     pub(super) fn new(endpoint: Arc<Endpoint>, form: Form) -> Self {
         let shown = Shown::object(&endpoint, form.view);
-        // Only the first Table of a watch has its columns, and a definition may have changed its schema between two watches.
-        let is_common = !matches!(form.view, View::Table(..));
+        // A definition may have changed its schema or columns between two watches.
         let since = endpoint.custom_kind().map_or(0, |kind| kind.since);
-        let common = is_common.then(|| format!("{} {since} {form:?}", endpoint.api_version()).into());
+        let common = format!("{} {since} {form:?}", endpoint.api_version()).into();
         Self { endpoint, form, shown, columns_told: false, common }
     }
 
     /// All events of a batch, written once for all watches that tell them in the same form. `None`: this watch has to write them itself, as far as
     /// they can be written.
     pub(super) fn shared(&mut self, batch: &Batch) -> Option<Bytes> {
-        let form = self.common.clone()?;
+        if matches!(self.form.view, View::Table(..)) && !self.columns_told {
+            return None;
+        }
+        let form = self.common.clone();
         let write = || {
             let size = |event: &WatchEvent| event.object.body().len() + FRAME_BYTES;
             // Metadata are a small part of most objects.
@@ -131,6 +133,12 @@ mod tests {
                 texts.push(shared);
             }
         }
-        assert!(watch("v2", Encoding::Json, View::Table(Meta::V1, Include::None)).shared(&batch).is_none());
+        let [one, other] = [(); 2].map(|()| {
+            let mut tables = watch("v2", Encoding::Json, View::Table(Meta::V1, Include::None));
+            assert!(tables.shared(&batch).is_none(), "its first Table has the columns");
+            tables.event(&batch.events[0], &mut Vec::new()).unwrap();
+            tables.shared(&batch).unwrap()
+        });
+        assert_eq!(one.as_ptr(), other.as_ptr());
     }
 }
