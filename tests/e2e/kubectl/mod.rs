@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::future::{FutureExt, LocalBoxFuture};
-use tricorn_e2e::Lab;
+use tricorn_e2e::{Lab, upstream};
 
 use client::{Kubectl, installed};
 
@@ -58,6 +58,7 @@ async fn kubectl_does_all_it_can() {
     let clients = installed().await;
     let found: Vec<String> = clients.keys().map(|minor| format!("1.{minor}")).collect();
     eprintln!("versions of kubectl on this machine: {}", found.join(", "));
+    assert!(clients.len() > 1 || upstream("kubectl").await.is_none(), "one version of kubectl is not several");
     let mut failures = Vec::new();
     for (minor, program) in clients {
         let wanted = |theme: &str| format!("1.{minor} {theme}").contains(&chosen);
