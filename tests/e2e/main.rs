@@ -7,6 +7,7 @@ mod backup;
 mod bench;
 mod clients;
 mod conformance;
+mod encryption;
 mod etcd;
 mod etcd_clients;
 mod etcd_kills;

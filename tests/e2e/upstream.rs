@@ -22,12 +22,16 @@ const GATES: &str = "CBORServingAndStorage ContainerRestartRules DRAConsumableCa
 async fn our_api_answers_as_kube_apiserver_does() {
     let Some(program) = upstream("kube-apiserver").await else { return };
     let python = python("yaml", &["pyyaml"]).await;
-    let ours = LoneServer::start().await;
+    let questions = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/upstream");
+    let policy = format!("--audit-policy-file={}", questions.join("audit.yaml").display());
+    let both =
+        [&policy, r"--cors-allowed-origins=//shop\.example(:|$)", "--max-requests-inflight=700", "--max-mutating-requests-inflight=300"];
+    let ours = LoneServer::with(&[&both[..], &["--audit-log-path=DATA/audit.log"]].concat()).await;
     let store = EtcdCluster::start(&binary(), &["etcd"], &ours.scratch("store"), 1).await.unwrap();
     let gates = GATES.split(' ').map(|gate| format!("{gate}=true")).collect::<Vec<_>>().join(",");
-    let flags = ["--feature-gates", &gates, "--enable-admission-plugins=NodeRestriction"];
+    let flags =
+        [&both[..], &["--audit-log-path=audit.log", "--feature-gates", &gates, "--enable-admission-plugins=NodeRestriction"]].concat();
     let theirs = KubeApiserver::start(&program, &store.target().endpoints, &flags, &ours.scratch("upstream")).await.unwrap();
-    let questions = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/upstream");
     eprintln!("{}", run_within(ALL_QUESTIONS, python, &[questions, ours.kubeconfig(), theirs.kubeconfig()], &[]).await.ok());
 }
 

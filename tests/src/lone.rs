@@ -45,9 +45,19 @@ impl LoneServer {
     /// # Panics
     /// When it does not come up.
     pub async fn start() -> Self {
+        Self::with(&[]).await
+    }
+
+    /// The same with further flags, in which `DATA` stands for its data directory.
+    ///
+    /// # Panics
+    /// When it does not come up.
+    pub async fn with(flags: &[&str]) -> Self {
         let turn = together().await;
         let dir = tempfile::tempdir().unwrap();
-        let (arguments, etcd) = arguments(&dir.path().join("d"));
+        let data = dir.path().join("d");
+        let (mut arguments, etcd) = arguments(&data);
+        arguments.extend(flags.iter().map(|flag| flag.replace("=DATA/", &format!("={}/", data.display()))));
         let server = spawn(&arguments, &dir.path().join("log"));
         let server = Self { dir, etcd, server, _turn: turn };
         until("the server is ready", READY, async || {
@@ -102,16 +112,24 @@ impl LoneServer {
         self.try_client().await.expect("a client")
     }
 
-    /// Forgets every revision before the present one.
+    /// A client of its store.
     ///
     /// # Panics
-    /// When the store does not let itself be reached, or does not do it.
-    pub async fn compact(&self) {
+    /// When the store does not let itself be reached.
+    pub async fn store(&self) -> Client {
         let pem = |name: &str| std::fs::read(self.dir.path().join("d/pki").join(name)).unwrap();
         let identity = Identity::from_pem(pem("etcd-client.crt"), pem("etcd-client.key"));
         let tls = TlsOptions::new().ca_certificate(Certificate::from_pem(pem("ca.crt"))).identity(identity);
         let options = ConnectOptions::new().with_tls(tls);
-        let mut client = Client::connect([&self.etcd], Some(options)).await.expect("the store's client");
+        Client::connect([&self.etcd], Some(options)).await.expect("the store's client")
+    }
+
+    /// Forgets every revision before the present one.
+    ///
+    /// # Panics
+    /// When the store does not do it.
+    pub async fn compact(&self) {
+        let mut client = self.store().await;
         let revision = client.get("none", None).await.expect("a read of the store").header().map_or(0, |header| header.revision());
         client.compact(revision, Some(CompactionOptions::new().with_physical())).await.expect("a compaction");
     }

@@ -57,6 +57,8 @@ pub struct Request<'a> {
     pub dry_run: bool,
     /// Texts for the client's `Warning` headers, collected by plugins.
     pub warnings: Vec<String>,
+    /// What plugins have to say in the request's audit events, by key.
+    pub annotations: Vec<(&'static str, String)>,
 }
 
 impl<'a> Request<'a> {
@@ -82,6 +84,7 @@ impl<'a> Request<'a> {
             user,
             dry_run: false,
             warnings: Vec::new(),
+            annotations: Vec::new(),
         }
     }
 

@@ -27,7 +27,7 @@ const SOURCES: [(&str, &str, bool); 11] = [
 /// Pause before a source that broke is read again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Counts the sources that have been read once.
+/// Counts the sources that can be read.
 #[derive(Debug, Default)]
 pub(crate) struct Readiness(AtomicUsize);
 
@@ -57,7 +57,9 @@ async fn run(server: Arc<Server>, stored: StoredResource) {
 }
 
 async fn follow(server: &Server, stored: &StoredResource, known: &mut HashSet<Arc<str>>, counted: &mut bool) -> Result<(), Status> {
-    let (objects, _, mut watch) = server.registry.watch_list(stored, None, Version::Any, Predicate::all()).await?;
+    let listed = server.registry.watch_list(stored, None, Version::Any, Predicate::all()).await;
+    // What cannot be read gives no rights: they may have been taken away.
+    let objects = listed.as_ref().map_or(&[][..], |(objects, ..)| objects);
     {
         let mut authorizer = server.authorizer.write();
         let present: HashSet<Arc<str>> = objects.iter().map(|object| object.key().clone()).collect();
@@ -69,10 +71,11 @@ async fn follow(server: &Server, stored: &StoredResource, known: &mut HashSet<Ar
         objects.iter().for_each(|object| authorizer.apply(kind_of(&stored.plural), &object.glance()));
         *known = present;
     }
-    if !*counted {
-        *counted = true;
-        server.authorizer_ready.0.fetch_add(1, Ordering::Relaxed);
+    if std::mem::replace(counted, listed.is_ok()) != *counted {
+        let count = if *counted { AtomicUsize::fetch_add } else { AtomicUsize::fetch_sub };
+        count(&server.authorizer_ready.0, 1, Ordering::Relaxed);
     }
+    let mut watch = listed.map(|(.., watch)| watch)?;
     loop {
         let batch = watch.next().await?;
         if batch.events.is_empty() {
@@ -106,5 +109,42 @@ fn kind_of(plural: &str) -> &'static str {
         "resourceslices" => "ResourceSlice",
         "resourceclaims" => "ResourceClaim",
         _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::testing::{World, within};
+    use serde_json::json;
+    use tricorn_proto::etcdserverpb::PutRequest;
+
+    #[tokio::test]
+    async fn bindings_that_cannot_be_followed_give_no_rights() {
+        let (world, mut tasks) = (World::start().await, JoinSet::new());
+        let (rbac, metadata) = ("/apis/rbac.authorization.k8s.io/v1", json!({"name": "eve"}));
+        world
+            .create(
+                &format!("{rbac}/clusterroles"),
+                &json!({"metadata": metadata, "rules": [{"verbs": ["get"], "nonResourceURLs": ["*"]}]}),
+            )
+            .await;
+        let (role, subjects) = (json!({"kind": "ClusterRole", "name": "eve"}), json!([{"kind": "User", "name": "eve"}]));
+        world.create(&format!("{rbac}/clusterrolebindings"), &json!({"metadata": metadata, "roleRef": role, "subjects": subjects})).await;
+        spawn(&world.server, &mut tasks);
+        let becomes = async |code: u16, is_ready: bool| {
+            while world.eve(http::Request::get("/version"), "").await.status() != code
+                || world.server.authorizer_ready.is_ready() != is_ready
+            {
+                tokio::task::yield_now().await;
+            }
+        };
+        within(becomes(200, true)).await;
+        let sealed =
+            PutRequest { key: "/registry/clusterrolebindings/a".into(), value: "k8s:enc:aesgcm:v1:new:".into(), ..PutRequest::default() };
+        world.server.registry.store().put(sealed, None).await.unwrap();
+        within(becomes(403, false)).await;
+        world.stop().await;
     }
 }

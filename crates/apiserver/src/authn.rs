@@ -36,11 +36,11 @@ pub(crate) fn certificate_user(der: &[u8]) -> Result<UserInfo, Status> {
 /// The user of a request over the network.
 pub(crate) async fn authenticate(
     server: &Server,
-    certificate: Option<&Arc<UserInfo>>,
+    certificate: Option<Arc<UserInfo>>,
     headers: &HeaderMap,
 ) -> Result<Arc<UserInfo>, Status> {
     if let Some(user) = certificate {
-        return Ok(user.clone());
+        return Ok(user);
     }
     if let Some(token) = bearer(headers) {
         return match token_user(server, token, std::slice::from_ref(&server.config.issuer)).await {

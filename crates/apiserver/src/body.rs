@@ -5,6 +5,7 @@ mod document;
 pub(crate) use document::{Document, Twice};
 
 use crate::cbor;
+use crate::context::Context;
 use crate::heavy;
 use crate::media::{CBOR, JSON, PROTOBUF, YAML};
 use crate::pipeline::cannot_be_handled;
@@ -37,22 +38,19 @@ pub(crate) fn content_type(headers: &HeaderMap) -> &str {
     value.split(';').next().unwrap_or_default().trim()
 }
 
-/// An object out of a body.
-pub(crate) fn object(headers: &HeaderMap, bytes: &[u8]) -> Result<Value, Status> {
-    document(headers, bytes).map(|document| document.value)
-}
-
 /// What is posted and stored nowhere, such as a review. All of its values have the types of its kind.
-pub(crate) fn posted(headers: &HeaderMap, bytes: &[u8], (group, version, kind): (&str, &str, &str)) -> Result<Value, Status> {
-    heavy::at_once(bytes.len(), || typed(object(headers, bytes)?, &definition_name(group, version, kind), version, kind))
+pub(crate) fn posted(context: &Context, bytes: &[u8], (group, version, kind): (&str, &str, &str)) -> Result<Value, Status> {
+    heavy::at_once(bytes.len(), || typed(document(context, bytes)?.value, &definition_name(group, version, kind), version, kind))
 }
 
 /// The options of a deletion; null if there are none. One that cannot be read, a dry run or a precondition perhaps, is not passed over.
-pub(crate) fn delete_options(headers: &HeaderMap, bytes: &[u8]) -> Result<Value, Status> {
+pub(crate) fn delete_options(context: &Context, bytes: &[u8]) -> Result<Value, Status> {
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
-    typed(object(headers, bytes)?, "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions", "v1", "DeleteOptions")
+    let options = read_object(content_type(&context.headers), bytes)?;
+    context.note(|record| record.sent(|| options.clone()));
+    typed(options, "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions", "v1", "DeleteOptions")
 }
 
 fn typed(value: Value, definition: &str, version: &str, kind: &str) -> Result<Value, Status> {
@@ -67,8 +65,8 @@ fn typed(value: Value, definition: &str, version: &str, kind: &str) -> Result<Va
 }
 
 /// An object out of a body, with what it says twice.
-pub(crate) fn document(headers: &HeaderMap, bytes: &[u8]) -> Result<Document, Status> {
-    of_type(content_type(headers), bytes)
+pub(crate) fn document(context: &Context, bytes: &[u8]) -> Result<Document, Status> {
+    of_type(content_type(&context.headers), bytes).inspect(|document| context.note(|record| record.object_sent(&document.value)))
 }
 
 /// The object that a request with this content type and body brings.

@@ -1,6 +1,8 @@
 //! What an API server is told at its start.
 
+use crate::audit::Audit;
 use crate::authn::TokenAuthenticator;
+use crate::cors::AllowedOrigin;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +32,14 @@ pub struct ApiServerConfig {
     pub extra_routes: axum::Router,
     /// Whether requests without credentials are let in as `system:anonymous`.
     pub anonymous: bool,
+    /// Where requests are written down.
+    pub audit: Option<Arc<Audit>>,
+    /// Origins whose pages may use the API from a browser.
+    pub cors_allowed_origins: Vec<AllowedOrigin>,
+    /// The chance that a request over HTTP/2 has its client told to open another connection, which a load balancer may lead elsewhere.
+    pub goaway_chance: f64,
+    /// Whether the two limits that follow are added up and divided among priority levels. If not, who finds its limit reached is turned away.
+    pub priority_and_fairness: bool,
     /// Requests that write, at once.
     pub max_mutating_requests: usize,
     /// Requests that read, at once.
@@ -60,6 +70,10 @@ impl ApiServerConfig {
             kubelet_tls: None,
             extra_routes: axum::Router::new(),
             anonymous: true,
+            audit: None,
+            cors_allowed_origins: Vec::new(),
+            goaway_chance: 0.0,
+            priority_and_fairness: true,
             max_mutating_requests: 400,
             max_reading_requests: 800,
             max_long_running_requests: 20_000,

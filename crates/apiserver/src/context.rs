@@ -1,5 +1,6 @@
 //! What a handler knows of the request beside its body.
 
+use crate::audit::Record;
 use crate::info::{Query, RequestInfo};
 use http::HeaderMap;
 use parking_lot::Mutex;
@@ -18,12 +19,14 @@ pub(crate) struct Context {
     pub headers: HeaderMap,
     /// Writes happen in this term or not at all.
     pub fence: Option<u64>,
+    /// What is to be written down of it, if anything is.
+    pub audit: Option<Box<Record>>,
     warnings: Mutex<Vec<String>>,
 }
 
 impl Context {
     pub(crate) fn new(user: Arc<UserInfo>, info: RequestInfo, query: Query, headers: HeaderMap, fence: Option<u64>) -> Self {
-        Self { user, info, query, headers, fence, warnings: Mutex::default() }
+        Self { user, info, query, headers, fence, audit: None, warnings: Mutex::default() }
     }
 
     /// A request that the server makes to itself.
@@ -45,6 +48,13 @@ impl Context {
         let (text, mut warnings) = (text.into(), self.warnings.lock());
         if warnings.len() < MAX_WARNINGS && !warnings.contains(&text) {
             warnings.push(text);
+        }
+    }
+
+    /// Tells the request's audit record something, if it has one.
+    pub(crate) fn note(&self, tell: impl FnOnce(&Record)) {
+        if let Some(record) = &self.audit {
+            tell(record);
         }
     }
 

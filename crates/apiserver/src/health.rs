@@ -17,7 +17,7 @@ fn live_checks() -> Vec<Check> {
 fn ready_checks(server: &Server) -> Vec<Check> {
     let has_leader = server.registry.store().leadership().borrow().leader.is_some();
     let bootstrapped = server.bootstrapped.load(Ordering::Relaxed);
-    vec![
+    let mut checks = vec![
         ("ping", true),
         ("etcd", has_leader),
         ("etcd-readiness", has_leader),
@@ -27,7 +27,9 @@ fn ready_checks(server: &Server) -> Vec<Check> {
         ("poststarthook/rbac/bootstrap-roles", bootstrapped),
         ("poststarthook/scheduling/bootstrap-system-priority-classes", bootstrapped),
         ("shutdown", !server.is_draining()),
-    ]
+    ];
+    checks.extend(server.registry.encryption().kms_health().map(|is_healthy| ("kms-providers", is_healthy)));
+    checks
 }
 
 /// Whether every check of `/readyz` passes.

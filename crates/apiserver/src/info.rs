@@ -119,9 +119,16 @@ impl RequestInfo {
         self.rest = behind.map(|behind| format!("/{behind}")).unwrap_or_default();
     }
 
+    /// The one object that it is about, by its path or by a selector.
+    pub(crate) fn object_name(&self) -> &str {
+        if self.name.is_empty() { &self.selected_name } else { &self.name }
+    }
+
     /// Whether the request may last as long as it likes.
     pub(crate) fn is_long_running(&self) -> bool {
-        self.verb == "watch" || matches!(self.subresource.as_str(), "exec" | "attach" | "log" | "portforward" | "proxy")
+        // Anybody may ask for /healthz with the method WATCH.
+        (self.is_resource && self.verb == "watch")
+            || matches!(self.subresource.as_str(), "exec" | "attach" | "log" | "portforward" | "proxy")
     }
 
     /// Whether the request changes something.
@@ -175,6 +182,7 @@ mod tests {
         }
         assert!(!RequestInfo::parse(&Method::GET, "/api/v1", &Query::default()).is_resource);
         assert!(!RequestInfo::parse(&Method::GET, "/apis/apps/v1", &Query::default()).is_resource);
+        assert!("WATCH".parse().is_ok_and(|watch| !RequestInfo::parse(&watch, "/healthz", &Query::default()).is_long_running()));
         assert!(!RequestInfo::parse(&Method::GET, "/healthz", &Query::default()).is_resource);
     }
 }

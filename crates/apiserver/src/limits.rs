@@ -2,16 +2,25 @@
 
 use crate::config::ApiServerConfig;
 use crate::context::Context;
+use crate::flow::{Class, Flow, Seats};
+use crate::server::Server;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tricorn_authz::SUPERUSERS;
 use tricorn_meta::Status;
 
 /// A client that is turned away may come back after this many seconds.
 const RETRY_AFTER_SECONDS: u32 = 1;
+/// A list takes a seat for so many objects.
+const OBJECTS_PER_SEAT: usize = 100;
+/// A request waits for seats for this part of its time.
+const WAITING_PART: u32 = 4;
 
-/// How many requests are worked on at once. Beyond it, clients are turned away with 429.
+/// How many requests are worked on at once. Beyond it, clients wait or are turned away with 429.
 pub(crate) struct Limits {
+    /// Priority and fairness; without it, the next two count.
+    pub flow: Option<Arc<Flow>>,
     mutating: Arc<Semaphore>,
     reading: Arc<Semaphore>,
     long_running: Arc<Semaphore>,
@@ -19,9 +28,29 @@ pub(crate) struct Limits {
     pub connections: Arc<Semaphore>,
 }
 
+/// What a request holds while it is worked on.
+pub(crate) struct Place {
+    permit: Option<OwnedSemaphorePermit>,
+    seats: Option<Seats>,
+}
+
+impl Place {
+    /// How long the request has waited for it.
+    pub(crate) fn waited(&self) -> Duration {
+        self.seats.as_ref().map_or(Duration::ZERO, Seats::waited)
+    }
+
+    /// What of it is held while the answer is sent, if anything. A watch has seats only to begin.
+    pub(crate) fn for_answer(mut self, is_long_running: bool) -> Option<Self> {
+        self.seats.take_if(|seats| is_long_running || seats.is_exempt());
+        (self.permit.is_some() || self.seats.is_some()).then_some(self)
+    }
+}
+
 impl Limits {
     pub(crate) fn new(config: &ApiServerConfig) -> Self {
         Self {
+            flow: config.priority_and_fairness.then(|| Flow::new(config.max_mutating_requests + config.max_reading_requests)),
             mutating: Arc::new(Semaphore::new(config.max_mutating_requests)),
             reading: Arc::new(Semaphore::new(config.max_reading_requests)),
             long_running: Arc::new(Semaphore::new(config.max_long_running_requests)),
@@ -29,19 +58,39 @@ impl Limits {
         }
     }
 
-    /// A place for this request, held until it is dropped; superusers need none.
-    pub(crate) fn enter(&self, context: &Context) -> Result<Option<OwnedSemaphorePermit>, Status> {
-        if context.user.in_group(SUPERUSERS) {
-            return Ok(None);
-        }
-        let places = if context.info.is_long_running() {
-            &self.long_running
-        } else if context.info.is_mutating() {
-            &self.mutating
-        } else {
-            &self.reading
-        };
-        let refusal = |_| Status::too_many_requests("Too many requests, please try again later.", RETRY_AFTER_SECONDS);
-        places.clone().try_acquire_owned().map(Some).map_err(refusal)
+    /// The FlowSchema of a request; none where priority and fairness is off, and for streams to containers.
+    pub(crate) fn classify(&self, Context { user, info, .. }: &Context) -> Option<Arc<Class>> {
+        self.flow.as_ref().filter(|_| info.verb == "watch" || !info.is_long_running())?.classify(user, info)
     }
+
+    /// A place for a request of that class, which may take `timeout` in all.
+    pub(crate) async fn enter(
+        &self,
+        server: &Server,
+        context: &Context,
+        class: Option<&Arc<Class>>,
+        timeout: Duration,
+    ) -> Result<Place, Status> {
+        let refusal = || Status::too_many_requests("Too many requests, please try again later.", RETRY_AFTER_SECONDS);
+        let places = match &context.info {
+            info if info.is_long_running() => Some(&self.long_running),
+            _ if self.flow.is_some() => None,
+            info => Some(if info.is_mutating() { &self.mutating } else { &self.reading }),
+        };
+        let places = places.filter(|_| !context.user.in_group(SUPERUSERS));
+        let permit = places.map(|places| places.clone().try_acquire_owned()).transpose().map_err(|_| refusal())?;
+        let Some((flow, class)) = self.flow.as_ref().zip(class) else { return Ok(Place { permit, seats: None }) };
+        let seats = flow.enter(class, context, width(server, context), timeout / WAITING_PART).await.ok_or_else(refusal)?;
+        Ok(Place { permit, seats: Some(seats) })
+    }
+}
+
+/// How many seats a request would take.
+fn width(server: &Server, Context { info, query, .. }: &Context) -> usize {
+    if info.verb != "list" || !info.selected_name.is_empty() {
+        return 1;
+    }
+    let stored = server.endpoint(&info.group, &info.version, &info.resource).and_then(|endpoint| server.registry.count(&endpoint.stored));
+    let limit = query.get("limit").and_then(|limit| limit.parse().ok()).filter(|limit| *limit > 0);
+    stored.unwrap_or(0).min(limit.unwrap_or(usize::MAX)).div_ceil(OBJECTS_PER_SEAT)
 }

@@ -31,6 +31,7 @@ type Words<const N: usize> = [(&'static str, &'static str); N];
 pub(crate) struct Metrics {
     requests: Family<Answered, Counter>,
     durations: Family<Asked, Histogram>,
+    durations_at_work: Family<Asked, Histogram>,
     sizes: Family<About, Histogram>,
     in_flight: Family<Words<1>, Gauge>,
     long_running: Family<About, Gauge>,
@@ -59,6 +60,7 @@ impl Metrics {
         Self {
             requests: Family::default(),
             durations: Family::new_with_constructor(|| Histogram::new(SECONDS)),
+            durations_at_work: Family::new_with_constructor(|| Histogram::new(SECONDS)),
             sizes: Family::new_with_constructor(|| Histogram::new(BYTES)),
             in_flight: Family::default(),
             long_running: Family::default(),
@@ -72,12 +74,13 @@ impl Metrics {
         Counted::new(&self.in_flight.get_or_create(&[("request_kind", if is_mutating { "mutating" } else { "readOnly" })]))
     }
 
-    /// It has its answer, of so many bytes if that is known beforehand.
-    pub(crate) fn done(&self, mut asked: Asked, code: u16, took: Duration, bytes: Option<u64>) {
+    /// It has its answer, of so many bytes if that is known beforehand. Part of the time it has `waited` in a queue.
+    pub(crate) fn done(&self, mut asked: Asked, code: u16, took: Duration, waited: Duration, bytes: Option<u64>) {
         if TURNED_AWAY.contains(&code) {
             asked.dry_run = "";
         } else {
             self.durations.get_or_create(&asked).observe(took.as_secs_f64());
+            self.durations_at_work.get_or_create(&asked).observe(took.saturating_sub(waited).as_secs_f64());
             if let Some(bytes) = bytes.filter(|_| asked.is_read()) {
                 self.sizes.get_or_create(&asked.about).observe(bytes as f64);
             }
@@ -102,14 +105,16 @@ impl Metrics {
 
 /// `/metrics`.
 pub(crate) fn all(server: &Server) -> Result<String, Status> {
-    let Metrics { requests, durations, sizes, in_flight, long_running, .. } = &server.metrics;
+    let Metrics { requests, durations, durations_at_work, sizes, in_flight, long_running, .. } = &server.metrics;
     let mut all = Registry::default();
     all.register("apiserver_request", "Requests that have been answered", requests.clone());
     all.register("apiserver_request_duration_seconds", "Time until the answer began, without watches and streams", durations.clone());
-    all.register("apiserver_request_sli_duration_seconds", "The same, as no webhook or queue is waited for", durations.clone());
+    all.register("apiserver_request_sli_duration_seconds", "The same without the time in a queue", durations_at_work.clone());
     all.register("apiserver_response_sizes", "Bytes of answers to gets and lists, where they are known beforehand", sizes.clone());
     all.register("apiserver_current_inflight_requests", "Requests that are being worked on", in_flight.clone());
     all.register("apiserver_longrunning_requests", "Watches and logs that are being sent", long_running.clone());
+    server.limits.flow.iter().for_each(|flow| flow.register(&mut all));
+    server.config.audit.iter().for_each(|audit| audit.register(&mut all));
     let objects = Family::<[(&str, String); 1], Gauge>::default();
     for endpoint in server.endpoints.load().all() {
         if let Some(count) = server.registry.count(&endpoint.stored) {

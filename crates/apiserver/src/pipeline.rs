@@ -295,8 +295,7 @@ impl Server {
         let endpoint = target.endpoint;
         let mut request = self.admission_request(context, target, Operation::Create, parameters.dry_run);
         request.object = Some(value);
-        let objects = self.admission_objects();
-        self.admission.mutate(&mut request, &objects).await?;
+        self.admission.mutate(&mut request, &self.admission_objects()).await?;
         let mut value = request.object.take().unwrap_or_default();
         endpoint.settle_admitted(&mut value, None, target.subresource);
         single_owners(context, &mut value, AFTER_ADMISSION);
@@ -310,8 +309,7 @@ impl Server {
         }
         endpoint.warn(context, target.subresource, &value, None);
         request.object = Some(value);
-        self.admission.validate(&mut request, &objects).await?;
-        request.warnings.drain(..).for_each(|text| context.warn(text));
+        self.validate_admission(context, &mut request).await?;
         request.object.iter_mut().for_each(|new| endpoint.prune_for_storage(new));
         Ok(request)
     }
@@ -381,8 +379,7 @@ impl Server {
         let mut request = self.admission_request(context, target, Operation::Update, parameters.dry_run);
         request.object = Some(new);
         request.old_object = Some(old.shared());
-        let objects = self.admission_objects();
-        self.admission.mutate(&mut request, &objects).await?;
+        self.admission.mutate(&mut request, &self.admission_objects()).await?;
         let mut new = request.object.take().unwrap_or_default();
         endpoint.settle_admitted(&mut new, Some(old.value()), target.subresource);
         single_owners(context, &mut new, AFTER_ADMISSION);
@@ -396,8 +393,7 @@ impl Server {
         }
         endpoint.warn(context, target.subresource, &new, Some(old.value()));
         request.object = Some(new);
-        self.admission.validate(&mut request, &objects).await?;
-        request.warnings.drain(..).for_each(|text| context.warn(text));
+        self.validate_admission(context, &mut request).await?;
         request.object.iter_mut().for_each(|new| endpoint.prune_for_storage(new));
         let new = request.new_object();
         if stamp::is_terminating(old.value()) && stamp::may_vanish(new) {
@@ -412,6 +408,13 @@ impl Server {
         }
         let charged = self.charge(&request).await?;
         Ok(Step::PutBeside(request.object.take().unwrap_or_default(), charged))
+    }
+
+    /// Asks the validating plugins, and passes on what all plugins have to say to the client and to the audit log.
+    pub(crate) async fn validate_admission(&self, context: &Context, request: &mut Request<'_>) -> Result<(), Status> {
+        let verdict = self.admission.validate(request, &self.admission_objects()).await;
+        context.note(|record| request.annotations.iter().for_each(|(key, value)| record.annotate(key, value)));
+        verdict.inspect(|()| request.warnings.drain(..).for_each(|text| context.warn(text)))
     }
 
     pub(crate) fn admission_request<'a>(

@@ -61,6 +61,7 @@ fn offer(endpoint: &Endpoint) -> Offer {
 /// One object.
 pub(crate) fn object(context: &Context, endpoint: &Endpoint, code: StatusCode, object: &Object) -> Answer {
     let form = object_form(context, offer(endpoint), false)?;
+    context.note(|record| record.answered(|| 0, || endpoint.shown(&object.glance())));
     match form.encoding {
         Encoding::Protobuf | Encoding::Cbor => {
             let item = encoded::item(endpoint, form, object)?;
@@ -121,6 +122,8 @@ pub(crate) fn list(context: &Context, endpoint: &Endpoint, listing: Listing) -> 
     }
     let (shown, encoding) = (Shown::list(endpoint, form.view), form.encoding);
     let size = || listing.objects.iter().map(|object| object.body().len()).sum();
+    context
+        .note(|record| record.answered(size, || heavy::at_once(size(), || list_tree(endpoint, View::Object, &listing, metadata.clone()))));
     // What people read is laid out as a whole.
     if encoding == Encoding::Yaml || matches!(form.view, View::Table(..)) || (encoding == Encoding::Json && is_for_people(context)) {
         return heavy::at_once(size(), || written(context, StatusCode::OK, form, &list_tree(endpoint, form.view, &listing, metadata)));
@@ -182,6 +185,7 @@ pub(crate) fn status(context: &Context, code: StatusCode, status: &Status) -> An
     if code == StatusCode::CREATED {
         status["code"] = code.as_u16().into();
     }
+    context.note(|record| record.status(&status));
     written(context, code, Form { encoding, view: View::Object }, &status)
 }
 
@@ -196,6 +200,7 @@ pub(crate) fn page(context: &Context, value: &Value) -> Answer {
 }
 
 fn written(context: &Context, code: StatusCode, form: Form, value: &Value) -> Answer {
+    context.note(|record| record.answered(|| 0, || value.clone()));
     Ok(bytes(context, code, form.encoding.media(), document_for(Some(context), form.encoding, value)?))
 }
 
@@ -292,6 +297,13 @@ pub(crate) fn text(code: StatusCode, body: impl Into<Body>) -> Response<Body> {
     response
 }
 
+/// Nothing but a code.
+pub(crate) fn empty(code: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = code;
+    response
+}
+
 /// The answer to a path that nobody knows.
 pub(crate) fn no_page() -> Response<Body> {
     text(StatusCode::NOT_FOUND, "404 page not found\n")
@@ -302,6 +314,9 @@ pub(crate) fn refusal(context: Option<&Context>, status: &Status) -> Response<Bo
     let accept = context.map_or("", |context| context.header(ACCEPT));
     let form = media::negotiate(accept, Offer::Plain).unwrap_or(Form::JSON);
     let answer = status.to_json();
+    if let Some(context) = context {
+        context.note(|record| record.status(&answer));
+    }
     let (media, body) = match document_for(context, form.encoding, &answer) {
         Ok(body) => (form.encoding.media(), body),
         Err(_) => (media::JSON, answer.to_string().into()),

@@ -6,9 +6,9 @@ mod unread;
 
 use crate::authn;
 use crate::chain::{self, Caller};
-use crate::server::ApiServer;
+use crate::server::{ApiServer, Server};
 use axum::body::Body;
-use http::{Request, Response};
+use http::{Request, Response, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -164,21 +164,27 @@ async fn connection(
     // Events of many watches leave together. HTTP/1 gives the connection away where a request upgrades it, and nobody would send what gathers then.
     if is_http2 {
         let (stream, postman) = outbox(stream);
-        postman.serve(converse(api, stream, peer, user, stop)).await;
+        postman.serve(converse(api.server, stream, peer, user, stop)).await;
     } else {
-        converse(api, stream, peer, user, stop).await;
+        converse(api.server, stream, peer, user, stop).await;
     }
 }
 
-async fn converse<S>(api: ApiServer, stream: S, peer: SocketAddr, user: Option<Arc<UserInfo>>, stop: CancellationToken)
+async fn converse<S>(server: Arc<Server>, stream: S, peer: SocketAddr, user: Option<Arc<UserInfo>>, stop: CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
+    let stop = stop.child_token();
+    let go_away = stop.clone();
     let answer = move |mut request: Request<Body>| {
+        let chance = server.config.goaway_chance;
+        if chance > 0.0 && request.version() == Version::HTTP_2 && rand::random::<f64>() < chance {
+            go_away.cancel();
+        }
         if request.uri().path().starts_with(chain::OWN_ROUTES) {
             request.extensions_mut().insert(peer);
         }
-        chain::handle(api.server.clone(), request, Caller::Remote(user.clone()))
+        chain::handle(server.clone(), request, Caller::Remote { peer: peer.ip(), certificate: user.clone() })
     };
     if let Err(error) = talk(stream, stop, answer).await {
         tracing::debug!(%peer, %error, "a connection broke");

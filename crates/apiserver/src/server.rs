@@ -6,6 +6,7 @@ use crate::bootstrap;
 use crate::config::ApiServerConfig;
 use crate::custom;
 use crate::endpoint::{Endpoint, Endpoints};
+use crate::flow;
 use crate::limits::Limits;
 use crate::metrics::Metrics;
 use arc_swap::ArcSwap;
@@ -97,6 +98,7 @@ impl ApiServer {
         let mut tasks = JoinSet::new();
         access::spawn(&server, &mut tasks);
         tasks.spawn(custom::run(server.clone()));
+        tasks.spawn(flow::follow(server.clone()));
         bootstrap::spawn(&server, &mut tasks);
         Self { server, tasks: Arc::new(Mutex::new(tasks)) }
     }

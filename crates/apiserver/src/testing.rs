@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tricorn_meta::UserInfo;
 use tricorn_pki::ServiceAccountKey;
-use tricorn_registry::{Registry, Store};
+use tricorn_registry::{Encryption, Registry, Store};
 use tricorn_store::{MemoryDisk, Storage, StoreConfig};
 
 /// What takes longer than this has failed.
@@ -36,13 +36,19 @@ pub(crate) struct World {
 impl World {
     /// With the namespace `default`.
     pub(crate) async fn start() -> Self {
+        Self::with(|_| {}).await
+    }
+
+    /// The same with other settings.
+    pub(crate) async fn with(change: impl FnOnce(&mut ApiServerConfig)) -> Self {
         let mut config = StoreConfig::new("a", "");
         config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
         let store = Store::start(config).await.unwrap();
         within(store.leadership().wait_for(|now| now.is_leader)).await.unwrap();
         let key = Arc::new(ServiceAccountKey::create().unwrap());
-        let config = ApiServerConfig::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 6443, key);
-        let world = Self { server: Server::new(config, Registry::new(store.clone())), store };
+        let mut config = ApiServerConfig::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 6443, key);
+        change(&mut config);
+        let world = Self { server: Server::new(config, Registry::new(store.clone(), Encryption::default())), store };
         world.create("/api/v1/namespaces", &json!({"metadata": {"name": "default"}})).await;
         world
     }
@@ -50,7 +56,7 @@ impl World {
     /// Another server on the same store.
     pub(crate) fn another_server(&self) -> Self {
         let config = ApiServerConfig::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 6443, Arc::new(ServiceAccountKey::create().unwrap()));
-        Self { server: Server::new(config, Registry::new(self.store.clone())), store: self.store.clone() }
+        Self { server: Server::new(config, Registry::new(self.store.clone(), Encryption::default())), store: self.store.clone() }
     }
 
     pub(crate) async fn stop(self) {

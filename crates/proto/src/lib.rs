@@ -52,3 +52,7 @@ package!(
     /// The Container Runtime Interface: pods, containers and images of a node's container runtime.
     cri, "runtime.v1"
 );
+package!(
+    /// Plug-ins of key management services, and what is encrypted with their help.
+    kms, "v2"
+);

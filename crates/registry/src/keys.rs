@@ -24,6 +24,8 @@ pub struct StoredResource {
     pub prefix: Arc<str>,
     /// Objects vanish this long after they were last written; `None`: they stay.
     pub time_to_live: Option<Duration>,
+    /// Records of the servers' own, which the API does not show. They are never encrypted: no client could bring them under a new key.
+    pub is_internal: bool,
 }
 
 impl StoredResource {
@@ -45,7 +47,13 @@ impl StoredResource {
             namespaced,
             prefix: format!("{ROOT}{place}/").into(),
             time_to_live: event.then_some(EVENT_TIME_TO_LIVE),
+            is_internal: false,
         }
+    }
+
+    /// Records of the servers' own, at this place under the root.
+    pub fn internal(place: &str) -> Self {
+        Self { is_internal: true, ..Self::builtin("", place, false) }
     }
 
     /// A resource that a CustomResourceDefinition declares.
@@ -56,6 +64,7 @@ impl StoredResource {
             namespaced,
             prefix: format!("{ROOT}{group}/{plural}/").into(),
             time_to_live: None,
+            is_internal: false,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Kubernetes objects in the store.
 //!
-//! This room knows where an object lives (`/registry/...`, laid out as upstream lays it out), how it is written down, how it is
+//! This room knows where an object lives (`/registry/...`, laid out as upstream lays it out), how it is written down and encrypted, how it is
 //! changed without losing anybody else's change, and how it is listed and watched cheaply: every resource that somebody asked for has
 //! one cache, fed by one watch of the store, in which an object is the text that is served, and is parsed once for all who look into it.
 //!
@@ -11,6 +11,7 @@ mod cache;
 mod codec;
 mod continuation;
 mod encodings;
+mod encryption;
 mod error;
 mod head;
 mod keys;
@@ -26,6 +27,7 @@ pub use beside::{Beside, unchanged};
 pub use cache::{Cache, Change, ChangeKind};
 pub use continuation::Continuation;
 pub use encodings::Encoding;
+pub use encryption::Encryption;
 pub use keys::{StoredResource, prefix_end};
 pub use list::{ListQuery, Listing, Paged, Predicate, Version};
 pub use object::Object;

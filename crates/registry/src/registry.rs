@@ -1,6 +1,7 @@
 //! The front of the registry: reading, listing and watching; writing is in `write`.
 
-use crate::cache::{self, Cache, event_change};
+use crate::cache::{self, Cache, Reader};
+use crate::encryption::Encryption;
 use crate::error::{store_error, too_old};
 use crate::keys::{StoredResource, prefix_end};
 use crate::leases::Leases;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tricorn_meta::Status;
 use tricorn_proto::etcdserverpb::RangeRequest;
+use tricorn_proto::mvccpb::KeyValue;
 use tricorn_proto::mvccpb::event::EventType;
 use tricorn_store::{Store, WatchMessage, WatchOptions};
 
@@ -34,6 +36,7 @@ pub struct Registry {
 
 struct Inner {
     store: Store,
+    encryption: Encryption,
     caches: RwLock<HashMap<Arc<str>, Arc<Cache>>>,
     /// One task a cache; they end with the registry.
     feeds: Mutex<JoinSet<()>>,
@@ -42,13 +45,22 @@ struct Inner {
 
 impl Registry {
     /// The registry over a running store. Nothing is read until somebody asks.
-    pub fn new(store: Store) -> Self {
-        Self { inner: Arc::new(Inner { store, caches: RwLock::default(), feeds: Mutex::default(), leases: Leases::default() }) }
+    pub fn new(store: Store, encryption: Encryption) -> Self {
+        Self { inner: Arc::new(Inner { store, encryption, caches: RwLock::default(), feeds: Mutex::default(), leases: Leases::default() }) }
     }
 
     /// The store beneath.
     pub fn store(&self) -> &Store {
         &self.inner.store
+    }
+
+    /// How objects are encrypted there.
+    pub fn encryption(&self) -> &Encryption {
+        &self.inner.encryption
+    }
+
+    pub(crate) fn reader<'a>(&'a self, resource: &'a StoredResource) -> Reader<'a> {
+        Reader { encryption: &self.inner.encryption, resource }
     }
 
     pub(crate) fn leases(&self) -> &Leases {
@@ -57,21 +69,25 @@ impl Registry {
 
     /// The cache of a resource, started if this is the first time anybody asks. Must be called within a runtime.
     pub fn cache(&self, resource: &StoredResource) -> Arc<Cache> {
-        if let Some(cache) = self.inner.caches.read().get(&resource.prefix) {
-            return cache.clone();
+        if let Some(cache) = self.started_cache(resource) {
+            return cache;
         }
         let mut caches = self.inner.caches.write();
         let new = || {
             let cache = Arc::new(Cache::new(resource.clone()));
-            self.inner.feeds.lock().spawn(cache::run(self.inner.store.clone(), cache.clone()));
+            self.inner.feeds.lock().spawn(cache::run(self.inner.store.clone(), self.inner.encryption.clone(), cache.clone()));
             cache
         };
         caches.entry(resource.prefix.clone()).or_insert_with(new).clone()
     }
 
+    pub(crate) fn started_cache(&self, resource: &StoredResource) -> Option<Arc<Cache>> {
+        self.inner.caches.read().get(&resource.prefix).cloned()
+    }
+
     /// How many objects a resource has, if its cache knows: none is filled for this.
     pub fn count(&self, resource: &StoredResource) -> Option<usize> {
-        let cache = self.inner.caches.read().get(&resource.prefix).filter(|cache| cache.is_ready())?.clone();
+        let cache = self.started_cache(resource).filter(|cache| cache.is_ready())?;
         Some(cache.state.read().objects().len())
     }
 
@@ -119,11 +135,11 @@ impl Registry {
         cache.get(&resource.key(namespace, name)).ok_or_else(|| Status::not_found(&resource.group, &resource.plural, name))
     }
 
-    /// One object straight from the store.
-    pub(crate) async fn read_key(&self, key: &str) -> Result<Option<Arc<Object>>, Status> {
+    /// One key straight from the store.
+    pub(crate) async fn read_key(&self, key: &str) -> Result<Option<KeyValue>, Status> {
         let request = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..RangeRequest::default() };
         let answer = self.inner.store.range(request).await.map_err(|error| store_error("read", key, &error))?;
-        Ok(answer.kvs.into_iter().next().and_then(cache::read).map(Arc::new))
+        Ok(answer.kvs.into_iter().next())
     }
 
     /// A list, or a page of one.
@@ -148,7 +164,7 @@ impl Registry {
         let Version::Exact(revision) = version else {
             return Err(Status::internal(format!("list {}: the cache has lost its present", resource.prefix)));
         };
-        match self.list_past(&scope, start.max(scope.clone()), revision, query).await {
+        match self.list_past(resource, start.max(scope.clone()), revision, query).await {
             Ok((objects, behind)) => {
                 let mut page = Page { prefix: &resource.prefix, query, revision }.cut(objects.iter());
                 page.remaining = page.remaining.map(|read| read + behind);
@@ -165,9 +181,16 @@ impl Registry {
         }
     }
 
-    /// The objects under `scope` from `start` on that are wanted, as the store's history has them: no more than a page takes, and one by which to see
+    /// The objects from `start` on that are wanted, as the store's history has them: no more than a page takes, and one by which to see
     /// that it is not the last. Where all are wanted, also how many lie behind them.
-    async fn list_past(&self, scope: &str, start: String, revision: i64, query: &ListQuery) -> Result<(Vec<Arc<Object>>, usize), Status> {
+    async fn list_past(
+        &self,
+        resource: &StoredResource,
+        start: String,
+        revision: i64,
+        query: &ListQuery,
+    ) -> Result<(Vec<Arc<Object>>, usize), Status> {
+        let scope = &resource.scope(query.namespace.as_deref());
         let most = if query.limit == 0 { usize::MAX } else { query.limit.saturating_add(1) };
         let (limit, bytes) = if query.predicate.is_all() { (i64::try_from(most).unwrap_or(0), usize::MAX) } else { (0, PAST_BYTES) };
         let (mut key, mut objects) = (Bytes::from(start), Vec::new());
@@ -177,8 +200,9 @@ impl Registry {
             let answer = self.inner.store.range_page(request, bytes).await.map_err(|error| store_error("list", scope, &error))?;
             let behind = usize::try_from(answer.count).unwrap_or(0).saturating_sub(answer.kvs.len());
             let last = answer.kvs.last().map(|kv| kv.key.clone());
-            let read = answer.kvs.into_iter().filter_map(cache::read).filter(|object| query.predicate.matches(object));
-            objects.extend(read.map(Arc::new));
+            // The past may be under a key that has been given up.
+            let read = self.reader(resource).all(answer.kvs).await.map_err(|refusal| Status::expired(refusal.message()))?;
+            objects.extend(read.into_iter().filter(|object| query.predicate.matches(object)));
             match last {
                 Some(last) if answer.more && objects.len() < most => key = [&*last, b"\0"].concat().into(),
                 _ => return Ok((objects, behind)),
@@ -207,7 +231,7 @@ impl Registry {
             }
         };
         let history = match known_since {
-            Some(until) => self.history(&scope, seen, until).await?,
+            Some(until) => self.history(resource, &scope, seen, until).await?,
             None => VecDeque::new(),
         };
         Ok(Watch::new(cache, position, history, scope, predicate, seen))
@@ -236,7 +260,7 @@ impl Registry {
     }
 
     /// The changes under `scope` after `from`, up to and including `until`, from the store's history.
-    async fn history(&self, scope: &str, from: i64, until: i64) -> Result<VecDeque<Arc<cache::Change>>, Status> {
+    async fn history(&self, resource: &StoredResource, scope: &str, from: i64, until: i64) -> Result<VecDeque<Arc<cache::Change>>, Status> {
         let options = WatchOptions {
             key: Bytes::copy_from_slice(scope.as_bytes()),
             range_end: prefix_end(scope.as_bytes()).into(),
@@ -256,7 +280,9 @@ impl Registry {
                         if events.iter().any(|event| event.r#type() == EventType::Delete && event.prev_kv.is_none()) {
                             return Err(too_old(from, revision));
                         }
-                        changes.extend(events.iter().filter_map(event_change).map(Arc::new));
+                        for event in events.iter() {
+                            changes.extend(self.reader(resource).change(event).await.map_err(|_| too_old(from, revision))?.map(Arc::new));
+                        }
                         bytes += events.bytes();
                         if changes.len() > HISTORY_CHANGES || bytes > HISTORY_BYTES {
                             return Err(too_old(from, revision));
@@ -308,7 +334,7 @@ mod tests {
         config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
         let store = Store::start(config).await.unwrap();
         store.leadership().wait_for(|now| now.is_leader).await.unwrap();
-        let (maps, early) = (StoredResource::builtin("", "configmaps", true), Registry::new(store.clone()));
+        let (maps, early) = (StoredResource::builtin("", "configmaps", true), Registry::new(store.clone(), Encryption::default()));
         let mut revision = 0;
         for name in ["a", "b", "c", "d", "e"] {
             // Some fit into what is read at once.
@@ -318,7 +344,7 @@ mod tests {
         early.update(&maps, "n", "c", WriteOptions::default(), |_| async { Ok(Step::Delete) }).await.unwrap();
 
         // Whoever comes later has nothing of that in a cache.
-        let late = Registry::new(store.clone());
+        let late = Registry::new(store.clone(), Encryption::default());
         let only = |names: &'static str| Predicate::new(move |object| names.contains(object.name()));
         for (limit, predicate, expected, read) in [
             (0, Predicate::all(), vec![("abcde", None)], 5),
@@ -330,8 +356,7 @@ mod tests {
             (2, only("ac"), vec![("ac", None)], 2),
         ] {
             let query = ListQuery { version: Version::Exact(revision), limit, predicate, ..ListQuery::default() };
-            let scope = maps.scope(None);
-            let (objects, _) = late.list_past(&scope, scope.clone(), revision, &query).await.unwrap();
+            let (objects, _) = late.list_past(&maps, maps.scope(None), revision, &query).await.unwrap();
             assert!(objects.len() <= read, "{} objects for a page of {limit}", objects.len());
             let expected: Vec<_> = expected.into_iter().map(|(names, behind)| (names.to_owned(), behind)).collect();
             assert_eq!(pages(&late, &maps, query).await, expected, "by {limit}");
@@ -346,7 +371,7 @@ mod tests {
         let mut config = StoreConfig::new("a", "");
         config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
         let store = Store::start(config).await.unwrap();
-        let (registry, maps) = (Registry::new(store.clone()), StoredResource::builtin("", "configmaps", true));
+        let (registry, maps) = (Registry::new(store.clone(), Encryption::default()), StoredResource::builtin("", "configmaps", true));
         let before = store.revision();
         for name in (0..33).map(|number| number.to_string()) {
             let map = json!({"metadata": {"name": name}, "data": "x".repeat(HISTORY_BYTES / 32)});

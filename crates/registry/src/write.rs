@@ -80,6 +80,7 @@ impl Registry {
         Fut: Future<Output = Result<Beside, Status>> + Send,
     {
         let key = resource.key(namespace, name);
+        self.started_cache(resource).map_or(Ok(()), |cache| cache.check())?;
         let stored = encode(&key, value)?;
         if options.dry_run {
             beside().await?;
@@ -92,7 +93,7 @@ impl Registry {
         while begun.elapsed() < CONTENTION {
             let beside = beside().await?;
             let lease = self.lease(resource).await?;
-            match self.write(&key, 0, Some((stored.clone(), lease)), &beside, options).await? {
+            match self.write(resource, &key, 0, Some((stored.clone(), lease)), &beside, options).await? {
                 Attempt::Done(revision) => return written(&key, value, &stored, revision),
                 Attempt::Lost(_) => return Err(Status::already_exists(&resource.group, &resource.plural, name)),
                 Attempt::LostBeside => {}
@@ -118,6 +119,7 @@ impl Registry {
     {
         let key = resource.key(namespace, name);
         let cache = self.cache(resource);
+        cache.check()?;
         let cached = if cache.is_ready() { cache.get(&key) } else { None };
         let mut newest = cached.is_none();
         let mut current = match cached {
@@ -163,15 +165,20 @@ impl Registry {
         options: WriteOptions,
         newest: bool,
     ) -> Result<Result<Arc<Object>, Option<Arc<Object>>>, Status> {
-        let lost = |kv: Option<KeyValue>| kv.and_then(crate::cache::read).map(Arc::new);
+        let lost = async |kv: Option<KeyValue>| match kv {
+            Some(kv) => self.reader(resource).one(&kv).await.map(Err),
+            None => Ok(Err(None)),
+        };
         let (put, beside) = match step {
-            Step::Keep if newest => return Ok(Ok(current.clone())),
-            Step::Keep => {
-                // Nothing is to be written, but what is answered must be the newest.
-                let fresh = self.read_key(key).await?;
-                let is_newest = fresh.as_ref().is_some_and(|fresh| fresh.revision() == current.revision());
-                return Ok(if is_newest { Ok(current.clone()) } else { Err(fresh) });
-            }
+            Step::Keep if newest && !self.encryption().concerns(resource) => return Ok(Ok(current.clone())),
+            // What is answered must be the newest. And to write an object as it is, is how it comes under a new key.
+            Step::Keep => match self.read_key(key).await? {
+                Some(kv) if kv.mod_revision == current.revision() => match self.encryption().is_current(resource, &kv.value) {
+                    true => return Ok(Ok(current.clone())),
+                    false => (Some(current.glance().into_owned()), Beside::default()),
+                },
+                other => return lost(other).await,
+            },
             Step::Put(value) => (Some(value), Beside::default()),
             Step::PutBeside(value, beside) => (Some(value), beside),
             Step::Delete => (None, Beside::default()),
@@ -188,9 +195,9 @@ impl Registry {
             Some(stored) => Some((stored.clone(), self.lease(resource).await?)),
             None => None,
         };
-        match self.write(key, current.revision(), put, &beside, options).await? {
+        match self.write(resource, key, current.revision(), put, &beside, options).await? {
             Attempt::Done(revision) => done(revision).map(Ok),
-            Attempt::Lost(kv) => Ok(Err(lost(kv))),
+            Attempt::Lost(kv) => lost(kv).await,
             Attempt::LostBeside => Ok(Err(Some(current.clone()))),
         }
     }
@@ -205,6 +212,7 @@ impl Registry {
     /// Puts or (`None`) deletes the key if it is still as `revision` left it; 0: if it is not there. What is beside it is written with it.
     async fn write(
         &self,
+        resource: &StoredResource,
         key: &str,
         revision: i64,
         put: Option<(Bytes, i64)>,
@@ -214,7 +222,7 @@ impl Registry {
         let key_bytes = Bytes::copy_from_slice(key.as_bytes());
         let leased = put.as_ref().is_some_and(|(_, lease)| *lease != 0);
         let operation = match put {
-            Some((value, lease)) => Request::RequestPut(PutRequest { key: key_bytes.clone(), value, lease, ..PutRequest::default() }),
+            Some((value, lease)) => self.sealed(resource, PutRequest { key: key_bytes.clone(), value, lease, ..PutRequest::default() })?,
             None => Request::RequestDeleteRange(DeleteRangeRequest { key: key_bytes.clone(), ..DeleteRangeRequest::default() }),
         };
         let look = Request::RequestRange(RangeRequest { key: key_bytes.clone(), ..RangeRequest::default() });
@@ -224,7 +232,9 @@ impl Registry {
             failure: vec![RequestOp { request: Some(look) }],
         };
         request.compare.extend(beside.conditions().iter().map(|(_, condition)| condition.clone()));
-        request.success.extend(beside.puts().iter().map(|(_, put)| RequestOp { request: Some(Request::RequestPut(put.clone())) }));
+        for (resource, put) in beside.puts() {
+            request.success.push(RequestOp { request: Some(self.sealed(resource, put.clone())?) });
+        }
         let answer = self.store().txn(request, options.fence).await;
         if leased && answer.is_err() {
             self.leases().forget().await;
@@ -243,6 +253,10 @@ impl Registry {
         // Whoever looks again must not see what has just been refused.
         self.see(beside.conditions().iter().map(|(resource, _)| resource), at).await?;
         Ok(Attempt::LostBeside)
+    }
+
+    fn sealed(&self, resource: &StoredResource, put: PutRequest) -> Result<Request, Status> {
+        Ok(Request::RequestPut(PutRequest { value: self.encryption().seal(resource, &put.key, put.value)?, ..put }))
     }
 
     /// Waits until the caches show these resources as they were at `revision`, or later.

@@ -22,7 +22,8 @@ pub struct Cluster {
 
 /// A client of the administrator's.
 pub struct Admin {
-    client: kube::Client,
+    /// For the Kubernetes API itself.
+    pub client: kube::Client,
 }
 
 impl Cluster {

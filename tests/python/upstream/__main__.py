@@ -2,15 +2,17 @@
 
     python tests/python/upstream KUBECONFIG-OF-OURS KUBECONFIG-OF-UPSTREAM
 
-Both servers must be new, and are of no other use afterwards.
+Both servers must be new, and are of no other use afterwards. With AREAS="verbs chain" in the environment, only those are asked about.
 """
 
 import collections
+import os
 import pathlib
 import re
 import sys
 
 import admission
+import chain
 import chance
 import courses
 import definitions
@@ -28,7 +30,9 @@ lines = (pathlib.Path(__file__).parent / "known.txt").read_text(encoding="utf-8"
 known = [re.compile(line) for line in lines if line and not line.startswith("#")]
 servers = [Server(path) for path in sys.argv[1:3]]
 counts, met = collections.Counter(), set()
-for area in (itself, discovery, verbs, definitions, stories, courses, admission, trust, running, fields, chance):
+areas = (itself, discovery, chain, verbs, definitions, stories, courses, admission, trust, running, fields, chance)
+chosen = os.environ.get("AREAS", "").split()
+for area in (area for area in areas if area.__name__ in chosen or not chosen):
     for name, ask in area.questions(servers):
         verdict = "alike"
         for difference in differences(*map(ask, servers)):
@@ -39,7 +43,7 @@ for area in (itself, discovery, verbs, definitions, stories, courses, admission,
                 print(line[:1000])
             verdict = "known" if excuses and verdict != "different" else "different"
         counts[verdict] += 1
-stale = [pattern.pattern for pattern in known if pattern not in met]
+stale = [pattern.pattern for pattern in known if pattern not in met and not chosen]
 for pattern in stale:
     print(f"known.txt has a difference that is none any more: {pattern}")
 print(", ".join(f"{count} {verdict}" for verdict, count in counts.items()))

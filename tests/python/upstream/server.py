@@ -3,6 +3,7 @@
 import base64
 import http.client
 import json
+import pathlib
 import re
 import ssl
 import tempfile
@@ -27,10 +28,11 @@ MADE_UP = [
 class Server:
     """One connection of a kubeconfig's user."""
 
-    def __init__(self, kubeconfig):
+    def __init__(self, kubeconfig, token=None):
         with open(kubeconfig, encoding="utf-8") as file:
             config = yaml.safe_load(file)
-        cluster, user = config["clusters"][0]["cluster"], config["users"][0]["user"]
+        self.kubeconfig = pathlib.Path(kubeconfig)
+        cluster, user = config["clusters"][0]["cluster"], {"token": token} if token else config["users"][0]["user"]
         tls = ssl.create_default_context(cadata=base64.b64decode(cluster["certificate-authority-data"]).decode())
         self.headers = {"User-Agent": "beside", "Accept": JSON}
         if "token" in user:
@@ -41,6 +43,10 @@ class Server:
                 file.flush()
                 tls.load_cert_chain(file.name)
         self.connection = http.client.HTTPSConnection(urllib.parse.urlsplit(cluster["server"]).netloc, context=tls, timeout=60)
+
+    def stranger(self, token):
+        """The same server, for who has only this token."""
+        return Server(self.kubeconfig, token)
 
     def exchange(self, method, path, body=None, media=JSON, **headers):
         """The head of the answer, and its bytes. A body that is neither text nor bytes is sent as JSON."""
@@ -64,10 +70,8 @@ class Server:
     def ask(self, *request, **headers):
         """An answer that can be compared with another server's."""
         head, text = self.send(*request, **headers)
-        for pattern, stand_in in MADE_UP:
-            text = pattern.sub(stand_in, text)
         media = head.getheader("Content-Type", "")
-        body = read(text, media)
+        body = read(plain(text), media)
         if isinstance(body, dict) and body.get("reason") == "Invalid" and body.get("details", {}).get("causes"):
             # The message is made of the causes, whose order is often that of a map of Go's.
             causes = body["details"].pop("causes")
@@ -76,6 +80,13 @@ class Server:
             # They stand in the order of their seconds.
             (one.get("metadata") or {}).get("managedFields", []).sort(key=lambda entry: (entry["manager"], entry.get("subresource", "")))
         return {"code": head.status, "media": media, "warnings": set(head.headers.get_all("Warning", [])), "body": body}
+
+
+def plain(text):
+    """Without what a server has made up."""
+    for pattern, stand_in in MADE_UP:
+        text = pattern.sub(stand_in, text)
+    return text
 
 
 def read(text, media):

@@ -44,7 +44,7 @@ impl Allocator {
             block: ServiceAddresses::new(network, prefix_bits),
             ranges: StoredResource::builtin("networking.k8s.io", "servicecidrs", false),
             addresses: StoredResource::builtin("networking.k8s.io", "ipaddresses", false),
-            ports: StoredResource::builtin("", "ranges/servicenodeports", false),
+            ports: StoredResource::internal("ranges/servicenodeports"),
         }
     }
 

@@ -17,7 +17,7 @@ fn typed(media: &'static str) -> HeaderMap {
 #[test]
 fn the_content_type_says_how_a_body_is_read() {
     let expected = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}});
-    let read = |media, bytes: &[u8]| object(&typed(media), bytes);
+    let read = |media, bytes: &[u8]| read_object(content_type(&typed(media)), bytes);
     assert_eq!(read("application/json", expected.to_string().as_bytes()).unwrap(), expected);
     assert_eq!(read("application/yaml; charset=utf-8", b"{apiVersion: v1, kind: Pod, metadata: {name: p}}").unwrap(), expected);
     let protobuf = b"k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod\x12\x05\x0a\x03\x0a\x01p";

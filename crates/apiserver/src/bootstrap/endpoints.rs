@@ -18,7 +18,7 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
 const ANNOUNCEMENT_LASTS: Duration = Duration::from_secs(25);
 
 fn announcements() -> StoredResource {
-    let mut stored = StoredResource::builtin("", "masterleases", false);
+    let mut stored = StoredResource::internal("masterleases");
     stored.time_to_live = Some(ANNOUNCEMENT_LASTS);
     stored
 }

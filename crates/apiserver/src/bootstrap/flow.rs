@@ -1,19 +1,15 @@
-//! Priority levels and flow schemas that every cluster begins with: upstream's mandatory and suggested ones. They say how requests would be
-//! told apart; nothing holds requests to them yet.
+//! Priority levels and flow schemas that every cluster begins with: upstream's mandatory and suggested ones.
 
+use crate::flow::{GROUP, MANDATORY};
 use serde_json::{Value, json};
 
 /// Says that the object's spec follows the server's, until somebody says otherwise.
 const FOLLOWS: &str = "apf.kubernetes.io/autoupdate-spec";
-pub(super) const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 
 /// Everything of flow control, levels before the schemas that name them.
-pub(super) fn all() -> Vec<Value> {
+pub(crate) fn all() -> Vec<Value> {
     levels().into_iter().chain(schemas()).collect()
 }
-
-/// Objects that flow control cannot do without: their specs are the server's, whatever their annotation says.
-const MANDATORY: [&str; 2] = ["exempt", "catch-all"];
 
 /// Whether the spec follows the server's. Where nothing is said, it does as long as nobody has changed it.
 fn follows(object: &Value) -> bool {
@@ -119,18 +115,12 @@ fn schemas() -> Vec<Value> {
     const MANAGER: &str = "system:kube-controller-manager";
     const SCHEDULER: &str = "system:kube-scheduler";
     let everybody = || vec![group("system:unauthenticated"), group("system:authenticated")];
-    let write = ["get", "create", "update"];
-    let leases = || resources(&write, &["coordination.k8s.io"], &["leases"], false);
+    let leases = resources(&["get", "create", "update"], &["coordination.k8s.io"], &["leases"], false);
     let probes = json!({
         "subjects": everybody(),
         "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}],
     });
-    let leaders = rule(vec![user(MANAGER), user(SCHEDULER), account("*")], vec![leases()]);
-    let endpoints = rule(
-        vec![user(MANAGER), account("endpoint-controller"), account("endpointslicemirroring-controller")],
-        vec![resources(&write, &[""], &["endpoints"], false)],
-    );
-    let old_leaders = rule(vec![account("*")], vec![resources(&write, &[""], &["endpoints", "configmaps"], false), leases()]);
+    let leaders = rule(vec![user(MANAGER), user(SCHEDULER), account("*")], vec![leases]);
     let nodes = rule(
         vec![group("system:nodes")],
         vec![resources(&["*"], &[""], &["nodes", "nodes/status"], true), resources(&["*"], &["coordination.k8s.io"], &["leases"], false)],
@@ -141,8 +131,6 @@ fn schemas() -> Vec<Value> {
         ("exempt", "exempt", 1, None, rule(vec![group("system:masters")], vec![])),
         ("probes", "exempt", 2, None, probes),
         ("system-leader-election", "leader-election", 100, by_user, leaders),
-        ("endpoint-controller", "workload-high", 150, by_user, endpoints),
-        ("workload-leader-election", "leader-election", 200, by_user, old_leaders),
         ("system-node-high", "node-high", 400, by_user, nodes),
         ("system-nodes", "system", 500, by_user, rule(vec![group("system:nodes")], vec![])),
         ("kube-controller-manager", "workload-high", 800, by_namespace, rule(vec![user(MANAGER)], vec![])),
@@ -186,7 +174,7 @@ mod tests {
                 assert!(levels.contains(object["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap()), "{name}");
             }
         }
-        assert_eq!((levels.len(), all().len()), (8, 21));
+        assert_eq!((levels.len(), all().len()), (8, 19));
     }
 
     #[test]

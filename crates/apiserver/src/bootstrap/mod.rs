@@ -2,7 +2,7 @@
 //! makes what is missing; making it twice does no harm.
 
 mod endpoints;
-mod flow;
+pub(crate) mod flow;
 mod groups;
 mod objects;
 mod obsolete;
@@ -24,9 +24,13 @@ use tricorn_schema::catalog;
 /// Pause before what failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// How often objects of flow control that have been deleted or changed are put right.
+const FLOW_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Starts the tasks.
 pub(crate) fn spawn(server: &Arc<Server>, tasks: &mut JoinSet<()>) {
     tasks.spawn(make_all(server.clone()));
+    tasks.spawn(keep_flow(server.clone()));
     tasks.spawn(endpoints::run(server.clone()));
     tasks.spawn(allocate::repair(server.clone()));
 }
@@ -58,6 +62,18 @@ async fn make_all(server: Arc<Server>) {
         }
         left = failed;
         tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Without its schema, whoever it was for would be served among those who are not known.
+async fn keep_flow(server: Arc<Server>) {
+    loop {
+        tokio::time::sleep(FLOW_INTERVAL).await;
+        for object in flow::all() {
+            if let Err(error) = make(&server, &context(), &object).await {
+                tracing::debug!(name = %object["metadata"]["name"], %error, "an object of flow control could not be looked after");
+            }
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use tricorn_registry::{ListQuery, Paged};
 /// Takes away objects of flow control that followed the server's and have nothing to follow any more.
 pub(super) async fn remove(server: &Server, context: &Context) -> Result<(), Status> {
     for plural in ["flowschemas", "prioritylevelconfigurations"] {
-        let Some(endpoint) = server.endpoint(flow::GROUP, "v1", plural) else { continue };
+        let Some(endpoint) = server.endpoint(crate::flow::GROUP, "v1", plural) else { continue };
         let Paged::Page(listing) = server.registry.list(&endpoint.stored, &ListQuery::default()).await? else { continue };
         for object in listing.objects.iter().filter(|object| flow::is_obsolete(object.value())) {
             let target = Target { endpoint: &endpoint, subresource: "", namespace: "", name: object.name() };

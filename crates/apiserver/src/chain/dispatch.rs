@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::endpoint::Endpoint;
 use crate::info::RequestInfo;
 use crate::server::Server;
-use crate::{discovery, health, metrics, openapi, respond, reviews, subresources, verbs};
+use crate::{discovery, flow, health, metrics, openapi, respond, reviews, subresources, verbs};
 use axum::body::Body;
 use http::{Method, Request, StatusCode};
 use serde_json::json;
@@ -75,6 +75,7 @@ fn path(server: &Server, context: &Context) -> Answer {
         _ if health::is_health_path(path) => health::serve(server, context),
         "/version" => respond::page(context, &version()),
         "/metrics" => Ok(respond::text(StatusCode::OK, metrics::all(server)?)),
+        flow::DUMP => Ok(server.limits.flow.as_ref().map_or_else(respond::no_page, |flow| respond::text(StatusCode::OK, flow.dump()))),
         "/metrics/slis" => Ok(respond::text(StatusCode::OK, metrics::of_health(server)?)),
         "/.well-known/openid-configuration" => {
             let keys = format!("https://{}:{}/openid/v1/jwks", server.config.advertise_address, server.config.advertise_port);

@@ -6,10 +6,13 @@ mod impersonate;
 mod place;
 
 use crate::Answer;
+use crate::audit::Arrival;
 use crate::authn;
 use crate::context::Context;
+use crate::cors;
 use crate::health;
 use crate::info::{Query, RequestInfo};
+use crate::limits::Place;
 use crate::metrics::Asked;
 use crate::respond;
 use crate::server::Server;
@@ -17,10 +20,11 @@ use axum::body::{Body, HttpBody};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::header::{CACHE_CONTROL, HeaderName, HeaderValue, WARNING};
-use http::{Request, Response};
+use http::{Method, Request, Response, StatusCode};
+use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use tower::ServiceExt;
 use tricorn_authz::{Attributes, Decision};
 use tricorn_meta::{Status, UserInfo};
@@ -29,10 +33,23 @@ use tricorn_meta::{Status, UserInfo};
 #[derive(Clone)]
 pub(crate) enum Caller {
     /// Somebody over the network, with the user that a client certificate named, if there was one.
-    Remote(Option<Arc<UserInfo>>),
+    Remote { peer: IpAddr, certificate: Option<Arc<UserInfo>> },
     /// Somebody in this process.
     Local { user: Arc<UserInfo>, fence: Option<u64> },
 }
+
+/// What is known of a request before anything is done for it.
+struct Heading {
+    caller: Caller,
+    info: RequestInfo,
+    query: Query,
+    /// Names it in its answer and in the audit log.
+    id: HeaderValue,
+}
+
+/// An answer has it if its request was in a queue for so long.
+#[derive(Clone, Copy)]
+struct Waited(Duration);
 
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 /// Warnings are whole as long as they have no more bytes than this together.
@@ -44,15 +61,32 @@ pub(crate) const OWN_ROUTES: &str = "/tricorn/";
 
 /// Answers one request.
 pub(crate) async fn handle(server: Arc<Server>, request: Request<Body>, caller: Caller) -> Response<Body> {
+    let origin = cors::origin(&server.config.cors_allowed_origins, request.headers());
+    let id =
+        request.headers().get(&AUDIT_ID).cloned().or_else(|| crate::stamp::uid().try_into().ok()).unwrap_or(HeaderValue::from_static(""));
+    // A browser asks whether it may ask, and without credentials.
+    let mut response = match origin.is_some() && request.method() == Method::OPTIONS {
+        true => respond::empty(StatusCode::NO_CONTENT),
+        false => counted(server, request, caller, id.clone()).await,
+    };
+    let headers = response.headers_mut();
+    headers.insert(AUDIT_ID, id);
+    // Whatever does not say how long it lasts is nobody else's, and may be different the next time.
+    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
+    origin.into_iter().for_each(|origin| cors::allow(origin, headers));
+    response
+}
+
+/// From what the request is about on; a panic ends here.
+async fn counted(server: Arc<Server>, request: Request<Body>, caller: Caller, id: HeaderValue) -> Response<Body> {
     let began = Instant::now();
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
     let long_running = info.is_long_running();
-    let audit_id = request.headers().get(&AUDIT_ID).cloned();
     let asked = Asked::new(&info, &query, request.headers());
     let in_flight = (!long_running).then(|| server.metrics.in_flight(info.is_mutating()));
-    let work = AssertUnwindSafe(Box::pin(guarded(server.clone(), request, caller, info.clone(), query)));
-    let mut response = match work.catch_unwind().await {
+    let work = AssertUnwindSafe(Box::pin(guarded(server.clone(), request, Heading { caller, info: info.clone(), query, id })));
+    let response = match work.catch_unwind().await {
         Ok(response) => response,
         Err(_) => {
             tracing::error!(verb = %info.verb, path = %info.path, "the handler panicked");
@@ -65,16 +99,10 @@ pub(crate) async fn handle(server: Arc<Server>, request: Request<Body>, caller: 
     let is_known = info.is_resource && (code < 400 || is_served(&server, &info));
     let asked = if is_known { asked.of(info) } else { asked };
     if long_running && code < 300 {
-        response = place::holding(response, server.metrics.begun(asked, code));
-    } else {
-        server.metrics.done(asked, code, began.elapsed(), response.body().size_hint().exact());
+        return place::holding(response, server.metrics.begun(asked, code));
     }
-    let id = audit_id.or_else(|| HeaderValue::from_str(&crate::stamp::uid()).ok());
-    if let Some(id) = id {
-        response.headers_mut().insert(AUDIT_ID, id);
-    }
-    // Whatever does not say how long it lasts is nobody else's, and may be different the next time.
-    response.headers_mut().entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
+    let waited = response.extensions().get().map_or(Duration::ZERO, |Waited(waited)| *waited);
+    server.metrics.done(asked, code, began.elapsed(), waited, response.body().size_hint().exact());
     response
 }
 
@@ -85,18 +113,17 @@ fn is_served(server: &Server, info: &RequestInfo) -> bool {
 }
 
 /// From the time that the request may take on; every refusal becomes a Status here.
-async fn guarded(server: Arc<Server>, request: Request<Body>, caller: Caller, info: RequestInfo, query: Query) -> Response<Body> {
-    let timeout = match deadline::of(&info, &query, server.config.request_timeout) {
-        Ok(timeout) => timeout,
-        Err(refusal) => return respond::refusal(None, &refusal.brief()),
+async fn guarded(server: Arc<Server>, request: Request<Body>, heading: Heading) -> Response<Body> {
+    let info = &heading.info;
+    let is_of_service = info.is_mutating() && info.group.is_empty() && info.resource == "services" && info.subresource != "proxy";
+    let timeout = match deadline::of(info, &heading.query, server.config.request_timeout) {
+        Ok(timeout) if is_of_service => timeout,
+        timeout => return identified(server, request, heading, timeout.map_err(Status::brief)).await,
     };
-    if !(info.is_mutating() && info.group.is_empty() && info.resource == "services" && info.subresource != "proxy") {
-        return identified(server, request, caller, info, query, timeout).await;
-    }
     // A Service takes several writes, and what it has allocated would be nobody's for minutes if it stopped between them. So it goes on when its client
     // no longer waits, for as long as any request may.
     let longest = server.config.request_timeout;
-    let going_on = tokio::spawn(identified(server, request, caller, info, query, Some(longest)));
+    let going_on = tokio::spawn(identified(server, request, heading, Ok(Some(longest))));
     match tokio::time::timeout(timeout.unwrap_or(longest), going_on).await {
         Ok(Ok(response)) => response,
         Ok(Err(failure)) if failure.is_panic() => std::panic::resume_unwind(failure.into_panic()),
@@ -109,38 +136,81 @@ fn late() -> Status {
     Status::timeout("request did not complete within the allotted timeout", 0)
 }
 
-/// From its user on.
+/// From its user on, and what is written down of it.
 async fn identified(
     server: Arc<Server>,
     request: Request<Body>,
-    caller: Caller,
-    info: RequestInfo,
-    query: Query,
-    timeout: Option<Duration>,
+    heading: Heading,
+    timeout: Result<Option<Duration>, Status>,
 ) -> Response<Body> {
-    let (user, fence) = match &caller {
-        Caller::Local { user, fence } => (Ok(user.clone()), *fence),
-        Caller::Remote(certificate) => (authn::authenticate(&server, certificate.as_ref(), request.headers()).await, None),
+    let (Heading { caller, info, query, id }, received) = (heading, SystemTime::now());
+    let (user, peer, fence) = match caller {
+        Caller::Local { user, fence } => (Ok(user), None, fence),
+        Caller::Remote { peer, certificate } => (authn::authenticate(&server, certificate, request.headers()).await, Some(peer), None),
     };
-    let user = match user {
-        Ok(user) => user,
-        Err(refusal) => return respond::refusal(None, &refusal),
+    let (user, timeout) = match timeout {
+        Ok(timeout) => (user, timeout),
+        Err(refusal) => (Err(refusal), None),
     };
-    let mut context = Context::new(user, info, query, request.headers().clone(), fence);
-    match impersonate::impersonated(&server, &context) {
-        Ok(Some(user)) => context.user = user,
-        Ok(None) => {}
-        Err(refusal) => return respond::refusal(Some(&context), &refusal.brief()),
-    }
-    let mut response = match admitted(server, &context, request, timeout).await {
-        Ok(response) => response,
+    let record = server.config.audit.as_ref().and_then(|audit| {
+        let (id, uri) = (String::from_utf8_lossy(id.as_bytes()), request.uri().path_and_query().map_or("", |uri| uri.as_str()));
+        let arrival = Arrival { id: &id, uri, headers: request.headers(), peer, info: &info, received };
+        audit.record(user.as_deref().unwrap_or(&UserInfo::default()), &arrival).map(Box::new)
+    });
+    let mut context = match user {
+        Ok(user) => Context::new(user, info, query, request.headers().clone(), fence),
         Err(refusal) => {
-            if refusal.code() >= 500 {
-                tracing::warn!(verb = %context.info.verb, path = %context.info.path, user = %context.user.name, error = %refusal, "request failed");
+            if let Some(record) = record {
+                Box::pin(record.unauthenticated(&refusal)).await;
             }
-            respond::refusal(Some(&context), &refusal)
+            return respond::refusal(None, &refusal);
         }
     };
+    context.audit = record;
+    let response = match introduced(&server, &mut context).await {
+        Ok(()) => queued(server, &context, request, timeout).await,
+        Err(refusal) => respond::refusal(Some(&context), &refusal.brief()),
+    };
+    let (Some(record), code) = (context.audit.take(), response.status().as_u16()) else { return response };
+    if context.info.is_long_running() {
+        Box::pin(record.started(code)).await;
+        return place::holding(response, record);
+    }
+    Box::pin(record.completed(code)).await;
+    response
+}
+
+/// Writes down that the request has come, and lets it be somebody else's if it may.
+async fn introduced(server: &Server, context: &mut Context) -> Result<(), Status> {
+    if let Some(record) = &context.audit {
+        Box::pin(record.received()).await?;
+    }
+    if let Some(user) = impersonate::impersonated(server, context)? {
+        context.note(|record| record.impersonates(&user));
+        context.user = user;
+    }
+    Ok(())
+}
+
+/// From its wait for a place on.
+async fn queued(server: Arc<Server>, context: &Context, request: Request<Body>, timeout: Option<Duration>) -> Response<Body> {
+    let class = server.limits.classify(context);
+    let place = server.limits.enter(&server, context, class.as_ref(), timeout.unwrap_or(server.config.request_timeout)).await;
+    let waited = place.as_ref().map_or(Duration::ZERO, Place::waited);
+    let answer = match place {
+        Ok(place) => admitted(server, context, request, place, timeout.map(|timeout| timeout.saturating_sub(waited))).await,
+        Err(refusal) => Err(refusal),
+    };
+    let mut response = answer.unwrap_or_else(|refusal| {
+        if refusal.code() >= 500 {
+            tracing::warn!(verb = %context.info.verb, path = %context.info.path, user = %context.user.name, error = %refusal, "request failed");
+        }
+        respond::refusal(Some(context), &refusal)
+    });
+    if !waited.is_zero() {
+        response.extensions_mut().insert(Waited(waited));
+    }
+    class.iter().for_each(|class| class.mark(response.headers_mut()));
     let warnings = context.take_warnings();
     let are_short = warnings.iter().map(String::len).sum::<usize>() <= WHOLE_WARNINGS_BYTES;
     for text in warnings {
@@ -151,8 +221,7 @@ async fn identified(
     response
 }
 
-async fn admitted(server: Arc<Server>, context: &Context, request: Request<Body>, timeout: Option<Duration>) -> Answer {
-    let place = server.limits.enter(context)?;
+async fn admitted(server: Arc<Server>, context: &Context, request: Request<Body>, place: Place, timeout: Option<Duration>) -> Answer {
     let work: BoxFuture<'_, Answer> = if context.info.path.starts_with(OWN_ROUTES) {
         own(&server, context, request).boxed()
     } else {
@@ -163,7 +232,7 @@ async fn admitted(server: Arc<Server>, context: &Context, request: Request<Body>
         None => work.await,
         Some(timeout) => tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(late())),
     }?;
-    Ok(match place {
+    Ok(match place.for_answer(context.info.is_long_running()) {
         Some(place) => place::keep(answer, place, timeout),
         None => answer,
     })
@@ -181,17 +250,24 @@ fn authorize(server: &Server, context: &Context) -> Result<(), Status> {
     if !info.is_resource && health::is_health_path(&info.path) && !info.is_mutating() {
         return Ok(());
     }
-    decide(server, &attributes(context))
+    let attributes = attributes(context);
+    let decision = server.authorizer.read().authorize(&attributes);
+    context.note(|record| {
+        record.annotate("authorization.k8s.io/decision", if decision.allowed() { "allow" } else { "forbid" });
+        record.annotate("authorization.k8s.io/reason", decision.reason());
+    });
+    obey(&attributes, decision)
 }
 
 /// May the user also make what the request is about? To be asked where an update or an apply finds nothing there, and creates it, and where a request that
 /// only reads opens a way to do something.
 pub(crate) fn authorize_creation(server: &Server, context: &Context) -> Result<(), Status> {
-    decide(server, &Attributes { verb: "create", ..attributes(context) })
+    let attributes = Attributes { verb: "create", ..attributes(context) };
+    obey(&attributes, server.authorizer.read().authorize(&attributes))
 }
 
-fn decide(server: &Server, attributes: &Attributes<'_>) -> Result<(), Status> {
-    match server.authorizer.read().authorize(attributes) {
+fn obey(attributes: &Attributes<'_>, decision: Decision) -> Result<(), Status> {
+    match decision {
         Decision::Allow(_) => Ok(()),
         Decision::Deny(reason) | Decision::NoOpinion(reason) => Err(attributes.forbidden(&reason)),
     }
@@ -206,7 +282,7 @@ fn attributes(context: &Context) -> Attributes<'_> {
         namespace: &info.namespace,
         api_version: &info.version,
         subresource: &info.subresource,
-        name: if info.name.is_empty() { &info.selected_name } else { &info.name },
+        name: info.object_name(),
         path: &info.path,
         field_selector: context.query.get("fieldSelector").unwrap_or_default(),
         ..Attributes::resource(&context.user, &info.verb, &info.group, &info.resource)

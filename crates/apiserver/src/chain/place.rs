@@ -11,20 +11,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::task::AbortOnDropHandle;
 
 /// No more than this leaves a long answer at once: what has left it stays in memory until the client takes it.
 const PIECE_BYTES: usize = 128 << 10;
 
 /// The answer with its request's place, as long as it needs one. `patience` is how long the client may take to read it; `None`: as long as it likes.
-pub(super) fn keep(answer: Response, place: OwnedSemaphorePermit, patience: Option<Duration>) -> Response {
+pub(super) fn keep(answer: Response, place: impl Send + 'static, patience: Option<Duration>) -> Response {
     match (patience, answer.body().size_hint().exact()) {
         // Anybody may ask for the version, and never read it.
         (Some(_), Some(length)) if length <= PIECE_BYTES as u64 => answer,
-        (Some(patience), Some(_)) => answer.map(|body| Body::new(Untaken::new(body, place, patience))),
+        (Some(patience), _) => answer.map(|body| Body::new(Untaken::new(body, place, patience))),
         // A watch or stream keeps its place for as long as its body lives.
-        _ => holding(answer, place),
+        (None, _) => holding(answer, place),
     }
 }
 
@@ -43,7 +42,7 @@ struct Rest {
     body: Body,
     /// What has come out of the body, and was too much for one piece.
     begun: Bytes,
-    _place: OwnedSemaphorePermit,
+    _place: Box<dyn Send>,
 }
 
 /// A long answer, which is let go when its client does not take it in time. Nobody asks a body for more while a client takes nothing, so that a clock of
@@ -54,8 +53,8 @@ struct Untaken {
 }
 
 impl Untaken {
-    fn new(body: Body, place: OwnedSemaphorePermit, patience: Duration) -> Self {
-        let rest = Arc::new(Mutex::new(Some(Rest { body, begun: Bytes::new(), _place: place })));
+    fn new(body: Body, place: impl Send + 'static, patience: Duration) -> Self {
+        let rest = Arc::new(Mutex::new(Some(Rest { body, begun: Bytes::new(), _place: Box::new(place) })));
         let watched = Arc::downgrade(&rest);
         let clock = tokio::spawn(async move {
             tokio::time::sleep(patience).await;
@@ -125,6 +124,15 @@ mod tests {
         let mut long = kept(&places, LONG, Duration::ZERO);
         drop(within(places.acquire()).await.unwrap());
         assert!(within(long.frame()).await.unwrap().is_err(), "half an answer looks like a whole one");
+    }
+
+    /// A compressed list once kept its place for as long as its client liked.
+    #[tokio::test]
+    async fn nor_by_not_reading_what_is_of_unknown_length() {
+        let places = Arc::new(Semaphore::new(1));
+        let endless = Body::from_stream(futures::stream::repeat_with(|| Ok::<_, Error>("more")));
+        let _unread = keep(Response::new(endless), places.clone().try_acquire_owned().unwrap(), Some(Duration::ZERO));
+        drop(within(places.acquire()).await.unwrap());
     }
 
     #[tokio::test]

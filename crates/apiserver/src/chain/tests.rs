@@ -133,6 +133,19 @@ async fn a_request_that_is_dropped_is_no_longer_counted() {
     world.stop().await;
 }
 
+#[tokio::test]
+async fn pages_of_allowed_origins_alone_see_answers() {
+    let world = World::with(|config| config.cors_allowed_origins = vec![r"//shop\.example(:|$)".parse().unwrap()]).await;
+    for (origin, is_allowed) in [("https://shop.example:8443", true), ("https://shop.example.evil", false)] {
+        for (method, code) in [(Method::OPTIONS, if is_allowed { 204 } else { 403 }), (Method::GET, 403)] {
+            let answer = world.eve(Request::builder().method(method).uri("/api/v1/pods").header("origin", origin), "").await;
+            let allowed = answer.headers().get("access-control-allow-origin").map(|value| value.to_str().unwrap());
+            assert_eq!((answer.status().as_u16(), allowed), (code, is_allowed.then_some(origin)));
+        }
+    }
+    world.stop().await;
+}
+
 #[test]
 fn warnings_are_quoted() {
     assert_eq!(warning("unknown field \"spec.a\"\n", MAX_WARNING_BYTES).unwrap(), r#"299 - "unknown field \"spec.a\"""#);
@@ -150,8 +163,8 @@ async fn a_panic_costs_one_answer() {
 }
 
 #[tokio::test]
-async fn who_finds_all_places_taken_is_told_when_to_come_back() {
-    let world = World::start().await;
+async fn without_priority_and_fairness_who_finds_all_places_taken_is_told_when_to_come_back() {
+    let world = World::with(|config| config.priority_and_fairness = false).await;
     world.allow_eve(&json!([{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["*"]}]));
     let post = || Request::post("/api/v1/namespaces?dryRun=All");
     let endless = || Body::from_stream(futures::stream::pending::<std::io::Result<&'static str>>());

@@ -32,7 +32,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
         return Err(Status::method_not_supported(&info.group, &info.resource, &info.verb));
     }
     let bytes = body::read(request).await?;
-    let mut review = body::posted(&context.headers, &bytes, (&info.group, &info.version, &endpoint.kind))?;
+    let mut review = body::posted(context, &bytes, (&info.group, &info.version, &endpoint.kind))?;
     if info.group == "authorization.k8s.io" {
         access::check(&endpoint.kind, &info.namespace, &review["spec"])?;
     }

@@ -123,3 +123,20 @@ async fn an_upgraded_connection_keeps_its_place() {
     drop(upgraded);
     assert_eq!(places.available_permits(), 1);
 }
+
+#[tokio::test]
+async fn a_client_that_is_told_to_go_away_gets_its_answer_first() {
+    for chance in [0.0, 1.0] {
+        let world = crate::testing::World::with(|config| config.goaway_chance = chance).await;
+        let ((client, server), stop) = (duplex(1 << 16), CancellationToken::new());
+        tokio::spawn(converse(world.server.clone(), server, SocketAddr::from(([127, 0, 0, 1], 1)), None, stop.clone()));
+        let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client)).await.unwrap();
+        tokio::spawn(connection);
+        let mut answers = 0;
+        while answers < 20 && sender.send_request(Request::get("http://a/livez").body(Body::empty()).unwrap()).await.is_ok() {
+            answers += 1;
+        }
+        assert!(answers > 0 && (answers == 20) == (chance == 0.0) && !stop.is_cancelled(), "{answers} answers at {chance}");
+        world.stop().await;
+    }
+}

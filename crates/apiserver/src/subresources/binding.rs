@@ -19,7 +19,7 @@ use tricorn_registry::{Object, Step};
 /// Binds the pod that the path names, or else the binding. `endpoint` is that of pods.
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
     let parameters = WriteParameters::parse(context)?;
-    let mut binding = body::posted(&context.headers, bytes, ("", "v1", "Binding"))?;
+    let mut binding = body::posted(context, bytes, ("", "v1", "Binding"))?;
     let mut target = Target { subresource: "binding", ..Target::new(endpoint, context) };
     check_namespace(target, &binding)?;
     if target.name.is_empty() {

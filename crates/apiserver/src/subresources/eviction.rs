@@ -22,7 +22,7 @@ const UNCONFIRMED_PODS: usize = 2000;
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
     let mut parameters = WriteParameters::parse(context)?;
-    let eviction = body::posted(&context.headers, bytes, ("policy", "v1", "Eviction"))?;
+    let eviction = body::posted(context, bytes, ("policy", "v1", "Eviction"))?;
     let options = eviction.get("deleteOptions").cloned().unwrap_or(Value::Null);
     let mut deletion = DeleteParameters::parse(&context.query, &options)?;
     parameters.dry_run |= deletion.dry_run;

@@ -46,7 +46,7 @@ enum Sent {
 async fn write(server: &Server, context: &Context, target: Target<'_>, paths: &ScalePaths, bytes: &[u8]) -> Answer {
     let parameters = WriteParameters::parse(context)?;
     let sent = if context.info.verb == "update" {
-        Sent::Whole(body::document(&context.headers, bytes)?)
+        Sent::Whole(body::document(context, bytes)?)
     } else {
         let (patch, mut complaints) = Patch::parse(context, target.endpoint, &parameters, bytes)?;
         if matches!(patch, Patch::Apply(_)) {

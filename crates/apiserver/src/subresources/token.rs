@@ -21,7 +21,7 @@ const MAX_SECONDS: i64 = 1 << 32;
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
     let parameters = WriteParameters::parse(context)?;
-    let mut review = body::posted(&context.headers, bytes, ("authentication.k8s.io", "v1", "TokenRequest"))?;
+    let mut review = body::posted(context, bytes, ("authentication.k8s.io", "v1", "TokenRequest"))?;
     let target = Target::new(endpoint, context);
     check_namespace(target, &review)?;
     let name = stamp::text(&review, "name");
@@ -54,6 +54,8 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
         kubernetes: bound,
     };
     let token = server.config.service_account_key.sign(&claims).map_err(|error| Status::internal(format_args!("sign a token: {error}")))?;
+    // Requests that are made with the token name it so, too.
+    context.note(|record| record.annotate("authentication.kubernetes.io/issued-credential-id", &format!("JTI={}", claims.jti)));
     review["apiVersion"] = json!("authentication.k8s.io/v1");
     review["kind"] = json!("TokenRequest");
     review["metadata"]["name"] = json!(target.name);

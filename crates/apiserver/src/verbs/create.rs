@@ -12,7 +12,7 @@ use http::StatusCode;
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
     let parameters = WriteParameters::parse(context)?;
-    let Document { mut value, twice } = body::document(&context.headers, bytes)?;
+    let Document { mut value, twice } = body::document(context, bytes)?;
     let target = Target::new(endpoint, context);
     settle(target, &mut value)?;
     prune(context, endpoint, &parameters, &mut value, &twice)?;

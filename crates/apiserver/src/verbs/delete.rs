@@ -26,7 +26,7 @@ const FOREGROUND: &str = "foregroundDeletion";
 const LONGEST_GRACE: i64 = 1000 * 365 * 24 * 60 * 60;
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
-    let options = body::delete_options(&context.headers, bytes)?;
+    let options = body::delete_options(context, bytes)?;
     let parameters = DeleteParameters::parse(&context.query, &options)?;
     warn_of_orphans(context, endpoint, &parameters);
     let target = Target::new(endpoint, context);
@@ -60,10 +60,8 @@ pub(crate) async fn delete_object(
         check_preconditions(target, &old, parameters)?;
         let mut request = server.admission_request(context, target, Operation::Delete, parameters.dry_run);
         request.old_object = Some(old.shared());
-        let objects = server.admission_objects();
-        server.admission.mutate(&mut request, &objects).await?;
-        server.admission.validate(&mut request, &objects).await?;
-        request.warnings.drain(..).for_each(|text| context.warn(text));
+        server.admission.mutate(&mut request, &server.admission_objects()).await?;
+        server.validate_admission(context, &mut request).await?;
         let step = match plan(endpoint, old.value(), parameters) {
             Step::Delete => server.end(target, &old).await?,
             step => step,

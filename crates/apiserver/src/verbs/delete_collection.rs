@@ -20,7 +20,7 @@ use tricorn_registry::{ListQuery, Paged};
 const PARALLEL: usize = 16;
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<Endpoint>, bytes: &[u8]) -> Answer {
-    let options = body::delete_options(&context.headers, bytes)?;
+    let options = body::delete_options(context, bytes)?;
     let parameters = DeleteParameters::parse(&context.query, &options)?;
     warn_of_orphans(context, endpoint, &parameters);
     let list = ListParameters::parse(&context.query, false)?;

@@ -16,7 +16,7 @@ use tricorn_registry::Object;
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
     let parameters = WriteParameters::parse(context)?;
-    let Document { mut value, twice } = body::document(&context.headers, bytes)?;
+    let Document { mut value, twice } = body::document(context, bytes)?;
     let target = Target::new(endpoint, context);
     check_named(target, &value)?;
     settle(target, &mut value)?;

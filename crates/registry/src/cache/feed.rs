@@ -2,8 +2,9 @@
 
 use super::Cache;
 use super::change::{Change, ChangeKind};
+use crate::encryption::Encryption;
 use crate::error::store_error;
-use crate::keys::prefix_end;
+use crate::keys::{StoredResource, prefix_end};
 use crate::object::Object;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -17,10 +18,15 @@ use tricorn_store::{Store, WatchMessage, WatchOptions};
 /// Pause before the cache is filled again after its watch broke.
 const REFILL_PAUSE: Duration = Duration::from_millis(200);
 
+/// Pause on top of that where something could not be decrypted.
+const TROUBLE_PAUSE: Duration = Duration::from_secs(1);
+
 /// Feeds the cache until the task is dropped.
-pub(crate) async fn run(store: Store, cache: Arc<Cache>) {
+pub(crate) async fn run(store: Store, encryption: Encryption, cache: Arc<Cache>) {
     loop {
-        match follow(&store, &cache).await {
+        match follow(&store, Reader { encryption: &encryption, resource: &cache.resource }, &cache).await {
+            // It has been said why, and trying again is much work.
+            Err(_) if cache.check().is_err() => tokio::time::sleep(TROUBLE_PAUSE).await,
             Err(error) if cache.is_ready() => {
                 tracing::warn!(prefix = %cache.resource.prefix, %error, "the cache lost its watch of the store and is filled again");
             }
@@ -32,19 +38,24 @@ pub(crate) async fn run(store: Store, cache: Arc<Cache>) {
     }
 }
 
-async fn follow(store: &Store, cache: &Cache) -> Result<(), Status> {
+async fn follow(store: &Store, reader: Reader<'_>, cache: &Cache) -> Result<(), Status> {
     let prefix = Bytes::copy_from_slice(cache.resource.prefix.as_bytes());
     let range_end = Bytes::from(prefix_end(&prefix));
     // As of now, not as of what this member has: one that has just been started again may not know yet who has lost a right, or that there is a quota,
     // and who decides by the cache asks for no revision.
     let request = RangeRequest { key: prefix.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
-    let answer = store.range(request).await.map_err(|error| store_error("read", &cache.resource.prefix, &error))?;
-    let revision = answer.header.map_or(0, |header| header.revision);
-    let objects = answer.kvs.into_iter().filter_map(|kv| read(kv).map(Arc::new)).collect();
+    let (mut reconfigured, mut was_encrypted) = (reader.encryption.changes(), reader.encryption.concerns(reader.resource));
+    let read_all = async || {
+        let answer = store.range(request.clone()).await.map_err(|error| store_error("read", &cache.resource.prefix, &error))?;
+        let objects = reader.all(answer.kvs).await.inspect_err(|refusal| cache.set_trouble(Some(refusal)))?;
+        Ok::<_, Status>((answer.header.map_or(0, |header| header.revision), objects))
+    };
+    let (revision, objects) = read_all().await?;
     // The watch exists before the first reader is let in, so that nobody waits for a revision that it would not report.
     let options = WatchOptions { key: prefix, range_end, start_revision: revision + 1, ..WatchOptions::default() };
     let mut watcher = store.watch(options);
     let handle = watcher.handle();
+    cache.set_trouble(None);
     cache.change(|state| state.fill(revision, objects));
     loop {
         let message = tokio::select! {
@@ -53,9 +64,18 @@ async fn follow(store: &Store, cache: &Cache) -> Result<(), Status> {
                 handle.request_progress();
                 continue;
             }
+            // A key that is taken away too early is missed now, while somebody still has it, and not at a restart weeks later.
+            Ok(()) = reconfigured.changed() => {
+                if std::mem::replace(&mut was_encrypted, reader.encryption.concerns(reader.resource)) || was_encrypted {
+                    read_all().await?;
+                }
+                continue;
+            }
         };
         match message {
-            Some(WatchMessage::Events { revision, events }) => take(cache, revision, &events),
+            Some(WatchMessage::Events { revision, events }) => {
+                take(reader, cache, revision, &events).await.inspect_err(|refusal| cache.set_trouble(Some(refusal)))?;
+            }
             Some(WatchMessage::Progress { revision }) => cache.change(|state| state.advance(revision)),
             Some(WatchMessage::Canceled { reason, .. }) => return Err(Status::internal(reason)),
             None => return Err(Status::internal("the watch ended")),
@@ -63,61 +83,69 @@ async fn follow(store: &Store, cache: &Cache) -> Result<(), Status> {
     }
 }
 
-fn take(cache: &Cache, revision: i64, events: &[Event]) {
+async fn take(reader: Reader<'_>, cache: &Cache, revision: i64, events: &[Event]) -> Result<(), Status> {
     // Parsing is done before the lock is taken.
-    let parsed: Vec<_> = events
-        .iter()
-        .filter_map(|event| {
-            let kv = event.kv.clone()?;
-            match event.r#type() {
-                EventType::Put => Some((None, Some(Arc::new(read(kv)?)))),
-                EventType::Delete => Some((Some(key_text(&kv.key)?), None)),
-            }
-        })
-        .collect();
+    let mut parsed = Vec::with_capacity(events.len());
+    for event in events {
+        let Some(kv) = &event.kv else { continue };
+        parsed.push(match event.r#type() {
+            EventType::Put => (None, reader.one(kv).await?),
+            EventType::Delete => (str::from_utf8(&kv.key).ok(), None),
+        });
+    }
     parsed.iter().filter_map(|(_, written)| written.as_deref()).for_each(|object| cache.bells.look_ahead(object));
     cache.change(|state| {
         for (deleted, written) in parsed {
             if let Some(object) = written {
                 state.put(object);
             } else if let Some(key) = deleted {
-                state.delete(&key, revision);
+                state.delete(key, revision);
             }
         }
         state.advance(revision);
     });
+    Ok(())
 }
 
-/// An object out of the store; one that cannot be read is reported and left out.
-pub(crate) fn read(kv: KeyValue) -> Option<Object> {
-    let key = key_text(&kv.key)?;
-    match Object::decode(key.as_str().into(), &kv.value, kv.mod_revision) {
-        Ok(object) => Some(object),
-        Err(error) => {
-            tracing::error!(key, %error, "what the store holds is not a JSON object; it is not served");
-            None
-        }
+/// Makes objects of what the store holds of one resource.
+///
+/// What cannot be decrypted is an error: it is an object, and who got a list without it would take it for deleted. What is no JSON is no object: it is
+/// reported and left out.
+#[derive(Clone, Copy)]
+pub(crate) struct Reader<'a> {
+    pub encryption: &'a Encryption,
+    pub resource: &'a StoredResource,
+}
+
+impl Reader<'_> {
+    pub(crate) async fn one(self, kv: &KeyValue) -> Result<Option<Arc<Object>>, Status> {
+        let Ok(key) = str::from_utf8(&kv.key) else { return Ok(None) };
+        let text = self.encryption.open(self.resource, &kv.key, &kv.value).await?;
+        let object = Object::decode(key.into(), &text, kv.mod_revision);
+        let object =
+            object.inspect_err(|error| tracing::error!(key, %error, "what the store holds is not a JSON object; it is not served"));
+        Ok(object.ok().map(Arc::new))
     }
-}
 
-fn key_text(key: &Bytes) -> Option<String> {
-    String::from_utf8(key.to_vec()).ok()
-}
+    pub(crate) async fn all(self, kvs: Vec<KeyValue>) -> Result<Vec<Arc<Object>>, Status> {
+        let mut objects = Vec::with_capacity(kvs.len());
+        for kv in kvs {
+            objects.extend(self.one(&kv).await?);
+        }
+        Ok(objects)
+    }
 
-/// An event of the store's history, with what was there before, as a change.
-pub(crate) fn event_change(event: &Event) -> Option<Change> {
-    let kv = event.kv.clone()?;
-    let revision = kv.mod_revision;
-    let previous = event.prev_kv.clone().and_then(read).map(Arc::new);
-    match event.r#type() {
-        EventType::Put => {
-            let kind = if kv.version == 1 { ChangeKind::Added } else { ChangeKind::Modified };
-            Some(Change::new(revision, kind, Arc::new(read(kv)?), previous))
-        }
-        EventType::Delete => {
-            let previous = previous?;
-            let last = previous.at(revision).ok()?;
-            Some(Change::new(revision, ChangeKind::Deleted, Arc::new(last), Some(previous)))
-        }
+    /// An event of the store's history, with what was there before, as a change.
+    pub(crate) async fn change(self, event: &Event) -> Result<Option<Change>, Status> {
+        let Some(kv) = &event.kv else { return Ok(None) };
+        let previous = match &event.prev_kv {
+            Some(previous) => self.one(previous).await?,
+            None => None,
+        };
+        let (kind, object) = match event.r#type() {
+            EventType::Put => (if kv.version == 1 { ChangeKind::Added } else { ChangeKind::Modified }, self.one(kv).await?),
+            EventType::Delete => (ChangeKind::Deleted, previous.as_ref().and_then(|last| last.at(kv.mod_revision).ok()).map(Arc::new)),
+        };
+        Ok(object.map(|object| Change::new(kv.mod_revision, kind, object, previous)))
     }
 }

@@ -11,7 +11,7 @@ pub(crate) use audience::{Audience, GAP, Told};
 pub use batch::{Batch, WatchEvent};
 pub(crate) use bells::{Alarm, Bell};
 pub use change::{Change, ChangeKind};
-pub(crate) use feed::{event_change, read, run};
+pub(crate) use feed::{Reader, run};
 pub(crate) use state::{Position, State};
 
 use crate::keys::StoredResource;
@@ -37,6 +37,8 @@ pub struct Cache {
     pub(crate) state: RwLock<State>,
     /// The revision that the cache has reached; 0 until it is filled.
     reached: watch::Sender<i64>,
+    /// Why the cache cannot follow the store, while something cannot be decrypted. All who read it are told so.
+    trouble: RwLock<Option<Status>>,
     /// Rung when a reader needs to know how far the store has come.
     progress_wanted: Notify,
     /// Those who watch without a selector, by the prefix of what they see.
@@ -51,6 +53,7 @@ impl Cache {
             resource,
             state: RwLock::default(),
             reached: watch::Sender::new(0),
+            trouble: RwLock::default(),
             progress_wanted: Notify::new(),
             audiences: Mutex::default(),
             bells: bells::Bells::default(),
@@ -84,16 +87,14 @@ impl Cache {
 
     /// Waits until the cache is filled.
     pub async fn ready(&self) -> Result<(), Status> {
-        self.wait(1, START_DEADLINE).await.map_err(|_| {
-            let prefix = &self.resource.prefix;
-            Status::service_unavailable(format!("storage is (re)initializing: {prefix} has not been read yet"))
-        })
+        let late = |_| Status::service_unavailable(format!("storage is (re)initializing: {} has not been read yet", self.resource.prefix));
+        self.wait(1, START_DEADLINE, late).await
     }
 
     /// Waits until the cache has seen everything up to `revision`.
     pub async fn wait_for(&self, revision: i64) -> Result<(), Status> {
         self.ready().await?;
-        self.wait(revision, FRESHNESS_DEADLINE).await.map_err(|reached| crate::error::too_new(revision, reached))
+        self.wait(revision, FRESHNESS_DEADLINE, |reached| crate::error::too_new(revision, reached)).await
     }
 
     /// Tells that the cache has moved on, whether or not its objects changed.
@@ -123,7 +124,9 @@ impl Cache {
         self.progress_wanted.notify_one();
     }
 
-    async fn wait(&self, revision: i64, limit: Duration) -> Result<(), i64> {
+    /// `late` makes the refusal of the revision that has been reached instead.
+    async fn wait(&self, revision: i64, limit: Duration, late: impl FnOnce(i64) -> Status) -> Result<(), Status> {
+        self.check()?;
         if self.revision() >= revision {
             return Ok(());
         }
@@ -131,13 +134,36 @@ impl Cache {
         let waited = tokio::time::timeout(limit, async {
             loop {
                 self.progress_wanted.notify_one();
-                let next = tokio::time::timeout(PROGRESS_INTERVAL, reached.wait_for(|reached| *reached >= revision)).await;
-                if next.is_ok() {
-                    return;
+                let has_come = tokio::time::timeout(PROGRESS_INTERVAL, reached.wait_for(|reached| *reached >= revision)).await.is_ok();
+                if has_come {
+                    return Ok(());
                 }
+                self.check()?;
             }
         });
-        waited.await.map_err(|_| self.revision())
+        waited.await.unwrap_or_else(|_| Err(late(self.revision())))
+    }
+
+    /// Refuses while something cannot be decrypted.
+    pub(crate) fn check(&self) -> Result<(), Status> {
+        self.trouble.read().clone().map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn set_trouble(&self, trouble: Option<&Status>) {
+        let before = std::mem::replace(&mut *self.trouble.write(), trouble.cloned());
+        if before.is_none() && trouble.is_some() && self.is_ready() {
+            // Watches end, as whenever the ring is emptied: they would hear nothing more, and take that for nothing happening.
+            self.change(|state| state.fill(state.revision(), state.objects().collect()));
+        }
+        match trouble.filter(|_| before.as_ref() != trouble) {
+            Some(error) => {
+                tracing::error!(prefix = %self.resource.prefix, %error, "this resource is not served until all of it can be read")
+            }
+            None if before.is_some() && trouble.is_none() => {
+                tracing::info!(prefix = %self.resource.prefix, "this resource is served again")
+            }
+            None => {}
+        }
     }
 
     /// Changes the state and tells everybody how far the cache is now.

@@ -78,7 +78,7 @@ impl Args {
         if shown.len() < steps.len() {
             eprintln!("there are older versions: --limit shows more");
         } else if past.more {
-            eprintln!("there are older versions, for which an answer has no room");
+            eprintln!("there are older versions, for which an answer has no room or the server no key");
         } else if let Some(since) = &past.since {
             eprintln!("nothing is kept from before {since}");
         }

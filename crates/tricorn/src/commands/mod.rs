@@ -18,6 +18,7 @@ pub mod restore;
 pub mod server;
 pub mod snapshot;
 pub mod status;
+pub mod storage;
 pub mod table;
 pub mod token;
 pub mod up;

@@ -1,5 +1,7 @@
 //! `tricorn server`.
 
+mod api;
+
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -84,6 +86,8 @@ pub struct Args {
     /// Mebibytes of the store's rows kept in memory, at most
     #[arg(long, env = "TRICORN_STORE_CACHE_MIB", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=65536))]
     store_cache_mib: u64,
+    #[command(flatten)]
+    api: api::Flags,
 }
 
 impl Args {
@@ -125,6 +129,7 @@ impl Args {
             auto_compaction: auto_compaction(&self.auto_compaction_mode, &self.auto_compaction_retention)?,
             force_new_cluster: self.force_new_cluster,
             cache_bytes: usize::try_from(self.store_cache_mib << 20)?,
+            api: self.api.settings().await?,
         };
         server::run(config, stop).await
     }

@@ -10,7 +10,7 @@ use tricorn_meta::Timestamp;
 use tricorn_meta::json::{list, text};
 use tricorn_proto::etcdserverpb::RangeRequest;
 use tricorn_proto::mvccpb::KeyValue;
-use tricorn_registry::{Store, StoredResource, prefix_end};
+use tricorn_registry::{Encryption, Store, StoredResource, prefix_end};
 use tricorn_schema::catalog;
 use tricorn_store::{Error, WatchMessage, WatchOptions, mvcc};
 
@@ -25,26 +25,32 @@ const MOST_BYTES: usize = 16 << 20;
 const CLOCK: (&str, &str) = ("kube-system", "kube-controller-manager");
 
 /// The past of an object, as far back as it is kept.
-pub async fn read(store: &Store, wish: &HistoryWish) -> Result<ObjectHistory, Refusal> {
+pub async fn read(store: &Store, encryption: &Encryption, wish: &HistoryWish) -> Result<ObjectHistory, Refusal> {
     // What was written through another server is seen on this one.
     store.read_index().await?;
     let resource = match builtin(&wish.kind) {
         Some(resource) => resource,
-        None => custom(store, &wish.kind).await?,
+        None => custom(store, encryption, &wish.kind).await?,
     };
     let past = past(store, &resource.key(&wish.namespace, &wish.name), wish.limit.clamp(1, MOST_VERSIONS)).await?;
     let since = match past.since {
         0 => None,
-        revision => Some(Moment { revision, time: clock(store, revision).await?.map(Timestamp::rfc3339) }),
+        revision => Some(Moment { revision, time: clock(store, encryption, revision).await?.map(Timestamp::rfc3339) }),
     };
     if past.versions.is_empty() {
         return Err(Refusal(StatusCode::NOT_FOUND, unknown(&resource, wish, since.as_ref())));
     }
     let mut versions = Vec::with_capacity(past.versions.len());
     for kv in past.versions.iter().rev() {
-        versions.push(version(kv, clock(store, kv.mod_revision).await?)?);
+        let text = if kv.version == 0 { Ok(Bytes::new()) } else { encryption.open(&resource, &kv.key, &kv.value).await };
+        match text {
+            Ok(value) => versions.push(version(&KeyValue { value, ..kv.clone() }, clock(store, encryption, kv.mod_revision).await?)?),
+            Err(refusal) if versions.is_empty() => return Err(Refusal(StatusCode::INTERNAL_SERVER_ERROR, refusal.message().to_owned())),
+            // What is older is under a key that has been given up.
+            Err(_) => break,
+        }
     }
-    Ok(ObjectHistory { since, more: past.more, versions })
+    Ok(ObjectHistory { since, more: past.more || versions.len() < past.versions.len(), versions })
 }
 
 /// Why there is nothing to tell.
@@ -73,15 +79,21 @@ fn builtin(asked: &str) -> Option<StoredResource> {
     Some(StoredResource::builtin(&found.group, &found.plural, found.namespaced))
 }
 
-async fn custom(store: &Store, asked: &str) -> Result<StoredResource, Refusal> {
-    let definitions = StoredResource::builtin("apiextensions.k8s.io", "customresourcedefinitions", false).prefix;
-    let range_end = prefix_end(definitions.as_bytes()).into();
-    let request = RangeRequest { key: definitions.to_string().into(), range_end, ..RangeRequest::default() };
-    let found = store.range(request).await?.kvs.iter().find_map(|kv| {
-        let definition: Value = serde_json::from_slice(&kv.value).ok()?;
-        defined(&definition, asked)
-    });
-    found.ok_or_else(|| Refusal(StatusCode::NOT_FOUND, format!("there is no kind {asked}: `kubectl api-resources` lists what there is")))
+async fn custom(store: &Store, encryption: &Encryption, asked: &str) -> Result<StoredResource, Refusal> {
+    let definitions = StoredResource::builtin("apiextensions.k8s.io", "customresourcedefinitions", false);
+    let range_end = prefix_end(definitions.prefix.as_bytes()).into();
+    let request = RangeRequest { key: definitions.prefix.to_string().into(), range_end, ..RangeRequest::default() };
+    for kv in store.range(request).await?.kvs {
+        if let Some(resource) = opened(encryption, &definitions, &kv).await.and_then(|definition| defined(&definition, asked)) {
+            return Ok(resource);
+        }
+    }
+    Err(Refusal(StatusCode::NOT_FOUND, format!("there is no kind {asked}: `kubectl api-resources` lists what there is")))
+}
+
+/// The object that is stored, if it can be read.
+async fn opened(encryption: &Encryption, resource: &StoredResource, kv: &KeyValue) -> Option<Value> {
+    serde_json::from_slice(&encryption.open(resource, &kv.key, &kv.value).await.ok()?).ok()
 }
 
 /// The resource of a CustomResourceDefinition, if it is the one that is meant.
@@ -166,15 +178,15 @@ async fn as_of(store: &Store, key: &str, revision: i64) -> Result<Option<KeyValu
 }
 
 /// The last time at which the leader renewed its Lease before a revision, if that is still known.
-async fn clock(store: &Store, revision: i64) -> Result<Option<Timestamp>, Error> {
-    let key = StoredResource::builtin("coordination.k8s.io", "leases", true).key(CLOCK.0, CLOCK.1);
-    let lease = match as_of(store, &key, revision).await {
+async fn clock(store: &Store, encryption: &Encryption, revision: i64) -> Result<Option<Timestamp>, Error> {
+    let leases = StoredResource::builtin("coordination.k8s.io", "leases", true);
+    let lease = match as_of(store, &leases.key(CLOCK.0, CLOCK.1), revision).await {
         // An object that nobody has changed for long is older than all that is kept of others.
         Err(Error::Refused(mvcc::Error::Compacted)) => None,
         found => found?,
     };
-    let lease: Option<Value> = lease.and_then(|kv| serde_json::from_slice(&kv.value).ok());
-    Ok(lease.and_then(|lease| Timestamp::parse(text(&lease, "spec.renewTime"))))
+    let Some(lease) = lease else { return Ok(None) };
+    Ok(opened(encryption, &leases, &lease).await.and_then(|lease| Timestamp::parse(text(&lease, "spec.renewTime"))))
 }
 
 fn version(kv: &KeyValue, clock: Option<Timestamp>) -> anyhow::Result<ObjectVersion> {
@@ -260,7 +272,8 @@ mod tests {
         // Revision, whether it was made then, and value of each version; whether there are older ones; since when the past is kept.
         let told = async |name: &str, limit: usize| {
             let wish = HistoryWish { kind: "cm".into(), namespace: "shop".into(), name: name.into(), limit };
-            let past = read(&store, &wish).await.map_err(|Refusal(code, text)| format!("{}: {text}", code.as_u16()))?;
+            let past =
+                read(&store, &Encryption::default(), &wish).await.map_err(|Refusal(code, text)| format!("{}: {text}", code.as_u16()))?;
             let version = |one: ObjectVersion| (one.revision, one.created, one.object.map(|object| object["a"].clone()));
             let versions: Vec<_> = past.versions.into_iter().map(version).collect();
             Ok::<_, String>((versions, past.more, past.since.map(|since| since.to_string())))

@@ -1,5 +1,6 @@
 //! One server of the group: store, etcd's door, the API, and what runs where the store leads.
 
+mod encryption;
 mod history;
 mod lead;
 mod nodes;
@@ -8,6 +9,7 @@ mod state;
 mod tokens;
 mod trust;
 
+pub use encryption::EncryptionFile;
 pub use state::ServerFile;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,7 +20,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use tricorn_apiserver::{ApiServer, ApiServerConfig, Listening};
+use tokio_util::task::AbortOnDropHandle;
+use tricorn_apiserver::{AllowedOrigin, ApiServer, ApiServerConfig, Audit, Listening};
 use tricorn_etcd_api::{EtcdApi, EtcdApiConfig};
 use tricorn_meta::ServiceAddresses;
 use tricorn_pki::{ClientAuth, Role, client_config, server_config};
@@ -41,7 +44,6 @@ const STILL_WAITING: Duration = Duration::from_secs(10);
 const VOTE: Duration = Duration::from_secs(30);
 
 /// Everything a server is told.
-#[derive(Clone, Debug)]
 pub struct Config {
     /// Its name.
     pub name: String,
@@ -79,6 +81,33 @@ pub struct Config {
     pub force_new_cluster: bool,
     /// Bytes of the store's rows kept in memory.
     pub cache_bytes: usize,
+    /// How it serves the Kubernetes API.
+    pub api: ApiSettings,
+}
+
+/// What a server is told of the Kubernetes API. [`ApiServerConfig`] says what each means.
+pub struct ApiSettings {
+    pub encryption: EncryptionFile,
+    pub audit: Option<Arc<Audit>>,
+    pub priority_and_fairness: bool,
+    pub max_reading_requests: usize,
+    pub max_mutating_requests: usize,
+    pub cors_allowed_origins: Vec<AllowedOrigin>,
+    pub goaway_chance: f64,
+}
+
+impl ApiSettings {
+    fn over(&self, defaults: ApiServerConfig) -> ApiServerConfig {
+        ApiServerConfig {
+            audit: self.audit.clone(),
+            priority_and_fairness: self.priority_and_fairness,
+            max_reading_requests: self.max_reading_requests,
+            max_mutating_requests: self.max_mutating_requests,
+            cors_allowed_origins: self.cors_allowed_origins.clone(),
+            goaway_chance: self.goaway_chance,
+            ..defaults
+        }
+    }
 }
 
 impl Config {
@@ -108,6 +137,7 @@ struct Entry {
 /// Runs a server until `stop`, then ends it in good order.
 pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     let _held = lock::take(&config.data_dir)?;
+    let _following = AbortOnDropHandle::new(tokio::spawn(config.api.encryption.clone().follow()));
     let listener = claim_ports(&config).await?;
     let Some(entry) = enter(&config, &stop).await? else { return Ok(()) };
     let (service_network, service_prefix_bits) = ipv4_network(&entry.settings.service_cidr, "--service-cidr")?;
@@ -136,23 +166,24 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
         tracing::info!(server = config.name, cluster = format!("{:x}", store.cluster_id()), "this server is part of the cluster");
     }
     let kubelet_tls = client_config(trust.ca.certificate_pem(), Some(certificates.kubelet_client.clone()), &["http/1.1"])?;
+    let registry = Registry::new(store.clone(), config.api.encryption.encryption.clone());
     let desk = Desk {
         name: config.name.clone(),
         answers_at,
         store: store.clone(),
+        encryption: registry.encryption().clone(),
         trust: trust.clone(),
         certificates: certificates.clone(),
         tokens: tokens.clone(),
         settings: entry.settings.clone(),
         api_port: config.api_port,
     };
-    let mut api_config = ApiServerConfig::new(config.advertise_address, config.api_port, trust.service_account.clone());
+    let mut api_config = config.api.over(ApiServerConfig::new(config.advertise_address, config.api_port, trust.service_account.clone()));
     api_config.service_network = service_network;
     api_config.service_prefix_bits = service_prefix_bits;
     api_config.token_authenticator = Some(Arc::new(tokens));
     api_config.kubelet_tls = Some(Arc::new(kubelet_tls));
     api_config.extra_routes = routes::routes(desk);
-    let registry = Registry::new(store.clone());
     let api = ApiServer::start(api_config, registry.clone());
     let clients = ClientAuth::Optional(trust.ca.certificate_pem().to_owned());
     let tls = server_config(certificates.server.clone(), &clients, &["h2", "http/1.1"])?;
@@ -183,6 +214,9 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
         task.await.context("end the leader's work")?;
     }
     close(api, listening, registry, etcd, doors).await;
+    if let Some(audit) = &config.api.audit {
+        audit.flush().await;
+    }
     close_store(&store, &config.data_dir, &stop).await
 }
 

@@ -19,7 +19,7 @@ use tricorn_meta::UserInfo;
 use tricorn_meta::names::dns1123_subdomain;
 use tricorn_pki::{Profile, Role, public_key_hash};
 use tricorn_proto::etcdserverpb::AlarmMember;
-use tricorn_registry::Store;
+use tricorn_registry::{Encryption, Store};
 
 use super::history;
 use super::nodes::{self, Claim};
@@ -43,6 +43,8 @@ pub struct Desk {
     pub answers_at: Vec<String>,
     /// The store of this server.
     pub store: Store,
+    /// How objects are encrypted in it.
+    pub encryption: Encryption,
     /// The cluster's secrets.
     pub trust: Arc<Trust>,
     /// This server's own certificates.
@@ -368,7 +370,7 @@ async fn snapshot(State(desk): Shared, Extension(user): Extension<UserInfo>) -> 
 async fn object_history(State(desk): Shared, Extension(user): Extension<UserInfo>, Json(wish): Json<HistoryWish>) -> Answer<ObjectHistory> {
     // Secrets have a past, too.
     need(&user, &[MASTERS], "see the past of objects")?;
-    history::read(&desk.store, &wish).await.map(Json)
+    history::read(&desk.store, &desk.encryption, &wish).await.map(Json)
 }
 
 /// Where a server is, as far as the store's members tell.
@@ -460,6 +462,7 @@ mod tests {
             name: "a".into(),
             answers_at: names.all(),
             store: store.clone(),
+            encryption: Encryption::default(),
             trust: trust.clone(),
             certificates: Arc::new(Certificates::issue(trust.clone(), dir, "https://10.0.0.11:6443".into(), names).unwrap()),
             tokens: Tokens::new(store.clone(), trust.ca.hash()),

@@ -9,9 +9,8 @@ use crate::conformance::case::Case;
 const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
 const LEVELS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/prioritylevelconfigurations";
 /// Each schema, with its level, precedence and what tells its flows apart.
-const BEGUN: [(&str, &str, &str, &str); 13] = [
+const BEGUN: [(&str, &str, &str, &str); 11] = [
     ("catch-all", "catch-all", "10000", "ByUser"),
-    ("endpoint-controller", "workload-high", "150", "ByUser"),
     ("exempt", "exempt", "1", "<none>"),
     ("global-default", "global-default", "9900", "ByUser"),
     ("kube-controller-manager", "workload-high", "800", "ByNamespace"),
@@ -22,7 +21,6 @@ const BEGUN: [(&str, &str, &str, &str); 13] = [
     ("system-leader-election", "leader-election", "100", "ByUser"),
     ("system-node-high", "node-high", "400", "ByUser"),
     ("system-nodes", "system", "500", "ByUser"),
-    ("workload-leader-election", "leader-election", "200", "ByUser"),
 ];
 
 pub async fn life(api: &Api, case: &Case) {

@@ -18,7 +18,7 @@ use policy::{LABEL_PREFIX, Level, Policy};
 /// Pods that are looked at when their namespace gets another policy; upstream's number.
 const EXISTING_PODS: usize = 3000;
 
-/// See the module. The labels `enforce` and `warn` are honoured, with their versions; there is no log for `audit`.
+/// See the module. The labels `enforce`, `warn` and `audit` are honoured, with their versions.
 pub struct PodSecurity;
 
 /// Where the pod template is in the resources that make pods.
@@ -75,13 +75,20 @@ impl Plugin for PodSecurity {
         if is_pod(request) && request.operation == Operation::Update && images(request.stored()).eq(images(request.new_object())) {
             return Ok(());
         }
-        if is_pod(request)
-            && let Some(told) = violations(request.new_object(), "", enforce)
-        {
-            return Err(request.forbidden(format!("violates PodSecurity \"{enforce}\": {told}")));
+        let (audit, template) = (Policy::audited(&namespace), template_of(request).unwrap_or_default());
+        if let Some(told) = violations(request.new_object(), template, audit) {
+            request
+                .annotations
+                .push(("pod-security.kubernetes.io/audit-violations", format!("would violate PodSecurity \"{audit}\": {told}")));
+        }
+        if is_pod(request) {
+            request.annotations.push(("pod-security.kubernetes.io/enforce-policy", enforce.to_string()));
+            if let Some(told) = violations(request.new_object(), "", enforce) {
+                return Err(request.forbidden(format!("violates PodSecurity \"{enforce}\": {told}")));
+            }
         }
         let has_passed = is_pod(request) && warn == enforce;
-        if !has_passed && let Some(told) = violations(request.new_object(), template_of(request).unwrap_or_default(), warn) {
+        if !has_passed && let Some(told) = violations(request.new_object(), template, warn) {
             request.warnings.push(format!("would violate PodSecurity \"{warn}\": {told}"));
         }
         Ok(())

@@ -44,8 +44,16 @@ fn label<'a>(namespace: &'a Value, name: &str) -> Option<&'a str> {
 impl Policy {
     /// What pods are refused by.
     pub(super) fn enforced(namespace: &Value) -> Self {
-        let level = label(namespace, "enforce").map_or(Level::Privileged, Level::parse);
-        Self { level, minor: label(namespace, "enforce-version").and_then(minor) }
+        Self::of(namespace, "enforce", "enforce-version")
+    }
+
+    /// What the audit log is told of.
+    pub(super) fn audited(namespace: &Value) -> Self {
+        Self::of(namespace, "audit", "audit-version")
+    }
+
+    fn of(namespace: &Value, level: &str, version: &str) -> Self {
+        Self { level: label(namespace, level).map_or(Level::Privileged, Level::parse), minor: label(namespace, version).and_then(minor) }
     }
 
     /// What their makers are warned by: unless that is said, the same, so that one who makes a Deployment learns why it will have no pods.

@@ -109,7 +109,7 @@ mod tests {
         near.api_port = listener.local_addr().unwrap().port();
         let mut config = ApiServerConfig::new(IpAddr::from([127, 0, 0, 1]), near.api_port, trust.service_account.clone());
         config.extra_routes = routes(far);
-        let registry = Registry::new(store.clone());
+        let registry = Registry::new(store.clone(), Default::default());
         let api = ApiServer::start(config, registry.clone());
         let clients = ClientAuth::Optional(trust.ca.certificate_pem().to_owned());
         let tls = server_config(there.server.clone(), &clients, &["h2", "http/1.1"]).unwrap();

@@ -1,0 +1,229 @@
+//! What is written down of which request: kube-apiserver's audit `Policy`. No I/O.
+
+use crate::info::RequestInfo;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use tricorn_meta::UserInfo;
+
+/// How much is written down; each has all of those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Level {
+    None,
+    Metadata,
+    Request,
+    RequestResponse,
+}
+
+/// When it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Stage {
+    RequestReceived,
+    ResponseStarted,
+    ResponseComplete,
+    Panic,
+}
+
+/// Which requests are audited, and how closely. A field that is not known is refused: a rule with a misspelt one would be about every request.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Policy {
+    api_version: String,
+    kind: String,
+    #[serde(default, rename = "metadata")]
+    _metadata: IgnoredAny,
+    #[serde(default)]
+    rules: Vec<Rule>,
+    #[serde(default)]
+    omit_stages: Vec<Stage>,
+    #[serde(default)]
+    omit_managed_fields: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Rule {
+    level: Option<Level>,
+    users: Vec<String>,
+    user_groups: Vec<String>,
+    verbs: Vec<String>,
+    resources: Vec<Resources>,
+    namespaces: Vec<String>,
+    #[serde(rename = "nonResourceURLs")]
+    paths: Vec<String>,
+    omit_stages: Vec<Stage>,
+    omit_managed_fields: Option<bool>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Resources {
+    group: String,
+    resources: Vec<String>,
+    resource_names: Vec<String>,
+}
+
+/// What a policy wants of one request.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Wanted {
+    pub level: Level,
+    pub omit_stages: Vec<Stage>,
+    pub omit_managed_fields: bool,
+}
+
+impl Policy {
+    /// Reads a file's text. An error names the field.
+    pub(super) fn read(text: &str) -> Result<Self, String> {
+        let policy: Self = serde_yaml_ng::from_str(text).map_err(|error| error.to_string())?;
+        if policy.api_version != "audit.k8s.io/v1" || policy.kind != "Policy" {
+            return Err("want apiVersion audit.k8s.io/v1 and kind Policy".to_owned());
+        }
+        if policy.rules.is_empty() {
+            return Err("loaded illegal policy with 0 rules".to_owned());
+        }
+        match policy.rules.iter().enumerate().find_map(|(number, rule)| Some((number, rule.complaint()?))) {
+            Some((number, complaint)) => Err(format!("rules[{number}].{complaint}")),
+            None => Ok(policy),
+        }
+    }
+
+    /// What the first rule wants that the request matches; `None`: nothing. Who could not log in is no user and in no group.
+    pub(super) fn wants(&self, user: &UserInfo, info: &RequestInfo) -> Option<Wanted> {
+        let rule = self.rules.iter().find(|rule| rule.matches(user, info))?;
+        Some(Wanted {
+            level: rule.level.filter(|level| *level > Level::None)?,
+            omit_stages: [&self.omit_stages[..], &rule.omit_stages].concat(),
+            omit_managed_fields: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
+        })
+    }
+}
+
+/// An empty list says nothing.
+fn allows(list: &[String], is_meant: impl Fn(&str) -> bool) -> bool {
+    list.is_empty() || list.iter().any(|entry| is_meant(entry))
+}
+
+impl Rule {
+    fn is_of_resources(&self) -> bool {
+        !self.resources.is_empty() || !self.namespaces.is_empty()
+    }
+
+    fn complaint(&self) -> Option<&'static str> {
+        let is_path = |path: &String| path == "*" || (path.starts_with('/') && !path.strip_suffix('*').unwrap_or(path).contains('*'));
+        let is_group = |group: &str| matches!(group, "" | "*") || tricorn_meta::names::dns1123_subdomain(group).is_empty();
+        let faults = [
+            (self.level.is_none(), "level: Required value"),
+            (!self.paths.iter().all(is_path), "nonResourceURLs: want paths that begin with '/', with '*' at their end or nowhere"),
+            (
+                !self.paths.is_empty() && self.is_of_resources(),
+                "nonResourceURLs: rules cannot apply to both regular resources and non-resource URLs",
+            ),
+            (!self.resources.iter().all(|some| is_group(&some.group)), "resources: want a group without its version, such as apps"),
+            (
+                self.resources.iter().any(|some| some.resources.is_empty() && !some.resource_names.is_empty()),
+                "resources: using resourceNames requires at least one resource",
+            ),
+        ];
+        faults.into_iter().find_map(|(is_so, complaint)| is_so.then_some(complaint))
+    }
+
+    fn matches(&self, user: &UserInfo, info: &RequestInfo) -> bool {
+        let is_about = if info.is_resource {
+            let is_named = self.resources.is_empty() || self.resources.iter().any(|some| some.include(info));
+            self.paths.is_empty() && is_named && allows(&self.namespaces, |namespace| namespace == info.namespace)
+        } else {
+            let is_meant = |path: &str| path.strip_suffix('*').map_or(path == info.path, |start| info.path.starts_with(start));
+            !self.is_of_resources() && allows(&self.paths, is_meant)
+        };
+        is_about
+            && allows(&self.users, |name| name == user.name)
+            && allows(&self.user_groups, |group| user.in_group(group))
+            && allows(&self.verbs, |verb| verb == info.verb)
+    }
+}
+
+impl Resources {
+    fn include(&self, info: &RequestInfo) -> bool {
+        let is_meant = |entry: &str| match entry.split_once('/') {
+            None => entry == "*" || (entry == info.resource && info.subresource.is_empty()),
+            Some((resource, "*")) => resource == info.resource,
+            Some((resource, subresource)) => (resource == "*" || resource == info.resource) && subresource == info.subresource,
+        };
+        (self.group == "*" || self.group == info.group)
+            && allows(&self.resources, is_meant)
+            && allows(&self.resource_names, |name| name == info.object_name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::info::Query;
+
+    fn policy(rules: &str) -> Result<Policy, String> {
+        Policy::read(&format!(
+            "{{apiVersion: audit.k8s.io/v1, kind: Policy, metadata: {{name: a}}, omitStages: [Panic], rules: [{rules}]}}"
+        ))
+    }
+
+    fn wants(rules: &str, path: &str) -> Option<Wanted> {
+        let info = RequestInfo::parse(&http::Method::GET, path, &Query::default());
+        policy(rules).unwrap().wants(&UserInfo::new("eve", ["crew"]), &info)
+    }
+
+    #[test]
+    fn a_rule_is_about_what_all_its_lists_allow() {
+        let paths = [
+            "/api/v1/namespaces/n/pods/a",
+            "/api/v1/namespaces/n/pods/b/log",
+            "/api/v1/nodes",
+            "/apis/apps/v1/deployments",
+            "/healthz/etcd",
+        ];
+        for (rule, expected) in [
+            ("", "xxxxx"),
+            ("users: [bob, eve], userGroups: [crew], verbs: [list]", "..xx."),
+            ("users: [bob]", "....."),
+            ("userGroups: [guests]", "....."),
+            ("namespaces: [n]", "xx..."),
+            ("namespaces: ['']", "..xx."),
+            ("resources: [{group: ''}]", "xxx.."),
+            ("resources: [{group: '*'}]", "xxxx."),
+            ("resources: [{resources: [pods, deployments]}]", "x...."),
+            ("resources: [{resources: [pods/log]}]", ".x..."),
+            ("resources: [{resources: ['*/log']}]", ".x..."),
+            ("resources: [{resources: ['pods/*']}]", "xx..."),
+            ("resources: [{resources: ['*'], resourceNames: [b]}, {group: apps}]", ".x.x."),
+            ("nonResourceURLs: ['/healthz*']", "....x"),
+            ("nonResourceURLs: [/healthz]", "....."),
+            ("nonResourceURLs: ['*']", "....x"),
+        ] {
+            let found = paths.map(|path| if wants(&format!("{{level: Metadata, {rule}}}"), path).is_some() { 'x' } else { '.' });
+            assert_eq!(String::from_iter(found), expected, "{rule}");
+        }
+    }
+
+    #[test]
+    fn the_first_rule_that_matches_decides() {
+        let rules = "{level: None, nonResourceURLs: [/livez]}, {level: Request, omitStages: [RequestReceived], omitManagedFields: true}, {level: Metadata}";
+        let wanted = Wanted { level: Level::Request, omit_stages: vec![Stage::Panic, Stage::RequestReceived], omit_managed_fields: true };
+        assert_eq!((wants(rules, "/livez"), wants(rules, "/version")), (None, Some(wanted)));
+    }
+
+    #[test]
+    fn what_would_not_do_what_it_seems_to_is_refused() {
+        for (rules, words) in [
+            ("", "0 rules"),
+            ("{}", "rules[0].level: Required"),
+            ("{level: All}", "rules[0].level: unknown variant"),
+            ("{level: None, user: [a]}", "unknown field `user`"),
+            ("{level: None}, {level: None, nonResourceURLs: ['/a/*/b']}", "rules[1].nonResourceURLs"),
+            ("{level: None, nonResourceURLs: [/a], namespaces: [a]}", "both"),
+            ("{level: None, resources: [{group: apps/v1}]}", "without its version"),
+            ("{level: None, resources: [{resourceNames: [a]}]}", "at least one resource"),
+        ] {
+            let error = policy(rules).unwrap_err();
+            assert!(error.contains(words), "{rules}: {error}");
+        }
+    }
+}

@@ -1,0 +1,278 @@
+//! What is known of one audited request, and the events that tell it.
+
+use super::Audit;
+use super::policy::{Level, Stage, Wanted};
+use crate::info::RequestInfo;
+use crate::stamp;
+use bytes::Bytes;
+use http::HeaderMap;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::SystemTime;
+use tricorn_meta::{Status, Timestamp, UserInfo};
+
+/// A list that is larger is left out, and the event says so.
+const MOST_LIST_BYTES: usize = 4 << 20;
+/// The same of anything else. As JSON, a byte of a request's body may take six.
+const MOST_OBJECT_BYTES: usize = 7 * crate::body::MAX_BODY_BYTES;
+const MOST_URI_BYTES: usize = 4096;
+/// Of what anybody may put into a header, no more than this is written down.
+const MOST_HEADER_BYTES: usize = 1024;
+const MOST_ADDRESSES: usize = 16;
+
+/// What is known of a request when it comes.
+pub(crate) struct Arrival<'a> {
+    pub id: &'a str,
+    pub uri: &'a str,
+    pub headers: &'a HeaderMap,
+    /// None for a client in this process.
+    pub peer: Option<IpAddr>,
+    pub info: &'a RequestInfo,
+    pub received: SystemTime,
+}
+
+/// An `Event` of `audit.k8s.io/v1`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Event {
+    kind: &'static str,
+    api_version: &'static str,
+    level: Level,
+    #[serde(rename = "auditID")]
+    audit_id: String,
+    stage: Stage,
+    #[serde(rename = "requestURI")]
+    request_uri: String,
+    verb: String,
+    user: UserInfo,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    impersonated_user: Option<UserInfo>,
+    #[serde(rename = "sourceIPs", skip_serializing_if = "Vec::is_empty")]
+    source_ips: Vec<IpAddr>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    user_agent: String,
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    object_ref: Map<String, Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    response_status: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_object: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    response_object: Option<Box<RawValue>>,
+    request_received_timestamp: String,
+    stage_timestamp: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    annotations: BTreeMap<&'static str, String>,
+}
+
+impl Event {
+    /// Says something of the object, unless that is known.
+    fn refer(&mut self, field: &str, text: &str) {
+        if !text.is_empty() {
+            self.object_ref.entry(field).or_insert_with(|| cut(text).into());
+        }
+    }
+}
+
+/// One audited request. Its end is written down however it ends: when it is dropped, at the latest.
+pub(crate) struct Record {
+    audit: Arc<Audit>,
+    wanted: Wanted,
+    event: Mutex<Event>,
+}
+
+fn cut(text: &str) -> String {
+    cut_at(MOST_HEADER_BYTES, text)
+}
+
+fn cut_at(bytes: usize, text: &str) -> String {
+    match text.char_indices().find(|(at, _)| *at >= bytes) {
+        Some((at, _)) => format!("{}...TRUNCATED", &text[..at]),
+        None => text.to_owned(),
+    }
+}
+
+/// Those that the client names, for which there is only its word, and last the one that it came from.
+fn addresses(headers: &HeaderMap, peer: Option<IpAddr>) -> Vec<IpAddr> {
+    let named = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().split(',');
+    let read = |text: &str| text.trim().parse::<IpAddr>().ok();
+    let mut all: Vec<IpAddr> = named("x-forwarded-for").filter_map(read).take(MOST_ADDRESSES).collect();
+    all.extend(named("x-real-ip").find_map(read).filter(|real| !all.contains(real)));
+    all.extend(peer.map(|peer| peer.to_canonical()).filter(|peer| all.last() != Some(peer)));
+    all
+}
+
+fn without_managed_fields(object: &mut Value) {
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.shift_remove("managedFields");
+    }
+}
+
+impl Record {
+    pub(super) fn new(audit: Arc<Audit>, wanted: Wanted, user: &UserInfo, arrival: &Arrival<'_>) -> Self {
+        let Arrival { id, uri, headers, peer, info, received } = *arrival;
+        let agent = headers.get(http::header::USER_AGENT).map(|agent| String::from_utf8_lossy(agent.as_bytes()));
+        let mut event = Event {
+            kind: "Event",
+            api_version: "audit.k8s.io/v1",
+            level: wanted.level,
+            audit_id: cut(id),
+            stage: Stage::RequestReceived,
+            request_uri: cut_at(MOST_URI_BYTES, uri),
+            verb: cut(&info.verb),
+            user: user.clone(),
+            impersonated_user: None,
+            source_ips: addresses(headers, peer),
+            user_agent: cut(&agent.unwrap_or_default()),
+            object_ref: Map::new(),
+            response_status: None,
+            request_object: None,
+            response_object: None,
+            request_received_timestamp: Timestamp::from(received).rfc3339_micro(),
+            stage_timestamp: String::new(),
+            annotations: BTreeMap::new(),
+        };
+        let RequestInfo { resource, namespace, group, version, subresource, .. } = info;
+        let about = [resource, namespace, info.object_name(), group, version, subresource];
+        for (field, text) in ["resource", "namespace", "name", "apiGroup", "apiVersion", "subresource"].into_iter().zip(about) {
+            event.refer(field, text);
+        }
+        Self { audit, wanted, event: Mutex::new(event) }
+    }
+
+    /// The request is made as somebody else.
+    pub(crate) fn impersonates(&self, user: &UserInfo) {
+        self.event.lock().impersonated_user = Some(user.clone());
+    }
+
+    /// Something that was decided on the way. The first word on a key stays.
+    pub(crate) fn annotate(&self, key: &'static str, value: &str) {
+        self.event.lock().annotations.entry(key).or_insert_with(|| value.to_owned());
+    }
+
+    /// The client has sent this object.
+    pub(crate) fn object_sent(&self, object: &Value) {
+        let mut event = self.event.lock();
+        for field in ["namespace", "name", "uid", "resourceVersion"] {
+            event.refer(field, stamp::text(object, field));
+        }
+        drop(event);
+        self.sent(|| object.clone());
+    }
+
+    /// The client has sent this, which may be a patch or options.
+    pub(crate) fn sent(&self, body: impl FnOnce() -> Value) {
+        if self.wanted.level >= Level::Request {
+            let text = self.written(0, body);
+            self.event.lock().request_object = text;
+        }
+    }
+
+    /// The client is answered this, which is known to take at least so many bytes. The first answer stays.
+    pub(crate) fn answered(&self, bytes: impl FnOnce() -> usize, body: impl FnOnce() -> Value) {
+        if self.wanted.level >= Level::RequestResponse && self.event.lock().response_object.is_none() {
+            let text = self.written(bytes(), body);
+            self.event.lock().response_object = text;
+        }
+    }
+
+    /// The client is answered a Status.
+    pub(crate) fn status(&self, status: &Value) {
+        let mut short = status.clone();
+        short.as_object_mut().into_iter().for_each(|fields| fields.retain(|field, _| field != "kind" && field != "apiVersion"));
+        let mut event = self.event.lock();
+        // What was to be answered before is not.
+        (event.response_status, event.response_object) = (Some(short), None);
+        drop(event);
+        self.answered(|| 0, || status.clone());
+    }
+
+    fn written(&self, bytes: usize, body: impl FnOnce() -> Value) -> Option<Box<RawValue>> {
+        let text = (bytes <= MOST_LIST_BYTES).then(body).and_then(|mut body| {
+            if self.wanted.omit_managed_fields {
+                without_managed_fields(&mut body);
+                body.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(without_managed_fields);
+            }
+            to_raw_value(&body).ok().filter(|text| text.get().len() <= MOST_OBJECT_BYTES)
+        });
+        if text.is_none() {
+            self.annotate("audit.k8s.io/truncated", "true");
+        }
+        text
+    }
+
+    /// Moves on to a stage; answers its event unless the policy omits it.
+    fn reach(&self, stage: Stage, code: Option<u16>) -> Option<Bytes> {
+        let mut event = self.event.lock();
+        event.stage = stage;
+        if let Some(code) = code {
+            event.response_status.get_or_insert_with(|| json!({"metadata": {}}))["code"] = code.into();
+        }
+        if self.wanted.omit_stages.contains(&stage) {
+            return None;
+        }
+        event.stage_timestamp = match stage {
+            Stage::RequestReceived => event.request_received_timestamp.clone(),
+            _ => Timestamp::from(SystemTime::now()).rfc3339_micro(),
+        };
+        serde_json::to_vec(&*event).ok().map(Bytes::from)
+    }
+
+    async fn tell(&self, stage: Stage, code: Option<u16>) -> bool {
+        match self.reach(stage, code) {
+            Some(event) => self.audit.tell(self.wanted.level, event).await,
+            None => true,
+        }
+    }
+
+    /// Writes down that the request has come. An error: that failed where it must not, and nothing is to be done for the request.
+    pub(crate) async fn received(&self) -> Result<(), Status> {
+        if self.tell(Stage::RequestReceived, None).await {
+            return Ok(());
+        }
+        self.audit.rejected.inc();
+        Err(Status::internal("failed to store audit event"))
+    }
+
+    /// Writes down that a long answer begins.
+    pub(crate) async fn started(&self, code: u16) {
+        self.tell(Stage::ResponseStarted, Some(code)).await;
+    }
+
+    /// Writes down the end.
+    pub(crate) async fn completed(&self, code: u16) {
+        self.tell(Stage::ResponseComplete, Some(code)).await;
+    }
+
+    /// Writes down that the request was refused before anybody had logged in. Upstream tells this as a beginning without an end.
+    pub(crate) async fn unauthenticated(self, refusal: &Status) {
+        self.status(&refusal.to_json());
+        self.event.lock().response_object = None;
+        let event = self.reach(Stage::ResponseStarted, Some(refusal.code()));
+        self.event.lock().stage = Stage::ResponseComplete;
+        if let Some(event) = event {
+            self.audit.tell(self.wanted.level, event).await;
+        }
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        let (stage, status) = match self.event.get_mut().stage {
+            Stage::ResponseComplete | Stage::Panic => return,
+            Stage::ResponseStarted => (Stage::ResponseComplete, None),
+            Stage::RequestReceived if std::thread::panicking() => (Stage::Panic, Some(Status::internal("APIServer panic'd"))),
+            // What it asked for may have been done.
+            Stage::RequestReceived => (Stage::ResponseComplete, Some(Status::timeout("the client went away before its answer", 0))),
+        };
+        status.iter().for_each(|status| self.status(&status.to_json()));
+        if let Some(event) = self.reach(stage, None) {
+            self.audit.tell_unawaited(self.wanted.level, &event);
+        }
+    }
+}

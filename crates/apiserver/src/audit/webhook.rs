@@ -1,0 +1,72 @@
+//! Events posted to a URL, as an `EventList`.
+
+use super::backend::{AuditMode, Sink};
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// One attempt takes no longer.
+const DEADLINE: Duration = Duration::from_secs(30);
+/// So often events are posted before they are given up. Each pause is half as long again as the last.
+const ATTEMPTS: u32 = 5;
+
+/// A receiver of audit events.
+#[derive(Clone, Debug)]
+pub struct AuditWebhook {
+    /// A kubeconfig, whose server is the URL and whose user has the credentials.
+    pub config_file: PathBuf,
+    /// Whether requests wait for it.
+    pub mode: AuditMode,
+    /// The pause after a first attempt has failed.
+    pub initial_backoff: Duration,
+}
+
+pub(super) struct Webhook {
+    client: kube::Client,
+    initial_backoff: Duration,
+}
+
+impl Webhook {
+    pub(super) async fn open(config: &AuditWebhook) -> Result<Self, String> {
+        let kubeconfig = kube::config::Kubeconfig::read_from(&config.config_file).map_err(|error| error.to_string())?;
+        let settings = kube::Config::from_custom_kubeconfig(kubeconfig, &kube::config::KubeConfigOptions::default()).await;
+        let mut settings = settings.map_err(|error| error.to_string())?;
+        settings.default_retry = false;
+        Ok(Self { client: settings.try_into().map_err(|error: kube::Error| error.to_string())?, initial_backoff: config.initial_backoff })
+    }
+
+    /// An error says whether it is worth another attempt.
+    async fn post(&self, list: Bytes) -> Result<(), (String, bool)> {
+        // Without a path of its own, a request goes to the kubeconfig's very URL.
+        let request = http::Request::post("webhook").header(CONTENT_TYPE, crate::media::JSON).body(list.into());
+        let request = request.map_err(|error| (error.to_string(), false))?;
+        match tokio::time::timeout(DEADLINE, self.client.send(request)).await {
+            Ok(Ok(answer)) if answer.status().is_success() => Ok(()),
+            Ok(Ok(answer)) => {
+                Err((format!("it answered {}", answer.status()), answer.status().is_server_error() || answer.status() == 429))
+            }
+            Ok(Err(error)) => Err((error.to_string(), true)),
+            Err(_) => Err((format!("no answer within {DEADLINE:?}"), true)),
+        }
+    }
+}
+
+impl Sink for Webhook {
+    const NAME: &'static str = "webhook";
+    const GATHERING: Duration = Duration::from_secs(1);
+
+    async fn keep(&mut self, events: Vec<Bytes>) -> Result<(), String> {
+        let head = br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#;
+        let list = Bytes::from([&head[..], &events.join(&b','), b"]}"].concat());
+        let (mut pause, mut attempts) = (self.initial_backoff, 0);
+        loop {
+            attempts += 1;
+            match self.post(list.clone()).await {
+                Err((_, true)) if attempts < ATTEMPTS => tokio::time::sleep(pause).await,
+                done => return done.map_err(|(why, _)| why),
+            }
+            pause += pause / 2;
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! A plug-in of a key management service, whose keys are single bytes.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use tokio::net::UnixListener;
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::UnixListenerStream;
+use tonic::{Request, Response, Result, Status};
+use tricorn_proto::kms::key_management_service_server::{KeyManagementService, KeyManagementServiceServer};
+use tricorn_proto::kms::{DecryptRequest, DecryptResponse, EncryptRequest, EncryptResponse, StatusRequest, StatusResponse};
+
+const ANNOTATION: &str = "version.kms.example";
+
+/// It serves until it is dropped.
+pub struct Plugin {
+    key: Arc<AtomicU8>,
+    _task: JoinSet<Result<(), tonic::transport::Error>>,
+}
+
+impl Plugin {
+    pub fn start(socket: &Path) -> Self {
+        let (key, mut task) = (Arc::new(AtomicU8::new(1)), JoinSet::new());
+        let connections = UnixListenerStream::new(UnixListener::bind(socket).unwrap());
+        task.spawn(
+            tonic::transport::Server::builder().serve_with_incoming(KeyManagementServiceServer::new(Vault(key.clone())), connections),
+        );
+        Self { key, _task: task }
+    }
+
+    /// It encrypts with the next key from now on.
+    pub fn rotate(&self) {
+        self.key.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+struct Vault(Arc<AtomicU8>);
+
+#[tonic::async_trait]
+impl KeyManagementService for Vault {
+    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>> {
+        Ok(StatusResponse { version: "v2".into(), healthz: "ok".into(), key_id: format!("key-{}", self.0.load(Ordering::Relaxed)) }.into())
+    }
+
+    async fn encrypt(&self, request: Request<EncryptRequest>) -> Result<Response<EncryptResponse>> {
+        let key = self.0.load(Ordering::Relaxed);
+        let ciphertext = request.get_ref().plaintext.iter().map(|byte| byte ^ key).collect();
+        Ok(EncryptResponse { ciphertext, key_id: format!("key-{key}"), annotations: [(ANNOTATION.into(), vec![key].into())].into() }.into())
+    }
+
+    async fn decrypt(&self, request: Request<DecryptRequest>) -> Result<Response<DecryptResponse>> {
+        let DecryptRequest { ciphertext, key_id, annotations, .. } = request.into_inner();
+        let key = annotations.get(ANNOTATION).map(|key| key[0]).filter(|key| key_id == format!("key-{key}"));
+        let key = key.ok_or_else(|| Status::invalid_argument("this is not what Encrypt has answered"))?;
+        Ok(DecryptResponse { plaintext: ciphertext.iter().map(|byte| byte ^ key).collect() }.into())
+    }
+}
