@@ -4,9 +4,11 @@ use crate::config::ApiServerConfig;
 use crate::context::Context;
 use crate::flow::{Class, Flow, Seats};
 use crate::server::Server;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 use tricorn_authz::SUPERUSERS;
 use tricorn_meta::Status;
 
@@ -16,6 +18,8 @@ const RETRY_AFTER_SECONDS: u32 = 1;
 const OBJECTS_PER_SEAT: usize = 100;
 /// A request waits for seats for this part of its time.
 const WAITING_PART: u32 = 4;
+/// Clients are turned away so far apart, unless one would wait for that longer than it is told to stay away.
+const REFUSAL_GAP: Duration = Duration::from_millis(2);
 
 /// How many requests are worked on at once. Beyond it, clients wait or are turned away with 429.
 pub(crate) struct Limits {
@@ -24,8 +28,25 @@ pub(crate) struct Limits {
     mutating: Arc<Semaphore>,
     reading: Arc<Semaphore>,
     long_running: Arc<Semaphore>,
+    refusals: Refusals,
     /// The places of connections.
     pub connections: Arc<Semaphore>,
+}
+
+/// Who asks again as soon as it is turned away would keep the processors busy with its refusals. So they take turns: this is when the next one is.
+struct Refusals(Mutex<Instant>);
+
+impl Refusals {
+    async fn turn(&self, patience: Duration) {
+        let now = Instant::now();
+        let turn = {
+            let mut next = self.0.lock();
+            let turn = (*next).clamp(now, now + Duration::from_secs(RETRY_AFTER_SECONDS.into()));
+            *next = turn + REFUSAL_GAP;
+            turn
+        };
+        tokio::time::sleep_until(turn.min(now + patience)).await;
+    }
 }
 
 /// What a request holds while it is worked on.
@@ -54,6 +75,7 @@ impl Limits {
             mutating: Arc::new(Semaphore::new(config.max_mutating_requests)),
             reading: Arc::new(Semaphore::new(config.max_reading_requests)),
             long_running: Arc::new(Semaphore::new(config.max_long_running_requests)),
+            refusals: Refusals(Mutex::new(Instant::now())),
             connections: Arc::new(Semaphore::new(config.max_connections)),
         }
     }
@@ -71,17 +93,25 @@ impl Limits {
         class: Option<&Arc<Class>>,
         timeout: Duration,
     ) -> Result<Place, Status> {
-        let refusal = || Status::too_many_requests("Too many requests, please try again later.", RETRY_AFTER_SECONDS);
+        let patience = timeout / WAITING_PART;
+        if let Some(place) = self.place(server, context, class, patience).await {
+            return Ok(place);
+        }
+        self.refusals.turn(patience).await;
+        Err(Status::too_many_requests("Too many requests, please try again later.", RETRY_AFTER_SECONDS))
+    }
+
+    async fn place(&self, server: &Server, context: &Context, class: Option<&Arc<Class>>, patience: Duration) -> Option<Place> {
         let places = match &context.info {
             info if info.is_long_running() => Some(&self.long_running),
             _ if self.flow.is_some() => None,
             info => Some(if info.is_mutating() { &self.mutating } else { &self.reading }),
         };
         let places = places.filter(|_| !context.user.in_group(SUPERUSERS));
-        let permit = places.map(|places| places.clone().try_acquire_owned()).transpose().map_err(|_| refusal())?;
-        let Some((flow, class)) = self.flow.as_ref().zip(class) else { return Ok(Place { permit, seats: None }) };
-        let seats = flow.enter(class, context, width(server, context), timeout / WAITING_PART).await.ok_or_else(refusal)?;
-        Ok(Place { permit, seats: Some(seats) })
+        let permit = places.map(|places| places.clone().try_acquire_owned()).transpose().ok()?;
+        let Some((flow, class)) = self.flow.as_ref().zip(class) else { return Some(Place { permit, seats: None }) };
+        let seats = flow.enter(class, context, width(server, context), patience).await?;
+        Some(Place { permit, seats: Some(seats) })
     }
 }
 
@@ -93,4 +123,28 @@ fn width(server: &Server, Context { info, query, .. }: &Context) -> usize {
     let stored = server.endpoint(&info.group, &info.version, &info.resource).and_then(|endpoint| server.registry.count(&endpoint.stored));
     let limit = query.get("limit").and_then(|limit| limit.parse().ok()).filter(|limit| *limit > 0);
     stored.unwrap_or(0).min(limit.unwrap_or(usize::MAX)).div_ceil(OBJECTS_PER_SEAT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn refusals_take_turns_for_a_second_at_most() {
+        let refusals = Refusals(Mutex::new(Instant::now()));
+        // What has been waited is not held against those who come after a rest.
+        for _ in 0..2 {
+            let began = Instant::now();
+            let waited = |patience| {
+                let turn = refusals.turn(Duration::from_millis(patience));
+                async move {
+                    turn.await;
+                    began.elapsed().as_millis()
+                }
+            };
+            let waits = futures::future::join_all([15_000; 1000].into_iter().chain([30]).map(waited)).await;
+            assert_eq!([waits[0], waits[1], waits[100], waits[999], waits[1000]], [0, 2, 200, 1000, 30]);
+            tokio::time::advance(REFUSAL_GAP).await;
+        }
+    }
 }
