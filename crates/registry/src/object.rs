@@ -5,11 +5,11 @@ use crate::encodings::{Encoding, Encodings};
 use crate::head::Head;
 use crate::selected::Selected;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::Error;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
 /// One object at one revision; shared by all who list, watch or read it. It is kept as its text: most objects are only ever handed on, and a
@@ -21,13 +21,23 @@ pub struct Object {
     head: Head,
     body: Bytes,
     tree: OnceLock<Arc<Value>>,
+    glances: Mutex<Glances>,
     encodings: Encodings,
     selected: Selected,
 }
 
+/// Whether those who look at an object once get the same tree.
+#[derive(Debug, Default)]
+enum Glances {
+    #[default]
+    Apart,
+    Shared(Option<Arc<Value>>),
+}
+
 impl Object {
     fn new(key: Arc<str>, revision: i64, head: Head, body: Bytes) -> Self {
-        Self { key, revision, head, body, tree: OnceLock::new(), encodings: Encodings::default(), selected: Selected::default() }
+        let (tree, glances, encodings, selected) = Default::default();
+        Self { key, revision, head, body, tree, glances, encodings, selected }
     }
 
     /// An object whose tree is at hand.
@@ -67,7 +77,7 @@ impl Object {
         if let Some(body) = codec::with_version(&self.body, revision) {
             return Ok(Self::new(self.key.clone(), revision, self.head.clone(), body));
         }
-        let mut tree = self.glance().into_owned();
+        let mut tree = Arc::unwrap_or_clone(self.glance());
         codec::set_version(&mut tree, revision);
         Self::of_tree(self.key.clone(), revision, tree)
     }
@@ -93,7 +103,7 @@ impl Object {
     }
 
     fn tree(&self) -> &Arc<Value> {
-        self.tree.get_or_init(|| Arc::new(self.parse()))
+        self.tree.get_or_init(|| self.glance())
     }
 
     fn parse(&self) -> Value {
@@ -114,9 +124,20 @@ impl Object {
         self.tree().clone()
     }
 
-    /// The object for somebody who looks at it once: a tree that is not there yet is made for them alone.
-    pub fn glance(&self) -> Cow<'_, Value> {
-        self.tree.get().map_or_else(|| Cow::Owned(self.parse()), |tree| Cow::Borrowed(tree.as_ref()))
+    /// The object for somebody who looks at it once: a tree that is not there yet is made for them alone, unless the object is news.
+    pub fn glance(&self) -> Arc<Value> {
+        if let Some(tree) = self.tree.get() {
+            return tree.clone();
+        }
+        if let Glances::Shared(tree) = &mut *self.glances.lock() {
+            return tree.get_or_insert_with(|| Arc::new(self.parse())).clone();
+        }
+        Arc::new(self.parse())
+    }
+
+    /// Whether the tree of a glance is kept for the next one from now on.
+    pub(crate) fn share_glances(&self, are_shared: bool) {
+        *self.glances.lock() = if are_shared { Glances::Shared(None) } else { Glances::Apart };
     }
 
     /// The object as it goes over the wire, resourceVersion included.
@@ -192,7 +213,7 @@ mod tests {
         for stored in [own, foreign] {
             let object = object(stored);
             let served: Value = serde_json::from_slice(object.body()).unwrap();
-            assert_eq!((object.glance().as_ref(), object.value()), (&served, &served));
+            assert_eq!((&*object.glance(), object.value()), (&served, &served));
             assert_eq!((object.api_version(), object.namespace(), object.name(), object.uid()), ("v1", "n", "a", "u"));
             assert_eq!(served["metadata"]["resourceVersion"], "7");
             let last = object.at(12).unwrap();

@@ -312,7 +312,7 @@ mod tests {
         let text = serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"labels": {"node": node}}}).to_string();
         match node {
             Some(_) => state.put(Arc::new(Object::decode(key.into(), text.as_bytes(), revision).unwrap())),
-            None => state.delete(&key, revision),
+            None => drop(state.delete(&key, revision)),
         }
         state.advance(revision);
     }

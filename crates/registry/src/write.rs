@@ -175,7 +175,7 @@ impl Registry {
             Step::Keep => match self.read_key(key).await? {
                 Some(kv) if kv.mod_revision == current.revision() => match self.encryption().is_current(resource, &kv.value) {
                     true => return Ok(Ok(current.clone())),
-                    false => (Some(current.glance().into_owned()), Beside::default()),
+                    false => (Some(Arc::unwrap_or_clone(current.glance())), Beside::default()),
                 },
                 other => return lost(other).await,
             },

@@ -257,7 +257,7 @@ pub(crate) async fn follow(server: Arc<Server>) {
             let objects: Vec<_> = caches.iter().flat_map(|cache| cache.all()).collect();
             let revisions: Vec<_> = objects.iter().map(|object| object.revision()).collect();
             if std::mem::replace(&mut known, revisions) != known {
-                flow.configure(objects.iter().map(|object| object.glance().into_owned()).collect());
+                flow.configure(objects.iter().map(|object| Arc::unwrap_or_clone(object.glance())).collect());
             }
         }
         tokio::select! {

@@ -2,6 +2,7 @@
 
 use super::Cache;
 use super::change::{Change, ChangeKind};
+use super::news::News;
 use crate::encryption::Encryption;
 use crate::error::store_error;
 use crate::keys::{StoredResource, prefix_end};
@@ -57,9 +58,11 @@ async fn follow(store: &Store, reader: Reader<'_>, cache: &Cache) -> Result<(), 
     let handle = watcher.handle();
     cache.set_trouble(None);
     cache.change(|state| state.fill(revision, objects));
+    let mut news = News::new();
     loop {
         let message = tokio::select! {
             message = watcher.next() => message,
+            () = news.age() => continue,
             () = cache.progress_wanted() => {
                 handle.request_progress();
                 continue;
@@ -74,7 +77,7 @@ async fn follow(store: &Store, reader: Reader<'_>, cache: &Cache) -> Result<(), 
         };
         match message {
             Some(WatchMessage::Events { revision, events }) => {
-                take(reader, cache, revision, &events).await.inspect_err(|refusal| cache.set_trouble(Some(refusal)))?;
+                take(reader, cache, &mut news, revision, &events).await.inspect_err(|refusal| cache.set_trouble(Some(refusal)))?;
             }
             Some(WatchMessage::Progress { revision }) => cache.change(|state| state.advance(revision)),
             Some(WatchMessage::Canceled { reason, .. }) => return Err(Status::internal(reason)),
@@ -83,7 +86,7 @@ async fn follow(store: &Store, reader: Reader<'_>, cache: &Cache) -> Result<(), 
     }
 }
 
-async fn take(reader: Reader<'_>, cache: &Cache, revision: i64, events: &[Event]) -> Result<(), Status> {
+async fn take(reader: Reader<'_>, cache: &Cache, news: &mut News, revision: i64, events: &[Event]) -> Result<(), Status> {
     // Parsing is done before the lock is taken.
     let mut parsed = Vec::with_capacity(events.len());
     for event in events {
@@ -93,13 +96,16 @@ async fn take(reader: Reader<'_>, cache: &Cache, revision: i64, events: &[Event]
             EventType::Delete => (str::from_utf8(&kv.key).ok(), None),
         });
     }
-    parsed.iter().filter_map(|(_, written)| written.as_deref()).for_each(|object| cache.bells.look_ahead(object));
+    for object in parsed.iter().filter_map(|(_, written)| written.as_ref()) {
+        news.add(object);
+        cache.bells.look_ahead(object);
+    }
     cache.change(|state| {
         for (deleted, written) in parsed {
             if let Some(object) = written {
                 state.put(object);
-            } else if let Some(key) = deleted {
-                state.delete(key, revision);
+            } else if let Some(last) = deleted.and_then(|key| state.delete(key, revision)) {
+                news.add(&last);
             }
         }
         state.advance(revision);

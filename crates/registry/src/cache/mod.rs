@@ -5,6 +5,7 @@ mod batch;
 mod bells;
 mod change;
 mod feed;
+mod news;
 mod state;
 
 pub(crate) use audience::{Audience, GAP, Told};

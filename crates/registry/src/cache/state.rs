@@ -73,14 +73,14 @@ impl State {
         self.remember(Arc::new(Change::new(object.revision(), kind, object, previous)));
     }
 
-    /// An object was deleted by `revision`.
-    pub(crate) fn delete(&mut self, key: &str, revision: i64) {
-        if let Some(previous) = self.objects.remove(key) {
-            match previous.at(revision) {
-                Ok(last) => self.remember(Arc::new(Change::new(revision, ChangeKind::Deleted, Arc::new(last), Some(previous)))),
-                Err(error) => tracing::error!(key, %error, "a deleted object cannot be written down; its watchers are not told"),
-            }
-        }
+    /// An object was deleted by `revision`. Answers what watchers are told of it.
+    pub(crate) fn delete(&mut self, key: &str, revision: i64) -> Option<Arc<Object>> {
+        let previous = self.objects.remove(key)?;
+        let untold =
+            |error: &serde_json::Error| tracing::error!(key, %error, "a deleted object cannot be written down; its watchers are not told");
+        let last = Arc::new(previous.at(revision).inspect_err(untold).ok()?);
+        self.remember(Arc::new(Change::new(revision, ChangeKind::Deleted, last.clone(), Some(previous))));
+        Some(last)
     }
 
     /// Everything up to `revision` has been seen.
