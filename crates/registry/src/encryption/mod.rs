@@ -19,6 +19,7 @@ use tricorn_meta::Status;
 const MARK: &str = "k8s:enc:";
 const TOO_LONG: &str = "it is too long for the cipher";
 const WRONG_KEY: &str = "it is damaged, or the key of its name is another than it was";
+const IN_PROTOBUF: &str = "kube-apiserver has stored it in protobuf: have that write it again with --storage-media-type=application/json";
 
 /// Which resources are encrypted with which keys; by default none. Clones share everything.
 #[derive(Clone, Default)]
@@ -156,7 +157,11 @@ impl Encryption {
         };
         // AES-CBC takes one wrong key of some hundred for the right one.
         let is_object = |plain: &[u8]| plain.starts_with(b"{") && std::str::from_utf8(plain).is_ok();
-        let opened = opened.and_then(|plain| if is_object(&plain) { Ok(plain.into()) } else { Err(WRONG_KEY.to_owned()) });
+        let opened = opened.and_then(|plain| match plain {
+            plain if is_object(&plain) => Ok(plain.into()),
+            plain if plain.starts_with(b"k8s\0") => Err(IN_PROTOBUF.to_owned()),
+            _ => Err(WRONG_KEY.to_owned()),
+        });
         opened.map_err(|why| Status::internal(format_args!("decrypt {}: {why}", String::from_utf8_lossy(key))))
     }
 

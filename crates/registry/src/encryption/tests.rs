@@ -197,3 +197,11 @@ async fn a_key_that_is_taken_away_too_early_is_missed_at_once_also_by_watches_an
     }
     world.store.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn what_upstream_has_stored_in_protobuf_is_not_called_damaged() {
+    let (encryption, secrets) = (Encryption::default(), StoredResource::builtin("", "secrets", true));
+    encryption.configure(&of_secrets(&[key("aesgcm", "a")])).await.unwrap();
+    let stored = encryption.seal(&secrets, b"a", "k8s\0\n".into()).unwrap();
+    assert!(encryption.open(&secrets, b"a", &stored).await.unwrap_err().to_string().contains("--storage-media-type"));
+}
