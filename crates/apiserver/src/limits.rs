@@ -128,6 +128,26 @@ fn width(server: &Server, Context { info, query, .. }: &Context) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::info::{Query, RequestInfo};
+    use crate::testing::World;
+
+    #[tokio::test]
+    async fn a_list_is_as_wide_as_it_may_be_long() {
+        let (world, maps) = (World::start().await, "/api/v1/namespaces/default/configmaps");
+        for number in 0..=2 * OBJECTS_PER_SEAT {
+            world.create(maps, &serde_json::json!({"metadata": {"name": format!("a{number}")}})).await;
+        }
+        world.get(maps, "").await;
+        for (query, seats) in
+            [("", 3), ("limit=0", 3), ("limit=500", 3), ("limit=101", 2), ("fieldSelector=metadata.name=a", 1), ("watch=1", 1)]
+        {
+            let asked = Query::parse(query);
+            let info = RequestInfo::parse(&http::Method::GET, maps, &asked);
+            let context = Context::new(Arc::default(), info, asked, http::HeaderMap::new(), None);
+            assert_eq!(width(&world.server, &context), seats, "{query}");
+        }
+        world.stop().await;
+    }
 
     #[tokio::test(start_paused = true)]
     async fn refusals_take_turns_for_a_second_at_most() {

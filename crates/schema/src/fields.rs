@@ -122,6 +122,25 @@ mod tests {
     }
 
     #[test]
+    fn every_field_is_where_its_kind_has_it() {
+        // These are no paths; the test above has them.
+        let computed = ["spec.host", "status.podIPs", "status.successful", "source"];
+        for resource in crate::catalog().resources().filter(|resource| resource.has_verb("list")) {
+            for path in supported(&resource.group, &resource.kind).iter().filter(|path| !computed.contains(path)) {
+                let node = resource.schema().and_then(|schema| path.split('.').try_fold(schema, |node, name| node.field(name)));
+                assert!(node.is_some(), "{} has no {path}", resource.kind);
+                let held = match *path {
+                    "spec.unschedulable" | "spec.hostNetwork" => json!(true),
+                    "status.replicas" => json!(7),
+                    _ => json!("a"),
+                };
+                let object = path.rsplit('.').fold(held.clone(), |inner, name| json!({name: inner}));
+                assert_eq!(value(&resource.group, &resource.kind, &object, path).as_deref(), Some(held.to_string().trim_matches('"')));
+            }
+        }
+    }
+
+    #[test]
     fn kinds_refuse_fields_in_their_own_words() {
         let only_meta = |field: &str| format!("{field:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\"");
         let cases = [

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
@@ -15,36 +15,45 @@ const ANNOTATION: &str = "version.kms.example";
 
 /// It serves until it is dropped.
 pub struct Plugin {
-    key: Arc<AtomicU8>,
+    vault: Arc<Vault>,
     _task: JoinSet<Result<(), tonic::transport::Error>>,
 }
 
 impl Plugin {
     pub fn start(socket: &Path) -> Self {
-        let (key, mut task) = (Arc::new(AtomicU8::new(1)), JoinSet::new());
+        let (vault, mut task) = (Arc::new(Vault { key: 1.into(), is_ill: false.into() }), JoinSet::new());
         let connections = UnixListenerStream::new(UnixListener::bind(socket).unwrap());
         task.spawn(
-            tonic::transport::Server::builder().serve_with_incoming(KeyManagementServiceServer::new(Vault(key.clone())), connections),
+            tonic::transport::Server::builder().serve_with_incoming(KeyManagementServiceServer::from_arc(vault.clone()), connections),
         );
-        Self { key, _task: task }
+        Self { vault, _task: task }
+    }
+
+    /// Whether it says that it works.
+    pub fn set_health(&self, is_healthy: bool) {
+        self.vault.is_ill.store(!is_healthy, Ordering::Relaxed);
     }
 
     /// It encrypts with the next key from now on.
     pub fn rotate(&self) {
-        self.key.fetch_add(1, Ordering::Relaxed);
+        self.vault.key.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-struct Vault(Arc<AtomicU8>);
+struct Vault {
+    key: AtomicU8,
+    is_ill: AtomicBool,
+}
 
 #[tonic::async_trait]
 impl KeyManagementService for Vault {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>> {
-        Ok(StatusResponse { version: "v2".into(), healthz: "ok".into(), key_id: format!("key-{}", self.0.load(Ordering::Relaxed)) }.into())
+        let healthz = if self.is_ill.load(Ordering::Relaxed) { "sealed" } else { "ok" }.into();
+        Ok(StatusResponse { version: "v2".into(), healthz, key_id: format!("key-{}", self.key.load(Ordering::Relaxed)) }.into())
     }
 
     async fn encrypt(&self, request: Request<EncryptRequest>) -> Result<Response<EncryptResponse>> {
-        let key = self.0.load(Ordering::Relaxed);
+        let key = self.key.load(Ordering::Relaxed);
         let ciphertext = request.get_ref().plaintext.iter().map(|byte| byte ^ key).collect();
         Ok(EncryptResponse { ciphertext, key_id: format!("key-{key}"), annotations: [(ANNOTATION.into(), vec![key].into())].into() }.into())
     }

@@ -135,6 +135,18 @@ async fn kube_apiserver_reads_what_we_encrypt_and_we_what_it_does() {
         .await;
     assert_eq!(migrate().await, "secrets: 2 of 2 objects rewritten\n");
     assert!(String::from_utf8_lossy(&stored(&mut sides[0].2, "/registry/secrets/default/theirs").await).contains("key-2"));
+
+    let client = &sides[0].1;
+    for is_healthy in [false, true] {
+        plugin.set_health(is_healthy);
+        until("/readyz follows the plug-in", SOON, async || {
+            let said = client.request_text(http::Request::get("/readyz/kms-providers").body(Vec::new()).unwrap()).await;
+            if said.is_ok() == is_healthy { Ok(()) } else { Err(format!("{said:?}")) }
+        })
+        .await;
+        // The seed that it has goes on serving.
+        ask(client, "POST", "/api/v1/namespaces/default/secrets", &json!({"metadata": {"generateName": "a"}})).await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -84,6 +84,10 @@ async fn every_verb_answers_in_protobuf() {
     assert_eq!((made.code, kind.as_str(), map.data["k"].as_str()), (201, "v1 ConfigMap", "a"));
     let one = ask(&world, Method::GET, &format!("{MAPS}/a"), PROTOBUF, None).await;
     assert_eq!(one.body, made.body);
+    let stored = tricorn_proto::etcdserverpb::RangeRequest { key: "/registry/configmaps/default/a".into(), ..Default::default() };
+    assert!(
+        world.server.registry.store().range(stored).await.unwrap().kvs[0].value.starts_with(br#"{"apiVersion":"v1","kind":"ConfigMap""#)
+    );
     assert_eq!(protobuf::decode(&one.body).unwrap(), world.get(&format!("{MAPS}/a"), "").await.1);
     world.create(MAPS, &config_map("b")).await;
     let (kind, list): (_, core::v1::ConfigMapList) = ask(&world, Method::GET, &format!("{MAPS}?limit=1"), PROTOBUF, None).await.opened();

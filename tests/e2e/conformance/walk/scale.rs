@@ -7,9 +7,12 @@ use crate::conformance::api::{APPLY, JSON_PATCH, MERGE, STRATEGIC, TABLE};
 use crate::conformance::case::managed;
 
 const ATTEMPTS: usize = 8;
+const SCALED: [&str; 5] = ["Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "Widget"];
 
 pub async fn walk(subject: &Subject<'_>) {
-    if subject.kind.subresource("scale").is_none() {
+    let is_scaled = subject.kind.subresource("scale").is_some();
+    subject.case.equal("discovery lists a scale", is_scaled, SCALED.contains(&&*subject.kind.kind));
+    if !is_scaled {
         return;
     }
     let (api, case, one) = (subject.api, subject.case, subject.one(1));

@@ -10,10 +10,10 @@ use crate::conformance::case::{contains, managed};
 const ATTEMPTS: usize = 8;
 
 pub async fn walk(subject: &Subject<'_>) {
-    let Some(below) = subject.kind.subresource("status") else { return };
+    subject.case.equal("discovery lists a status", subject.kind.subresource("status").is_some(), subject.sample.status.is_some());
+    let Some((below, status)) = subject.kind.subresource("status").zip(subject.sample.status.as_ref()) else { return };
     let (api, case, one) = (subject.api, subject.case, subject.one(1));
     let path = format!("{one}/status");
-    let Some(status) = &subject.sample.status else { return case.fail("there is no status in samples.yaml, and discovery lists one") };
     case.equal("the verbs of the status", below.verbs.join(","), "get,patch,update".to_owned());
 
     let read = api.get(&path).await;

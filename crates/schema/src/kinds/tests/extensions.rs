@@ -356,4 +356,10 @@ fn policies() {
             "spec.matchConstraints.resourceRules.operations: Unsupported value: \"DELETE\": supported values: \"*\", \"CONNECT\"",
         ),
     ]);
+    let bound = of("MutatingAdmissionPolicyBinding", spec(json!({"policyName": "a"})));
+    bound.takes(&[json!({})]);
+    bound.refuses(&[
+        (spec(json!({"policyName": null})), "spec.policyName: Required value"),
+        (spec(json!({"matchResources": {"resourceRules": deleting}})), "spec.matchResources.resourceRules.operations: Unsupported value"),
+    ]);
 }
