@@ -22,6 +22,11 @@ pub trait TokenAuthenticator: Send + Sync {
     async fn authenticate(&self, token: &str) -> Option<UserInfo>;
 }
 
+/// The namespace and name of the service account that a user's name stands for, if it does.
+pub(crate) fn account_named(name: &str) -> Option<(&str, &str)> {
+    name.strip_prefix("system:serviceaccount:")?.split_once(':')
+}
+
 /// The user that a client certificate names.
 pub(crate) fn certificate_user(der: &[u8]) -> Result<UserInfo, Status> {
     let subject = tricorn_pki::subject(der).map_err(|error| Status::unauthorized(error.to_string()))?;

@@ -5,9 +5,8 @@ use crate::context::Context;
 use crate::media::{self, Encoding, Offer, View};
 use crate::respond;
 use crate::server::Server;
-use axum::body::Body;
+use http::StatusCode;
 use http::header::{ACCEPT, CACHE_CONTROL, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
-use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::fmt::Write;
@@ -99,13 +98,7 @@ pub(crate) fn hash(bytes: &[u8]) -> String {
 pub(crate) fn tagged(context: &Context, tag: &str, answer: impl FnOnce() -> Answer) -> Answer {
     let tag = format!("\"{tag}\"");
     let is_known = context.header(IF_NONE_MATCH).split(',').any(|known| known.trim().trim_start_matches("W/") == tag);
-    let mut response = if is_known {
-        let mut response = Response::new(Body::empty());
-        *response.status_mut() = StatusCode::NOT_MODIFIED;
-        response
-    } else {
-        answer()?
-    };
+    let mut response = if is_known { respond::empty(StatusCode::NOT_MODIFIED) } else { answer()? };
     let headers = response.headers_mut();
     headers.append(VARY, HeaderValue::from_static("Accept"));
     headers.insert(ETAG, HeaderValue::try_from(tag).map_err(Status::internal)?);

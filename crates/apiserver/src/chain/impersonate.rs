@@ -1,5 +1,6 @@
 //! Acting as somebody else, where one may.
 
+use crate::authn::account_named;
 use crate::context::Context;
 use crate::server::Server;
 use http::{HeaderMap, HeaderValue};
@@ -20,7 +21,7 @@ pub(crate) fn impersonated(server: &Server, context: &Context) -> Result<Option<
         let decision = authorizer.authorize(&attributes);
         if decision.allowed() { Ok(()) } else { Err(attributes.forbidden(decision.reason())) }
     };
-    match service_account(&wanted.name) {
+    match account_named(&wanted.name) {
         Some((namespace, name)) => allowed("", "serviceaccounts", namespace, "", name)?,
         None => allowed("", "users", "", "", &wanted.name)?,
     }
@@ -36,10 +37,6 @@ pub(crate) fn impersonated(server: &Server, context: &Context) -> Result<Option<
         }
     }
     Ok(Some(Arc::new(completed(wanted))))
-}
-
-fn service_account(name: &str) -> Option<(&str, &str)> {
-    name.strip_prefix("system:serviceaccount:")?.split_once(':')
 }
 
 fn wanted(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
@@ -70,7 +67,7 @@ fn text(name: &str, value: &HeaderValue) -> Result<String, Status> {
 /// Adds the groups that a real login would have brought.
 fn completed(mut user: UserInfo) -> UserInfo {
     if user.groups.is_empty()
-        && let Some((namespace, name)) = service_account(&user.name)
+        && let Some((namespace, name)) = account_named(&user.name)
     {
         user.groups = UserInfo::service_account(namespace, name).groups;
     }

@@ -1,5 +1,6 @@
 //! FlowSchemas: which priority level a request is of, and which flow. No I/O.
 
+use crate::authn::account_named;
 use crate::info::RequestInfo;
 use serde::Deserialize;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -94,7 +95,7 @@ impl Subject {
             Self::User { user } => user.name == "*" || user.name == who.name,
             Self::Group { group } => group.name == "*" || who.in_group(&group.name),
             Self::ServiceAccount { service_account: wanted } => {
-                let account = who.name.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
+                let account = account_named(&who.name);
                 account.is_some_and(|(namespace, name)| namespace == wanted.namespace && (wanted.name == "*" || wanted.name == name))
             }
         }
