@@ -3,6 +3,7 @@
 //! All tests are one program, since most of building one is the client library, which each would have of its own.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod answers;
 mod audit;
 mod backup;
 mod bench;

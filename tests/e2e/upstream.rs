@@ -1,4 +1,4 @@
-//! Kubernetes' own programs beside ours: kube-apiserver on our store and as the measure of our API, and Helm.
+//! Kubernetes' own programs beside ours: kube-apiserver on our store, and kubectl and Helm on our API.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,33 +7,10 @@ use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{ListParams, ObjectMeta, PostParams, VersionMatch, WatchEvent, WatchParams};
 use kube::{Api, ResourceExt};
-use tricorn_bench::{EtcdCluster, KubeApiserver};
-use tricorn_e2e::{LoneServer, Members, binary, python, run, run_within, until, upstream, within};
+use tricorn_bench::KubeApiserver;
+use tricorn_e2e::{LoneServer, Members, run, until, upstream, within};
 
 const SOON: Duration = Duration::from_secs(120);
-/// Some eighty thousand requests, one after the other.
-const ALL_QUESTIONS: Duration = Duration::from_secs(1500);
-/// What is on in the release that we follow, and off in the one that is to be had; and CBOR, which we speak.
-const GATES: &str = "CBORServingAndStorage ContainerRestartRules DRAConsumableCapacity DRADeviceBindingConditions DRADeviceTaints DRAExtendedResource \
-    DRAPartitionableDevices DeploymentReplicaSetTerminatingReplicas EnvFiles HPAConfigurableTolerance HostnameOverride ImageVolume \
-    MutableCSINodeAllocatableCount RelaxedServiceNameValidation ResourceHealthStatus StrictIPCIDRValidation";
-
-#[tokio::test(flavor = "multi_thread")]
-async fn our_api_answers_as_kube_apiserver_does() {
-    let Some(program) = upstream("kube-apiserver").await else { return };
-    let python = python("yaml", &["pyyaml"]).await;
-    let questions = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/upstream");
-    let policy = format!("--audit-policy-file={}", questions.join("audit.yaml").display());
-    let both =
-        [&policy, r"--cors-allowed-origins=//shop\.example(:|$)", "--max-requests-inflight=700", "--max-mutating-requests-inflight=300"];
-    let ours = LoneServer::with(&[&both[..], &["--audit-log-path=DATA/audit.log"]].concat()).await;
-    let store = EtcdCluster::start(&binary(), &["etcd"], &ours.scratch("store"), 1).await.unwrap();
-    let gates = GATES.split(' ').map(|gate| format!("{gate}=true")).collect::<Vec<_>>().join(",");
-    let flags =
-        [&both[..], &["--audit-log-path=audit.log", "--feature-gates", &gates, "--enable-admission-plugins=NodeRestriction"]].concat();
-    let theirs = KubeApiserver::start(&program, &store.target().endpoints, &flags, &ours.scratch("upstream")).await.unwrap();
-    eprintln!("{}", run_within(ALL_QUESTIONS, python, &[questions, ours.kubeconfig(), theirs.kubeconfig()], &[]).await.ok());
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kube_apiserver_finds_all_it_uses_in_our_store_and_outlives_its_leader() {

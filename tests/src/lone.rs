@@ -10,7 +10,7 @@ use tokio::sync::RwLockReadGuard;
 
 use crate::members::spawn;
 use crate::ports::free_ports;
-use crate::turn::together;
+use crate::turn::{give_way, together};
 use crate::wait::until;
 
 const READY: Duration = Duration::from_secs(60);
@@ -20,7 +20,7 @@ pub struct LoneServer {
     dir: TempDir,
     etcd: String,
     server: Child,
-    _turn: RwLockReadGuard<'static, ()>,
+    _turn: Option<RwLockReadGuard<'static, ()>>,
 }
 
 /// How such a server is started on a data directory, on ports that are free now; and the URL of its store.
@@ -53,7 +53,20 @@ impl LoneServer {
     /// # Panics
     /// When it does not come up.
     pub async fn with(flags: &[&str]) -> Self {
-        let turn = together().await;
+        Self::in_turn(flags, Some(together().await)).await
+    }
+
+    /// The same for a long test in which nothing is timed: it takes no turn, and gives way to all others instead. So does whatever the
+    /// test's thread starts afterwards.
+    ///
+    /// # Panics
+    /// When it does not come up.
+    pub async fn meanwhile(flags: &[&str]) -> Self {
+        give_way().await;
+        Self::in_turn(flags, None).await
+    }
+
+    async fn in_turn(flags: &[&str], turn: Option<RwLockReadGuard<'static, ()>>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("d");
         let (mut arguments, etcd) = arguments(&data);
