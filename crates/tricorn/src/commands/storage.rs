@@ -8,6 +8,7 @@ use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams, P
 use kube::{Client, Discovery, ResourceExt};
 use serde::Serialize;
 use serde_json::json;
+use tricorn_meta::gvk::qualify;
 use tricorn_meta::json::{flag, list};
 
 use crate::admin::Cluster;
@@ -87,7 +88,7 @@ impl Args {
 }
 
 fn name(resource: &ApiResource) -> String {
-    format!("{}.{}", resource.plural, resource.group).trim_end_matches('.').to_owned()
+    qualify(&resource.plural, &resource.group)
 }
 
 /// The stored resources of these names; all, if there is none.
@@ -114,7 +115,13 @@ async fn migrate(client: &Client, resource: &ApiResource) -> Result<Migrated> {
     let definition = definitions.get_opt(&done.resource).await?;
     let (progress, mut page) = (ProgressBar::new_spinner(), ListParams::default().limit(PAGE));
     loop {
-        let listed = Api::<DynamicObject>::all_with(client.clone(), resource).list_metadata(&page).await?;
+        let listed = match Api::<DynamicObject>::all_with(client.clone(), resource).list_metadata(&page).await {
+            Ok(listed) => listed,
+            Err(error) => {
+                page.continue_token = Some(going_on(&error).filter(|token| page.continue_token.as_ref() != Some(token)).ok_or(error)?);
+                continue;
+            }
+        };
         let mut touching = stream::iter(&listed.items).map(|object| touch(client, resource, &object.metadata)).buffer_unordered(AT_ONCE);
         while let Some(touched) = touching.next().await {
             done.objects += 1;
@@ -142,6 +149,12 @@ async fn migrate(client: &Client, resource: &ApiResource) -> Result<Migrated> {
     Ok(done)
 }
 
+/// Many objects take longer than history is kept. The refusal then has a token for the rest as it is now, which serves as well.
+fn going_on(error: &kube::Error) -> Option<String> {
+    let kube::Error::Api(status) = error else { return None };
+    status.metadata.as_ref()?.continue_.clone().filter(|token| status.code == 410 && !token.is_empty())
+}
+
 /// A patch that changes nothing has the server store an object anew if its form is out of date. Answers whether it was written.
 async fn touch(client: &Client, resource: &ApiResource, listed: &kube::api::ObjectMeta) -> Result<bool> {
     let (api, name): (Api<DynamicObject>, _) = match (&listed.namespace, listed.name.as_deref().unwrap_or_default()) {
@@ -152,5 +165,34 @@ async fn touch(client: &Client, resource: &ApiResource, listed: &kube::api::Obje
         Ok(now) => Ok(now.metadata.resource_version != listed.resource_version),
         Err(kube::Error::Api(status)) if tricorn_client::is_gone(&status) => Ok(false),
         Err(error) => Err(error).with_context(|| format!("write {}/{name}", listed.namespace.as_deref().unwrap_or_default())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use http::{Method, StatusCode, Uri};
+
+    /// A migration that took longer than history is kept failed, and began with the first page again.
+    #[tokio::test]
+    async fn all_pages_are_gone_through_though_their_revision_is_compacted() {
+        let server = async |method: Method, uri: Uri| {
+            let object = |name: &str, version: &str| json!({"metadata": {"name": name, "resourceVersion": version}});
+            let page = |name: &str, token: &str| json!({"metadata": {"continue": token}, "items": [object(name, "1")]});
+            let token = uri.query().and_then(|query| query.split('&').find_map(|pair| pair.strip_prefix("continue=")));
+            let (code, answer) = match (method, uri.path(), token) {
+                (Method::GET, "/api/v1/secrets", None) => (200, page("a", "second")),
+                (Method::GET, "/api/v1/secrets", Some("second")) => (200, page("b", "expired")),
+                (Method::GET, "/api/v1/secrets", Some("expired")) => (410, json!({"code": 410, "metadata": {"continue": "third"}})),
+                (Method::GET, "/api/v1/secrets", Some("third")) => (200, page("c", "")),
+                (Method::PATCH, path, _) => (200, object("", if path.ends_with("/b") { "1" } else { "2" })),
+                _ => (404, json!({"code": 404, "reason": "NotFound"})),
+            };
+            (StatusCode::from_u16(code).unwrap(), axum::Json(answer))
+        };
+        let client = Client::new(axum::Router::new().fallback(server), "default");
+        let done = migrate(&client, &ApiResource::from_gvk(&GroupVersionKind::gvk("", "v1", "Secret"))).await.unwrap();
+        assert_eq!((done.objects, done.rewritten, done.failed), (3, 2, 0));
     }
 }
