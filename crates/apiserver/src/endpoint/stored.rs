@@ -15,7 +15,11 @@ impl Endpoint {
     }
 
     pub(super) fn is_version(&self, api_version: &str) -> bool {
-        gvk::split_api_version(api_version) == (self.group.as_str(), self.version.as_str())
+        // A list asks this of each object, and comparing two empty texts, which point nowhere, is slow with AVX-512.
+        match api_version.split_once('/') {
+            Some((group, version)) => group == self.group && version == self.version,
+            None => self.group.is_empty() && api_version == self.version,
+        }
     }
 
     /// Whether a stored object is in this version already, and says what it would say if it were written now, so that its bytes can be served as they are.
