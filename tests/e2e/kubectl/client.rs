@@ -23,23 +23,21 @@ const SHOWN_BYTES: usize = 2000;
 /// What an editor does here: it follows the sed script that lies beside it.
 const EDITOR: &str = "#!/bin/sh\nexec sed -i -f \"$(dirname \"$0\")/edits\" \"$1\"\n";
 
-/// The clients to drive, by the second number of their versions: the one on the PATH and, of those that lie beside it as `kubectl.1.*`,
-/// the oldest and the newest; where none does, conda-forge's.
+/// The clients to drive, by the second number of their versions: the oldest and the newest of the one on the PATH and those that lie
+/// beside it as `kubectl.1.*`; where none does, that one and conda-forge's.
 pub async fn installed() -> BTreeMap<u32, PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let usual = std::env::split_paths(&path).map(|dir| dir.join("kubectl")).find(|file| file.is_file()).expect("a kubectl on the PATH");
     let real = usual.canonicalize().unwrap();
     let beside = std::fs::read_dir(real.parent().unwrap()).unwrap().map(|entry| entry.unwrap().path());
-    let mut beside: Vec<(u32, PathBuf)> = beside.filter_map(|path| Some((numbered(&path)?, path))).collect();
-    beside.sort();
-    let mut all: BTreeMap<u32, PathBuf> = beside.first().into_iter().chain(beside.last()).cloned().collect();
+    let mut all: BTreeMap<u32, PathBuf> = beside.filter_map(|path| Some((numbered(&path)?, path))).collect();
     all.insert(minor_of(&usual).await, usual);
     if all.len() == 1
         && let Some(another) = upstream("kubectl").await
     {
         all.insert(minor_of(&another).await, another);
     }
-    all
+    all.pop_first().into_iter().chain(all.pop_last()).collect()
 }
 
 async fn minor_of(kubectl: &Path) -> u32 {

@@ -1,4 +1,4 @@
-//! Every verb of kubectl against a cluster, with each version of it that the machine has: the oldest, the usual and the newest.
+//! Every verb of kubectl against a cluster, with the oldest and the newest version of it that the machine has.
 //!
 //! A version works in a namespace of its own, theme by theme; what it makes is gone before the next one begins.
 //! `TRICORN_KUBECTL` picks themes whose names hold it: `1.33`, `pods`, or `1.33 pods`.
