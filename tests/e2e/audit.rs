@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::{Api, PostParams};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -43,4 +45,27 @@ async fn a_webhook_hears_of_clients_and_controllers_up_to_the_servers_end() {
     assert!(ask(last).await.unwrap().contains("\nglobal-default, "));
     run("kill", &[server.pid().to_string()], &[]).await.ok();
     hears("/requestURI", last).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_log_is_put_aside_and_only_so_many_are_kept() {
+    let dir = tempfile::tempdir().unwrap();
+    let (policy, logs) = (dir.path().join("policy"), dir.path().join("logs"));
+    let rule = json!({"level": "Request", "verbs": ["create"], "resources": [{"resources": ["configmaps"]}], "namespaces": ["default"]});
+    std::fs::write(&policy, json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [rule]}).to_string()).unwrap();
+    let files = [format!("--audit-policy-file={}", policy.display()), format!("--audit-log-path={}/audit.log", logs.display())];
+    let server = LoneServer::with(&[&files[0], &files[1], "--audit-log-maxsize=1", "--audit-log-maxbackup=2"]).await;
+    let maps = Api::<ConfigMap>::default_namespaced(server.client().await);
+    // Two of these fill a file.
+    for number in 0..8 {
+        let map = json!({"metadata": {"name": format!("map-{number}")}, "data": {"a": "x".repeat(400 << 10)}});
+        maps.create(&PostParams::default(), &serde_json::from_value(map).unwrap()).await.unwrap();
+    }
+    let mut files: Vec<_> = std::fs::read_dir(logs).unwrap().map(|entry| entry.unwrap().path()).collect();
+    files.sort();
+    let told = |file| {
+        let text = std::fs::read_to_string(file).unwrap();
+        (0..8).filter(|number| text.contains(&format!("\"map-{number}\""))).collect::<Vec<_>>()
+    };
+    assert_eq!(files.iter().map(told).collect::<Vec<_>>(), [[2, 3], [4, 5], [6, 7]]);
 }

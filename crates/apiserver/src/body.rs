@@ -49,7 +49,7 @@ pub(crate) fn delete_options(context: &Context, bytes: &[u8]) -> Result<Value, S
         return Ok(Value::Null);
     }
     let options = read_object(content_type(&context.headers), bytes)?;
-    context.note(|record| record.sent(|| options.clone()));
+    context.note(|record| record.sent(&options));
     typed(options, "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions", "v1", "DeleteOptions")
 }
 

@@ -55,6 +55,11 @@ pub struct ApiServerConfig {
 }
 
 impl ApiServerConfig {
+    /// The default of `max_mutating_requests`.
+    pub const MUTATING_REQUESTS: u32 = 400;
+    /// The default of `max_reading_requests`.
+    pub const READING_REQUESTS: u32 = 800;
+
     /// The defaults, for a server that is reached at `advertise_address`.
     pub fn new(advertise_address: IpAddr, advertise_port: u16, service_account_key: Arc<ServiceAccountKey>) -> Self {
         let issuer = "https://kubernetes.default.svc.cluster.local".to_owned();
@@ -74,8 +79,8 @@ impl ApiServerConfig {
             cors_allowed_origins: Vec::new(),
             goaway_chance: 0.0,
             priority_and_fairness: true,
-            max_mutating_requests: 400,
-            max_reading_requests: 800,
+            max_mutating_requests: Self::MUTATING_REQUESTS as usize,
+            max_reading_requests: Self::READING_REQUESTS as usize,
             max_long_running_requests: 20_000,
             max_connections: 20_000,
             request_timeout: Duration::from_secs(60),

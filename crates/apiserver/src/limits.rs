@@ -149,6 +149,20 @@ mod tests {
         world.stop().await;
     }
 
+    #[tokio::test]
+    async fn a_watch_has_its_place_until_it_ends() {
+        let world = World::with(|config| config.max_long_running_requests = 1).await;
+        world.allow_eve(&serde_json::json!([{"verbs": ["watch"], "apiGroups": [""], "resources": ["namespaces"]}]));
+        let watch = || http::Request::get("/api/v1/namespaces?watch=1");
+        let first = world.eve(watch(), "").await;
+        assert_eq!(first.status(), 200);
+        assert_eq!(world.eve(watch(), "").await.status(), 429);
+        assert_eq!(world.request(watch(), "").await.status(), 200, "superusers need no place");
+        drop(first);
+        assert_eq!(world.eve(watch(), "").await.status(), 200);
+        world.stop().await;
+    }
+
     #[tokio::test(start_paused = true)]
     async fn refusals_take_turns_for_a_second_at_most() {
         let refusals = Refusals(Mutex::new(Instant::now()));

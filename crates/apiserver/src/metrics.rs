@@ -118,7 +118,7 @@ pub(crate) fn all(server: &Server) -> Result<String, Status> {
     let objects = Family::<[(&str, String); 1], Gauge>::default();
     for endpoint in server.endpoints.load().all() {
         if let Some(count) = server.registry.count(&endpoint.stored) {
-            let resource = format!("{}.{}", endpoint.plural, endpoint.stored_group()).trim_end_matches('.').to_owned();
+            let resource = tricorn_meta::gvk::qualify(&endpoint.plural, endpoint.stored_group());
             objects.get_or_create(&[("resource", resource)]).set(count.try_into().unwrap_or(i64::MAX));
         }
     }

@@ -19,6 +19,7 @@ use http::header::{ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CON
 use http::{Response, StatusCode};
 use pieces::Pieces;
 use serde_json::{Map, Value, json};
+use std::borrow::Cow;
 use std::io::Write;
 use std::sync::OnceLock;
 use tricorn_meta::Status;
@@ -61,7 +62,7 @@ fn offer(endpoint: &Endpoint) -> Offer {
 /// One object.
 pub(crate) fn object(context: &Context, endpoint: &Endpoint, code: StatusCode, object: &Object) -> Answer {
     let form = object_form(context, offer(endpoint), false)?;
-    context.note(|record| record.answered(|| 0, || endpoint.shown(&object.glance())));
+    context.note(|record| record.answered(|| 0, || Cow::Owned(endpoint.shown(&object.glance()))));
     match form.encoding {
         Encoding::Protobuf | Encoding::Cbor => {
             let item = encoded::item(endpoint, form, object)?;
@@ -122,8 +123,8 @@ pub(crate) fn list(context: &Context, endpoint: &Endpoint, listing: Listing) -> 
     }
     let (shown, encoding) = (Shown::list(endpoint, form.view), form.encoding);
     let size = || listing.objects.iter().map(|object| object.body().len()).sum();
-    context
-        .note(|record| record.answered(size, || heavy::at_once(size(), || list_tree(endpoint, View::Object, &listing, metadata.clone()))));
+    let whole = || Cow::Owned(heavy::at_once(size(), || list_tree(endpoint, View::Object, &listing, metadata.clone())));
+    context.note(|record| record.answered(size, whole));
     // What people read is laid out as a whole.
     if encoding == Encoding::Yaml || matches!(form.view, View::Table(..)) || (encoding == Encoding::Json && is_for_people(context)) {
         return heavy::at_once(size(), || written(context, StatusCode::OK, form, &list_tree(endpoint, form.view, &listing, metadata)));
@@ -200,7 +201,7 @@ pub(crate) fn page(context: &Context, value: &Value) -> Answer {
 }
 
 fn written(context: &Context, code: StatusCode, form: Form, value: &Value) -> Answer {
-    context.note(|record| record.answered(|| 0, || value.clone()));
+    context.note(|record| record.answered(|| 0, || Cow::Borrowed(value)));
     Ok(bytes(context, code, form.encoding.media(), document_for(Some(context), form.encoding, value)?))
 }
 

@@ -22,8 +22,7 @@ impl Found {
 
     /// "pods", or "deployments.apps".
     pub(crate) fn label(&self) -> String {
-        let ApiResource { group, plural, .. } = &self.resource;
-        if group.is_empty() { plural.clone() } else { format!("{plural}.{group}") }
+        tricorn_meta::gvk::qualify(&self.resource.plural, &self.resource.group)
     }
 }
 

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value, json};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -162,19 +163,19 @@ impl Record {
             event.refer(field, stamp::text(object, field));
         }
         drop(event);
-        self.sent(|| object.clone());
+        self.sent(object);
     }
 
     /// The client has sent this, which may be a patch or options.
-    pub(crate) fn sent(&self, body: impl FnOnce() -> Value) {
+    pub(crate) fn sent(&self, body: &Value) {
         if self.wanted.level >= Level::Request {
-            let text = self.written(0, body);
+            let text = self.written(0, || Cow::Borrowed(body));
             self.event.lock().request_object = text;
         }
     }
 
     /// The client is answered this, which is known to take at least so many bytes. The first answer stays.
-    pub(crate) fn answered(&self, bytes: impl FnOnce() -> usize, body: impl FnOnce() -> Value) {
+    pub(crate) fn answered<'a>(&self, bytes: impl FnOnce() -> usize, body: impl FnOnce() -> Cow<'a, Value>) {
         if self.wanted.level >= Level::RequestResponse && self.event.lock().response_object.is_none() {
             let text = self.written(bytes(), body);
             self.event.lock().response_object = text;
@@ -189,13 +190,14 @@ impl Record {
         // What was to be answered before is not.
         (event.response_status, event.response_object) = (Some(short), None);
         drop(event);
-        self.answered(|| 0, || status.clone());
+        self.answered(|| 0, || Cow::Borrowed(status));
     }
 
-    fn written(&self, bytes: usize, body: impl FnOnce() -> Value) -> Option<Box<RawValue>> {
+    fn written<'a>(&self, bytes: usize, body: impl FnOnce() -> Cow<'a, Value>) -> Option<Box<RawValue>> {
         let text = (bytes <= MOST_LIST_BYTES).then(body).and_then(|mut body| {
             if self.wanted.omit_managed_fields {
-                without_managed_fields(&mut body);
+                let body = body.to_mut();
+                without_managed_fields(body);
                 body.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(without_managed_fields);
             }
             to_raw_value(&body).ok().filter(|text| text.get().len() <= MOST_OBJECT_BYTES)

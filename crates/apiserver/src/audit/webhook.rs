@@ -70,3 +70,31 @@ impl Sink for Webhook {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use http::StatusCode;
+    use parking_lot::Mutex;
+    use std::sync::Arc;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn events_are_posted_again_while_that_may_help_and_five_times_at_most() {
+        let all = [0, 8, 20, 38, 65];
+        for (codes, attempts, is_kept) in [([503, 429, 200, 0, 0], 3, true), ([500, 403, 0, 0, 0], 2, false), ([500; 5], 5, false)] {
+            let (began, seconds) = (Instant::now(), Arc::new(Mutex::new(Vec::new())));
+            let heard = seconds.clone();
+            let receiver = tower::service_fn(move |_| {
+                let mut heard = heard.lock();
+                let code = StatusCode::from_u16(codes[heard.len()]);
+                heard.push(began.elapsed().as_secs());
+                std::future::ready(code.map(crate::respond::empty))
+            });
+            let mut webhook = Webhook { client: kube::Client::new(receiver, ""), initial_backoff: Duration::from_secs(8) };
+            assert_eq!(webhook.keep(vec!["{}".into()]).await.is_ok(), is_kept, "{codes:?}");
+            assert_eq!(*seconds.lock(), all[..attempts], "{codes:?}");
+        }
+    }
+}

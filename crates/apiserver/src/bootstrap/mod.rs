@@ -69,10 +69,14 @@ async fn make_all(server: Arc<Server>) {
 async fn keep_flow(server: Arc<Server>) {
     loop {
         tokio::time::sleep(FLOW_INTERVAL).await;
-        for object in flow::all() {
-            if let Err(error) = make(&server, &context(), &object).await {
-                tracing::debug!(name = %object["metadata"]["name"], %error, "an object of flow control could not be looked after");
-            }
+        mend_flow(&server).await;
+    }
+}
+
+async fn mend_flow(server: &Server) {
+    for object in flow::all() {
+        if let Err(error) = make(server, &context(), &object).await {
+            tracing::debug!(name = %object["metadata"]["name"], %error, "an object of flow control could not be looked after");
         }
     }
 }
@@ -117,4 +121,25 @@ fn updated(existing: &Value, wanted: &Value) -> Option<Value> {
     let is_role = GroupVersionKind::of(wanted).group == "rbac.authorization.k8s.io";
     let next = tricorn_authz::reconcile(existing, wanted).filter(|_| is_role)?;
     Some(next).filter(|next| next["roleRef"] == existing["roleRef"])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn flow_schemas_that_were_deleted_or_changed_are_put_right() {
+        let world = World::start().await;
+        mend_flow(&world.server).await;
+        let [deleted, changed] = ["probes", "system-nodes"].map(|name| format!("/apis/{}/v1/flowschemas/{name}", crate::flow::GROUP));
+        assert_eq!(world.delete(&deleted).await.0, 200);
+        assert_eq!(world.patch(&changed, &json!({"spec": {"matchingPrecedence": 7}})).await.0, 200);
+        mend_flow(&world.server).await;
+        for (path, precedence) in [(deleted, 2), (changed, 500)] {
+            assert_eq!(world.get(&path, "").await.1["spec"]["matchingPrecedence"], precedence, "{path}");
+        }
+        world.stop().await;
+    }
 }

@@ -140,3 +140,19 @@ async fn a_client_that_is_told_to_go_away_gets_its_answer_first() {
         world.stop().await;
     }
 }
+
+#[tokio::test]
+async fn a_watch_goes_on_when_its_client_is_told_to_go_away() {
+    let world = crate::testing::World::with(|config| config.goaway_chance = 1.0).await;
+    let ((client, server), admin) = (duplex(1 << 16), Arc::new(UserInfo::new("admin", ["system:masters"])));
+    tokio::spawn(converse(world.server.clone(), server, SocketAddr::from(([127, 0, 0, 1], 1)), Some(admin), CancellationToken::new()));
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client)).await.unwrap();
+    tokio::spawn(connection);
+    let mut get = |path: &str| sender.send_request(Request::get(format!("http://a{path}")).body(Body::empty()).unwrap());
+    let mut watch = get("/api/v1/namespaces?watch=1&fieldSelector=metadata.name=late").await.unwrap().into_body();
+    within(async { while get("/livez").await.is_ok() {} }).await;
+    world.create("/api/v1/namespaces", &serde_json::json!({"metadata": {"name": "late"}})).await;
+    let event = within(http_body_util::BodyExt::frame(&mut watch)).await.unwrap().unwrap().into_data().unwrap();
+    assert!(event.starts_with(br#"{"type":"ADDED""#), "{event:?}");
+    world.stop().await;
+}

@@ -55,7 +55,7 @@ impl Patch {
         };
         let unreadable = |refusal: Status| Status::bad_request(format!("error decoding patch: {}", refusal.message()));
         let Document { value, twice } = document.map_err(unreadable)?;
-        context.note(|record| record.sent(|| value.clone()));
+        context.note(|record| record.sent(&value));
         let patch = sort(value);
         patch.check(context, parameters)?;
         let complaints = match &patch {

@@ -179,3 +179,26 @@ fn identity(object: &EncryptedObject) -> Vec<u8> {
     }
     identity
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn without_its_plug_in_a_seed_seals_for_three_minutes_and_opens_for_ever() {
+        let kms = Kms::new("vault", "/no/such/socket", Duration::from_secs(1)).unwrap();
+        let (envelope, cipher, confirmed) = (EncryptedObject::default(), cipher::seeded(&[7; SEED_BYTES]).unwrap(), Instant::now());
+        kms.seeds.lock().insert(identity(&envelope), cipher.clone());
+        kms.state.lock().current = Some((Arc::new(Seed { envelope, cipher }), confirmed));
+
+        tokio::time::sleep_until(confirmed + Duration::from_secs(178)).await;
+        kms.probe().await;
+        assert!(!kms.is_healthy());
+        let sealed = kms.seal(b"place", b"secret").unwrap();
+
+        tokio::time::sleep_until(confirmed + Duration::from_secs(180)).await;
+        assert!(kms.seal(b"place", b"secret").unwrap_err().starts_with("Status of the KMS plug-in \"vault\" failed"));
+        assert_eq!(kms.open(b"place", sealed.into()).await.unwrap(), b"secret");
+    }
+}

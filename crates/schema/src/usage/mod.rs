@@ -63,7 +63,7 @@ pub fn usage(group: &str, plural: &str, object: &Value, now: Option<Timestamp>) 
     if object.is_null() {
         return usage;
     }
-    let name = if group.is_empty() { plural.to_owned() } else { format!("{plural}.{group}") };
+    let name = tricorn_meta::gvk::qualify(plural, group);
     usage.insert(format!("count/{name}"), things(1));
     match (group, plural) {
         // An ended pod is still an object, and runs no more.

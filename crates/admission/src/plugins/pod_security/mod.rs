@@ -75,20 +75,22 @@ impl Plugin for PodSecurity {
         if is_pod(request) && request.operation == Operation::Update && images(request.stored()).eq(images(request.new_object())) {
             return Ok(());
         }
-        let (audit, template) = (Policy::audited(&namespace), template_of(request).unwrap_or_default());
-        if let Some(told) = violations(request.new_object(), template, audit) {
+        let audit = Policy::audited(&namespace);
+        let check = |policy| violations(request.new_object(), template_of(request).unwrap_or_default(), policy);
+        let enforced = check(enforce);
+        let [audited, warned] = [audit, warn].map(|policy| if policy == enforce { enforced.clone() } else { check(policy) });
+        if let Some(told) = audited {
             request
                 .annotations
                 .push(("pod-security.kubernetes.io/audit-violations", format!("would violate PodSecurity \"{audit}\": {told}")));
         }
         if is_pod(request) {
             request.annotations.push(("pod-security.kubernetes.io/enforce-policy", enforce.to_string()));
-            if let Some(told) = violations(request.new_object(), "", enforce) {
+            if let Some(told) = enforced {
                 return Err(request.forbidden(format!("violates PodSecurity \"{enforce}\": {told}")));
             }
         }
-        let has_passed = is_pod(request) && warn == enforce;
-        if !has_passed && let Some(told) = violations(request.new_object(), template, warn) {
+        if let Some(told) = warned {
             request.warnings.push(format!("would violate PodSecurity \"{warn}\": {told}"));
         }
         Ok(())

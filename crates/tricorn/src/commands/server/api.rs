@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use tricorn_apiserver::{AllowedOrigin, Audit, AuditLog, AuditMode, AuditWebhook};
+use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, AuditLog, AuditMode, AuditWebhook};
 use tricorn_meta::time::parse_duration;
 
 use crate::server::{ApiSettings, EncryptionFile};
@@ -50,10 +50,10 @@ pub struct Flags {
     #[arg(long, env = "TRICORN_ENABLE_PRIORITY_AND_FAIRNESS", default_value_t = true, action = clap::ArgAction::Set)]
     enable_priority_and_fairness: bool,
     /// Requests that read, at once
-    #[arg(long, env = "TRICORN_MAX_REQUESTS_INFLIGHT", value_name = "N", default_value_t = 800, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(long, env = "TRICORN_MAX_REQUESTS_INFLIGHT", value_name = "N", default_value_t = ApiServerConfig::READING_REQUESTS, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     max_requests_inflight: u32,
     /// Requests that write, at once
-    #[arg(long, env = "TRICORN_MAX_MUTATING_REQUESTS_INFLIGHT", value_name = "N", default_value_t = 400, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(long, env = "TRICORN_MAX_MUTATING_REQUESTS_INFLIGHT", value_name = "N", default_value_t = ApiServerConfig::MUTATING_REQUESTS, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     max_mutating_requests_inflight: u32,
     /// Regular expressions for the origins whose pages may use the API from a browser, such as '//example\.com(:|$)'
     #[arg(long, env = "TRICORN_CORS_ALLOWED_ORIGINS", value_name = "EXPRESSION", value_delimiter = ',')]
