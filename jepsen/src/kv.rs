@@ -106,6 +106,23 @@ pub enum Compare {
     Value(String, String),
 }
 
+impl Compare {
+    /// The key that is looked at.
+    pub fn key(&self) -> &str {
+        match self {
+            Self::ModRevision(key, _) | Self::CreateRevision(key, _) | Self::Version(key, _) | Self::Value(key, _) => key,
+        }
+    }
+
+    /// The revision that it should find, if it looks for one.
+    pub fn revision(&self) -> Option<i64> {
+        match self {
+            Self::ModRevision(_, revision) | Self::CreateRevision(_, revision) => Some(*revision),
+            Self::Version(..) | Self::Value(..) => None,
+        }
+    }
+}
+
 /// An operation in a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -45,12 +45,6 @@ impl Difference {
     }
 }
 
-pub(super) fn compared_key(compare: &Compare) -> &str {
-    match compare {
-        Compare::ModRevision(key, _) | Compare::CreateRevision(key, _) | Compare::Version(key, _) | Compare::Value(key, _) => key,
-    }
-}
-
 /// How to look at answers: with what store, at which keys.
 pub(super) struct Lens<'a> {
     pub(super) store: &'a Store,
@@ -64,18 +58,21 @@ impl Lens<'_> {
         let mut difference = Difference::default();
         match (self.store.compare(txn), succeeded) {
             (true, false) if txn.compares.is_empty() => difference.add("a transaction without comparisons", Need::Nothing),
-            (true, false) => txn.compares.iter().for_each(|compare| difference.add(compared_key(compare), Need::Any)),
+            (true, false) => txn.compares.iter().for_each(|compare| difference.add(compare.key(), Need::Any)),
             (false, true) => {
                 for compare in txn.compares.iter().filter(|compare| !self.store.holds(compare)) {
                     let need = match compare {
                         Compare::ModRevision(_, 0) | Compare::CreateRevision(_, 0) | Compare::Version(_, 0) => Need::Gone,
-                        // It was changed after that.
-                        Compare::ModRevision(key, revision) if self.store.past(key).last().is_some_and(|(last, _)| last > revision) => {
-                            Need::Nothing
-                        }
+                        Compare::ModRevision(key, revision) => match self.store.past(key) {
+                            // It may have gone with its lease, from which a put would have taken it.
+                            [.., (_, Some(kv)), (_, None)] if kv.lease != 0 => Need::Any,
+                            // It was changed after that.
+                            [.., (last, _)] if last > revision => Need::Nothing,
+                            _ => Need::Any,
+                        },
                         _ => Need::Any,
                     };
-                    difference.add(compared_key(compare), need);
+                    difference.add(compare.key(), need);
                 }
             }
             _ => {}
@@ -126,28 +123,30 @@ impl Lens<'_> {
         };
         let (expected_kvs, got_kvs) = (ours(expected), ours(got));
         let foreign = got_kvs.len() < got.kvs.len();
-        let before = difference.keys.len();
+        let mut found = Difference::default();
         for (key, kv) in &got_kvs {
             if expected_kvs.get(key) != Some(kv) && (self.store.get(key) != Some(kv) || !expected_kvs.contains_key(key)) {
                 // Past a limit, a key is where it should not be because another one is not there.
                 let is = self.store.get(key) == Some(kv);
-                difference.add(key, if is { Need::Gone } else { Need::Nothing });
+                found.add(key, if is { Need::Gone } else { Need::Nothing });
             }
         }
         for key in expected_kvs.keys().filter(|key| !got_kvs.contains_key(*key)) {
             let cut = range.limit > 0 && got.kvs.last().is_some_and(|last| last.key < *key);
             // Of keys past the limit nothing was said; keys that are not ours may have taken their place.
             if !cut || !foreign {
-                difference.add(key, if cut { Need::Put } else { Need::Gone });
+                found.add(key, if cut { Need::Put } else { Need::Gone });
             }
         }
-        if difference.keys.len() == before && !foreign && (expected.count != got.count || expected.kvs != got.kvs) {
+        if found.is_none() && !foreign && (expected.count != got.count || expected.kvs != got.kvs) {
             let need = if got.count < expected.count { Need::Gone } else { Need::Put };
             self.covered(&range.key, range.end.as_deref()).for_each(|key| difference.add(key, need));
             if expected.count == got.count {
                 difference.add("the order of keys", Need::Nothing);
             }
         }
+        let need = found.need();
+        found.keys.into_iter().for_each(|key| difference.add(key, need));
     }
 }
 

@@ -21,8 +21,6 @@ const MAX_PROBES: i64 = 2_000;
 pub(super) struct Explanations {
     pub(super) all: Vec<(i64, Cause)>,
     pub(super) taken: BTreeSet<i64>,
-    /// Whether something was left out.
-    pub(super) cut: bool,
 }
 
 /// Revisions where something might be placed.
@@ -30,7 +28,6 @@ pub(super) struct Explanations {
 struct Gaps {
     free: BTreeSet<i64>,
     taken: BTreeSet<i64>,
-    cut: bool,
 }
 
 impl Search<'_> {
@@ -38,13 +35,13 @@ impl Search<'_> {
     pub(super) fn explanations(&self, conflict: &Conflict) -> Explanations {
         let asked = matches!(conflict.claim, Claim::Asked(_));
         let together = self.choices.iter().rev().take_while(|choice| choice.conflict.claim == conflict.claim).count();
-        let causes = self.causes(conflict);
         if together >= MAX_TOGETHER {
-            return Explanations { cut: !causes.is_empty(), ..Explanations::default() };
+            return Explanations::default();
         }
+        let causes = self.causes(conflict);
         let gaps =
             if asked { Gaps { free: [conflict.revision].into(), ..Gaps::default() } } else { self.gaps(conflict, self.most_gaps(&causes)) };
-        let mut explanations = Explanations { all: Vec::new(), taken: gaps.taken, cut: gaps.cut && !causes.is_empty() };
+        let mut explanations = Explanations { all: Vec::new(), taken: gaps.taken };
         for gap in gaps.free.into_iter().rev() {
             let mut kinds = HashSet::new();
             for cause in &causes {
@@ -60,7 +57,6 @@ impl Search<'_> {
                 explanations.all.push((gap, cause.clone()));
             }
         }
-        explanations.cut |= explanations.all.len() > MAX_EXPLANATIONS;
         explanations.all.truncate(MAX_EXPLANATIONS);
         explanations
     }
@@ -133,7 +129,7 @@ impl Search<'_> {
     }
 
     /// Whether a call can have done what was seen at a revision.
-    fn explains(&self, place: usize, revision: i64) -> bool {
+    pub(super) fn explains(&self, place: usize, revision: i64) -> bool {
         let Request::Txn(txn) = &self.replay.calls[place].request else { return true };
         [true, false].into_iter().any(|succeeded| self.branch_explains(txn, succeeded, revision))
     }
@@ -190,11 +186,7 @@ impl Search<'_> {
             Claim::Asked(_) => return Vec::new(),
         };
         let Request::Txn(txn) = &self.replay.calls[place].request else { return Vec::new() };
-        let named = txn.compares.iter().map(|compare| match compare {
-            Compare::ModRevision(_, revision) | Compare::CreateRevision(_, revision) => *revision,
-            Compare::Version(..) | Compare::Value(..) => 0,
-        });
-        named.collect()
+        txn.compares.iter().filter_map(Compare::revision).collect()
     }
 
     /// Adds the last free revisions after `after`, up to `until`. Nobody writes at revision 1.
@@ -213,11 +205,9 @@ impl Search<'_> {
                 Some(Cause::Acknowledged(_)) => {}
             }
             if found >= most.min(MAX_GAPS) {
-                gaps.cut |= most > MAX_GAPS && revision > lowest + 1;
                 return;
             }
         }
-        gaps.cut |= lowest > after.max(1) && found == 0;
     }
 }
 

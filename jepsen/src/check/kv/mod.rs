@@ -5,10 +5,12 @@
 //!
 //! Revisions decide nearly everything. A write says the revision that it made, a read the one that it speaks of, so the history can be told
 //! again in one pass and compared; and no revision may be lower than one that was seen before the call began. What remains are writes whose
-//! end nobody knows and leases that ran out, which are given a place where something that was seen asks for one.
+//! end nobody knows and leases that ran out, which are given a place where something that was seen asks for one. Where
+//! none is found, the store is accused only with a proof that there is none.
 
 mod compare;
 mod explain;
+mod proof;
 pub(crate) mod realtime;
 mod replay;
 mod search;
@@ -58,9 +60,8 @@ pub fn check_with(history: &History, options: Options) -> Verdict {
     }
     let mut search = Search::new(replay);
     search.run();
-    for unexplained in &search.unexplained {
-        let conflict = &unexplained.conflict;
-        if unexplained.certain {
+    for conflict in &search.unexplained {
+        if search.is_certain(conflict) {
             judge.wrong(conflict.what.clone(), conflict.indexes.clone());
         } else {
             judge.unsure(format!("{}; not everything that might explain it was tried", conflict.what), conflict.indexes.clone());

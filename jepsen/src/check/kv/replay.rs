@@ -4,7 +4,7 @@
 //! ran out) gets a place when something that was seen asks for it: see `search.rs`.
 
 use super::Options;
-use super::compare::{Difference, Lens, Need, compared_key, need_of};
+use super::compare::{Difference, Lens, Need, need_of};
 use super::sightings::{Calls, KvCall, Shown, Sightings};
 use super::store::{Store, branch, changed};
 use crate::kv::{Answer, OpResult, Range, Request, Result, Txn};
@@ -124,7 +124,7 @@ impl<'a> Replay<'a> {
             self.work += 1;
             self.step(revision)?;
             self.look(revision)?;
-            for place in self.reads.get(&revision).cloned().unwrap_or_default() {
+            for place in self.reads(revision).to_vec() {
                 if let Some(conflict) = self.read(place, revision).filter(|conflict| !self.waived.contains(&conflict.claim)) {
                     return Err(conflict);
                 }
@@ -137,6 +137,11 @@ impl<'a> Replay<'a> {
     pub(super) fn back_to(&mut self, revision: i64) {
         self.store.roll_back(revision);
         self.cursor = self.cursor.min(revision - 1);
+    }
+
+    /// The calls that changed nothing and speak of a revision.
+    pub(super) fn reads(&self, revision: i64) -> &[usize] {
+        self.reads.get(&revision).map_or(&[], Vec::as_slice)
     }
 
     /// What was seen at a revision, of keys that are ours.
@@ -253,7 +258,7 @@ impl<'a> Replay<'a> {
     /// The keys that a call compares.
     fn compared(&self, place: usize) -> Vec<String> {
         match &self.calls[place].request {
-            Request::Txn(txn) => txn.compares.iter().map(|compare| compared_key(compare).to_owned()).collect(),
+            Request::Txn(txn) => txn.compares.iter().map(|compare| compare.key().to_owned()).collect(),
             _ => Vec::new(),
         }
     }

@@ -2,18 +2,15 @@
 //!
 //! Where the replay and the history part, something may have happened in between that nobody was told of: a write whose end is unknown, or
 //! the end of a lease. Each that could explain it is tried at the revisions that nobody else wrote at; if none does, and no earlier choice
-//! for the same keys was open, the history is impossible there.
+//! for the same keys was open, the conflict stays. Whether the history is impossible there is for `proof.rs` to say.
 
 use super::explain::Explanations;
-use super::replay::{Cause, Claim, Conflict, Replay};
+use super::replay::{Cause, Conflict, Replay};
 use super::store::puts;
 use crate::history::Outcome;
 use crate::kv::{Op, Request};
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-/// With more than so many writes to place that nobody saw, that none of them explains a conflict is no proof: writes can stand in one
-/// another's way in more ways than are tried.
-const MAX_CERTAIN: usize = 2;
 /// Impossible places that are told of one history; then the search stops.
 const MAX_CONFLICTS: usize = 20;
 /// So many revisions are gone through, for each that the history has, before the search gives up.
@@ -29,14 +26,6 @@ pub(super) struct Choice {
     tried: Option<(i64, Cause, Option<Cause>)>,
     /// Revisions that might have served, but for what is tried there for another conflict.
     taken: BTreeSet<i64>,
-    cut: bool,
-}
-
-/// What the search says of one conflict.
-pub(super) struct Unexplained {
-    pub(super) conflict: Conflict,
-    /// Whether everything was tried.
-    pub(super) certain: bool,
 }
 
 /// The search over a replay.
@@ -55,10 +44,7 @@ pub(super) struct Search<'a> {
     pub(super) used: HashSet<usize>,
     pub(super) choices: Vec<Choice>,
     furthest: Option<Conflict>,
-    cut: bool,
-    /// What was tried in vain where nobody saw it.
-    tried: HashSet<Cause>,
-    pub(super) unexplained: Vec<Unexplained>,
+    pub(super) unexplained: Vec<Conflict>,
     pub(super) gave_up: bool,
 }
 
@@ -74,8 +60,6 @@ impl<'a> Search<'a> {
             used: HashSet::new(),
             choices: Vec::new(),
             furthest: None,
-            cut: false,
-            tried: HashSet::new(),
             unexplained: Vec::new(),
             gave_up: false,
         };
@@ -151,8 +135,8 @@ impl<'a> Search<'a> {
                 if self.furthest.as_ref().is_none_or(|furthest| furthest.revision <= conflict.revision) {
                     self.furthest = Some(conflict.clone());
                 }
-                let Explanations { all, taken, cut } = self.explanations(&conflict);
-                self.choices.push(Choice { conflict: conflict.clone(), explanations: all, next: 0, tried: None, taken, cut });
+                let Explanations { all, taken } = self.explanations(&conflict);
+                self.choices.push(Choice { conflict: conflict.clone(), explanations: all, next: 0, tried: None, taken });
             }
             if self.advance(keys) {
                 continue;
@@ -163,9 +147,7 @@ impl<'a> Search<'a> {
                 self.pop_to(place);
             }
             self.replay.waived.insert(conflict.claim.clone());
-            let tried = std::mem::take(&mut self.tried).len();
-            let certain = !std::mem::take(&mut self.cut) && tried <= MAX_CERTAIN;
-            self.unexplained.push(Unexplained { conflict, certain });
+            self.unexplained.push(conflict);
             if self.unexplained.len() >= MAX_CONFLICTS {
                 return;
             }
@@ -209,10 +191,6 @@ impl<'a> Search<'a> {
     fn pop_to(&mut self, keep: usize) {
         while self.choices.len() > keep {
             let Some(choice) = self.choices.pop() else { return };
-            self.cut |= choice.cut;
-            if !matches!(choice.conflict.claim, Claim::Asked(_)) {
-                self.tried.extend(choice.explanations.into_iter().map(|(_, cause)| cause));
-            }
             self.withdraw(choice.tried);
             self.replay.back_to(choice.conflict.revision);
         }

@@ -261,6 +261,26 @@ proptest! {
     }
 }
 
+/// Histories of a store that works, which the search does not explain, or did not once: what is done, with which key, how it ends.
+#[test]
+fn what_is_hard_to_explain_is_not_called_bad() {
+    let cases: [&[(u8, u8, u8)]; 4] = [
+        // A put that nobody knows of takes a key from its lease before that ends.
+        &[(6, 2, 1), (6, 1, 2), (0, 1, 1), (7, 0, 2), (5, 1, 2)],
+        // A key goes with its lease, unknown to all, and is made again.
+        &[(6, 2, 2), (7, 0, 1), (0, 2, 2), (0, 2, 2), (0, 2, 2), (0, 2, 1), (9, 0, 2)],
+        // Three deletions and puts that nobody knows of want the same free revisions.
+        &[(4, 0, 2), (3, 0, 1), (3, 1, 2), (0, 1, 1), (0, 1, 1), (0, 0, 1), (0, 1, 1), (9, 0, 2)],
+        // A revision is free only if the end of a lease found no keys.
+        &[(0, 0, 2), (0, 0, 1), (6, 1, 2), (7, 0, 2), (6, 1, 2), (7, 0, 2), (0, 0, 1), (0, 0, 2), (6, 0, 2)],
+    ];
+    for case in cases {
+        let doings: Vec<Doing> = case.iter().map(|&(what, key, end)| Doing { client: 0, what, key, end, before: 1, after: 0 }).collect();
+        let verdict = check_with(&history(&doings), Options { alone: true });
+        assert_ne!(verdict.valid, Validity::Invalid, "{case:?}: {verdict}");
+    }
+}
+
 /// A history of so many calls by clients that overlap, with a watch of everything.
 fn long(calls: usize, keys: u64, one_in: u64) -> History {
     let mut etcd = Etcd::new();
