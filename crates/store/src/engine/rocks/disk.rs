@@ -49,8 +49,9 @@ const MASS_DELETION: usize = 8192;
 /// member that is written to, however little it holds. The number says how long RocksDB looks for them: to the end.
 const UNCACHE: &str = "uncache_aggressiveness=10000";
 
-/// Bytes of a table that go to the disk at once. A sync of the log waits for all that the disk has been given. A limit on their rate would help
-/// it more, but a thread that gives way to others is late for each of its turns, and merging falls behind until writes stop.
+/// Bytes of a table that go to the disk at once; the next wait until it has taken these. A sync of the log waits for all that the disk has been
+/// given. A limit on their rate would help it more, but a thread that gives way to others is late for each of its turns, and merging falls behind
+/// until writes stop.
 const BURST_BYTES: u64 = 256 << 10;
 
 /// Bytes of a file. A sync of the log also waits while a file is removed, where the file system tells the disk of it (`discard`): the longer the
@@ -133,8 +134,8 @@ impl RocksDisk {
     }
 
     pub(super) fn database(&self) -> io::Result<Options> {
-        // Room that was set aside for a file and is not needed would be given back as that of a removed one is.
-        let mut options = Options::default().get_options_from_string("allow_fallocate=false").map_err(failed)?;
+        // Room that was set aside for a file and is not needed would be given back as that of a removed one is. For the other, see `BURST_BYTES`.
+        let mut options = Options::default().get_options_from_string("allow_fallocate=false;strict_bytes_per_sync=true").map_err(failed)?;
         options.set_env(&merging_gives_way()?);
         options.create_if_missing(true);
         options.create_missing_column_families(true);
