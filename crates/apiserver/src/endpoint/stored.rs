@@ -15,7 +15,7 @@ impl Endpoint {
     }
 
     pub(super) fn is_version(&self, api_version: &str) -> bool {
-        // A list asks this of each object, and comparing two empty texts, which point nowhere, is slow with AVX-512.
+        // A list asks this of each object. With `split_api_version` it would compare two empty groups, for which `memcmp` took a twentieth of its time.
         match api_version.split_once('/') {
             Some((group, version)) => group == self.group && version == self.version,
             None => self.group.is_empty() && api_version == self.version,

@@ -9,6 +9,7 @@ use http_body::{Body, Frame, SizeHint};
 use serde_json::Value;
 use std::convert::Infallible;
 use std::io::{self, Write};
+use std::iter::Enumerate;
 use std::mem::take;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -23,9 +24,7 @@ pub(super) struct Pieces<T> {
     encoding: Encoding,
     /// What comes before the items, until it has been sent.
     before: Vec<u8>,
-    items: vec::IntoIter<T>,
-    /// How many items have been sent.
-    sent: usize,
+    items: Enumerate<vec::IntoIter<T>>,
     bytes_of: fn(&T) -> &[u8],
     behind: Vec<u8>,
     /// Bytes still to come.
@@ -48,7 +47,7 @@ impl<T> Pieces<T> {
             encoded::open_item(encoding, number, length, &mut opening);
             left += opening.len() + length;
         }
-        Ok(Self { encoding, before, items: items.into_iter(), sent: 0, bytes_of, behind, left })
+        Ok(Self { encoding, before, items: items.into_iter().enumerate(), bytes_of, behind, left })
     }
 
     /// How many bytes are to come.
@@ -65,33 +64,17 @@ impl<T> Pieces<T> {
         })
     }
 
-    /// Reads the first byte of each item of the next piece. Items lie all over the heap: so the processor waits for all of them at once, where copying
-    /// would wait for one after the other.
-    fn fetch(&self) {
-        let (mut length, mut firsts) = (0, 0);
-        for bytes in self.items.as_slice().iter().map(self.bytes_of) {
-            firsts ^= bytes.first().unwrap_or(&0);
-            length += bytes.len() + 1;
-            if length >= PIECE {
-                break;
-            }
-        }
-        std::hint::black_box(firsts);
-    }
-
     fn next(&mut self) -> Option<Bytes> {
         if self.left == 0 {
             return None;
         }
         let mut piece = take(&mut self.before);
         piece.reserve(self.left.min(PIECE + (4 << 10)));
-        self.fetch();
         while piece.len() < PIECE {
-            let Some(item) = self.items.next() else { break };
+            let Some((number, item)) = self.items.next() else { break };
             let bytes = (self.bytes_of)(&item);
-            encoded::open_item(self.encoding, self.sent, bytes.len(), &mut piece);
+            encoded::open_item(self.encoding, number, bytes.len(), &mut piece);
             piece.extend_from_slice(bytes);
-            self.sent += 1;
         }
         if self.items.len() == 0 {
             piece.append(&mut self.behind);
