@@ -1,8 +1,10 @@
 //! Auditing through its flags. What an event says is compared with upstream's in `python/upstream/chain.py`.
 
+use std::path::Path;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::api::{Api, PostParams};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -47,21 +49,39 @@ async fn a_webhook_hears_of_clients_and_controllers_up_to_the_servers_end() {
     hears("/requestURI", last).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_full_log_is_put_aside_and_only_so_many_are_kept() {
-    let dir = tempfile::tempdir().unwrap();
-    let (policy, logs) = (dir.path().join("policy"), dir.path().join("logs"));
+/// Has a server that is started with `keeping` write so many large events into the folder `logs` of `dir`; two of them fill a file.
+async fn fill_logs(dir: &Path, keeping: &str, events: usize) {
+    let (policy, logs) = (dir.join("policy"), dir.join("logs"));
     let rule = json!({"level": "Request", "verbs": ["create"], "resources": [{"resources": ["configmaps"]}], "namespaces": ["default"]});
     std::fs::write(&policy, json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [rule]}).to_string()).unwrap();
     let files = [format!("--audit-policy-file={}", policy.display()), format!("--audit-log-path={}/audit.log", logs.display())];
-    let server = LoneServer::with(&[&files[0], &files[1], "--audit-log-maxsize=1", "--audit-log-maxbackup=2"]).await;
+    let server = LoneServer::with(&[&files[0], &files[1], "--audit-log-maxsize=1", keeping]).await;
     let maps = Api::<ConfigMap>::default_namespaced(server.client().await);
-    // Two of these fill a file.
-    for number in 0..8 {
+    for number in 0..events {
         let map = json!({"metadata": {"name": format!("map-{number}")}, "data": {"a": "x".repeat(400 << 10)}});
         maps.create(&PostParams::default(), &serde_json::from_value(map).unwrap()).await.unwrap();
     }
-    let mut files: Vec<_> = std::fs::read_dir(logs).unwrap().map(|entry| entry.unwrap().path()).collect();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logs_are_kept_for_so_many_days() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join("logs")).unwrap();
+    let earlier = [47, 49].map(|hours| {
+        let time = Timestamp::now() - SignedDuration::from_hours(hours);
+        let file = dir.path().join(time.strftime("logs/audit-%Y-%m-%dT%H-%M-%S.000.log").to_string());
+        std::fs::write(&file, "").unwrap();
+        file
+    });
+    fill_logs(dir.path(), "--audit-log-maxage=2", 3).await;
+    assert_eq!(earlier.map(|file| file.exists()), [true, false]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_log_is_put_aside_and_only_so_many_are_kept() {
+    let dir = tempfile::tempdir().unwrap();
+    fill_logs(dir.path(), "--audit-log-maxbackup=2", 8).await;
+    let mut files: Vec<_> = std::fs::read_dir(dir.path().join("logs")).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     let told = |file| {
         let text = std::fs::read_to_string(file).unwrap();

@@ -77,14 +77,16 @@ impl Plugin for PodSecurity {
         }
         let audit = Policy::audited(&namespace);
         let check = |policy| violations(request.new_object(), template_of(request).unwrap_or_default(), policy);
-        let enforced = check(enforce);
-        let [audited, warned] = [audit, warn].map(|policy| if policy == enforce { enforced.clone() } else { check(policy) });
+        // Nothing is enforced on a workload's template, and who is refused needs no warning.
+        let enforced = is_pod(request).then(|| check(enforce));
+        let check_once = |policy| enforced.clone().filter(|_| policy == enforce).unwrap_or_else(|| check(policy));
+        let (audited, warned) = (check_once(audit), if matches!(enforced, Some(Some(_))) { None } else { check_once(warn) });
         if let Some(told) = audited {
             request
                 .annotations
                 .push(("pod-security.kubernetes.io/audit-violations", format!("would violate PodSecurity \"{audit}\": {told}")));
         }
-        if is_pod(request) {
+        if let Some(enforced) = enforced {
             request.annotations.push(("pod-security.kubernetes.io/enforce-policy", enforce.to_string()));
             if let Some(told) = enforced {
                 return Err(request.forbidden(format!("violates PodSecurity \"{enforce}\": {told}")));
