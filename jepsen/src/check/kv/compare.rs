@@ -1,7 +1,7 @@
 //! Where an answer and the replay differ, and what kind of unseen change might be behind it.
 
 use super::sightings::Shown;
-use super::store::{Store, branch, covers};
+use super::store::{Store, branch, covers, is_past_the_limit};
 use crate::kv::{Compare, KeyValue, Op, OpResult, Range, Ranged, Txn};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -132,7 +132,7 @@ impl Lens<'_> {
             }
         }
         for key in expected_kvs.keys().filter(|key| !got_kvs.contains_key(*key)) {
-            let cut = range.limit > 0 && got.kvs.last().is_some_and(|last| last.key < *key);
+            let cut = is_past_the_limit(range, got, key);
             // Of keys past the limit nothing was said; keys that are not ours may have taken their place.
             if !cut || !foreign {
                 found.add(key, if cut { Need::Put } else { Need::Gone });

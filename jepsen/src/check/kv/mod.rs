@@ -60,8 +60,8 @@ pub fn check_with(history: &History, options: Options) -> Verdict {
     }
     let mut search = Search::new(replay);
     search.run();
-    for conflict in &search.unexplained {
-        if search.is_certain(conflict) {
+    for (conflict, is_certain) in search.conflicts() {
+        if is_certain {
             judge.wrong(conflict.what.clone(), conflict.indexes.clone());
         } else {
             judge.unsure(format!("{}; not everything that might explain it was tried", conflict.what), conflict.indexes.clone());

@@ -7,9 +7,10 @@
 use super::compare::Need;
 use super::replay::{Cause, Conflict};
 use super::search::Search;
-use super::store::{branch, covers, touches};
+use super::store::{Held, branch, covers, holds, is_past_the_limit, touches};
 use crate::history::Outcome;
-use crate::kv::{Answer, Compare, KeyValue, Op, OpResult, Range, Ranged, Request, Result, Txn};
+use crate::kv::{Answer, Compare, Op, OpResult, Range, Ranged, Request, Result, Txn};
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// So many times a world is taken to its next revision before a proof is given up.
@@ -18,8 +19,15 @@ const MAX_WORK: usize = 300_000;
 const UNNAMED: i64 = -1;
 
 impl Search<'_> {
+    /// The conflicts that were not explained, each with whether it is certain.
+    pub(super) fn conflicts(&self) -> impl Iterator<Item = (&Conflict, bool)> {
+        // Most histories have none.
+        let (named, unknown) = (LazyCell::new(|| self.named()), LazyCell::new(|| self.unknown()));
+        self.unexplained.iter().map(move |conflict| (conflict, self.is_certain(conflict, &named, &unknown)))
+    }
+
     /// Whether nothing that nobody acknowledged, at whatever revisions, gets the history past a conflict.
-    pub(super) fn is_certain(&self, conflict: &Conflict) -> bool {
+    fn is_certain(&self, conflict: &Conflict, named: &HashSet<i64>, unknown: &[Alike]) -> bool {
         let ours = &self.replay.keys;
         if conflict.need == Need::Nothing && conflict.keys.iter().any(|key| !ours.contains(key.as_str())) {
             // Nobody writes that key, or it is the answer's shape that is wrong.
@@ -36,8 +44,7 @@ impl Search<'_> {
             ours.iter().copied().map(lately).collect(),
             ours.iter().map(|key| (0, *key)).collect(),
         ];
-        let (named, unknown) = (self.named(), self.unknown());
-        let proof = || Proof { search: self, named: &named, unknown: &unknown, keys: BTreeSet::new() };
+        let proof = || Proof { search: self, named, unknown, keys: BTreeSet::new() };
         attempts.iter().any(|joining| proof().refutes(joining, conflict.revision))
     }
 
@@ -88,22 +95,6 @@ struct Alike {
     floors: Vec<i64>,
 }
 
-/// What a key holds.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Held<'a> {
-    value: &'a str,
-    create_revision: i64,
-    mod_revision: i64,
-    version: i64,
-    lease: i64,
-}
-
-impl<'a> From<&'a KeyValue> for Held<'a> {
-    fn from(kv: &'a KeyValue) -> Self {
-        Self { value: &kv.value, create_revision: kv.create_revision, mod_revision: kv.mod_revision, version: kv.version, lease: kv.lease }
-    }
-}
-
 /// One way that things may have gone.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 struct World<'a> {
@@ -116,16 +107,6 @@ impl World<'_> {
     fn ended(mut self, lease: i64) -> Self {
         self.held.retain(|_, held| held.lease != lease);
         self
-    }
-
-    fn holds(&self, compare: &Compare) -> bool {
-        let held = self.held.get(compare.key());
-        match compare {
-            Compare::ModRevision(_, expected) => held.map_or(0, |held| held.mod_revision) == *expected,
-            Compare::CreateRevision(_, expected) => held.map_or(0, |held| held.create_revision) == *expected,
-            Compare::Version(_, expected) => held.map_or(0, |held| held.version) == *expected,
-            Compare::Value(_, expected) => held.is_some_and(|held| held.value == expected),
-        }
     }
 }
 
@@ -236,7 +217,9 @@ impl<'a> Proof<'a> {
 
     /// The world after a transaction, if it can have gone that way and have had these results, as far as any are known.
     fn run(&self, mut world: World<'a>, txn: &'a Txn, succeeded: bool, results: &[OpResult], revision: i64) -> Option<World<'a>> {
-        let can_be = |compare: &Compare, outcome| !self.keys.contains(compare.key()) || world.holds(compare) == outcome;
+        let can_be = |compare: &Compare, outcome| {
+            !self.keys.contains(compare.key()) || holds(compare, world.held.get(compare.key()).copied()) == outcome
+        };
         let mut compares = txn.compares.iter();
         if !(if succeeded { compares.all(|compare| can_be(compare, true)) } else { compares.any(|compare| can_be(compare, false)) }) {
             return None;
@@ -272,8 +255,7 @@ impl<'a> Proof<'a> {
     /// Whether a read can have had that answer.
     fn shows(&self, world: &World<'_>, range: &Range, got: &Ranged) -> bool {
         let end = range.end.as_deref();
-        let past_the_limit = |key: &str| range.limit > 0 && got.kvs.last().is_some_and(|last| last.key.as_str() < key);
-        let mut told = self.keys.iter().filter(|key| covers(&range.key, end, key) && !past_the_limit(key));
+        let mut told = self.keys.iter().filter(|key| covers(&range.key, end, key) && !is_past_the_limit(range, got, key));
         let found = |key: &str| got.kvs.get(got.kvs.binary_search_by(|kv| kv.key.as_str().cmp(key)).ok()?);
         let foreign = got.kvs.iter().any(|kv| !self.search.replay.keys.contains(kv.key.as_str()));
         told.all(|key| world.held.get(key).copied() == found(key).map(Held::from))

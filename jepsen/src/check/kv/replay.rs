@@ -11,7 +11,7 @@ use crate::kv::{Answer, OpResult, Range, Request, Result, Txn};
 use std::collections::{BTreeMap, HashSet};
 
 /// Why something changed at a revision.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone)]
 pub(super) enum Cause {
     /// An acknowledged transaction.
     Acknowledged(usize),

@@ -17,6 +17,37 @@ pub struct Store {
     log: Vec<(i64, String)>,
 }
 
+/// What a key holds.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Held<'a> {
+    pub(super) value: &'a str,
+    pub(super) create_revision: i64,
+    pub(super) mod_revision: i64,
+    pub(super) version: i64,
+    pub(super) lease: i64,
+}
+
+impl<'a> From<&'a KeyValue> for Held<'a> {
+    fn from(kv: &'a KeyValue) -> Self {
+        Self { value: &kv.value, create_revision: kv.create_revision, mod_revision: kv.mod_revision, version: kv.version, lease: kv.lease }
+    }
+}
+
+/// Whether a comparison holds of what its key holds, if that is there.
+pub(super) fn holds(compare: &Compare, held: Option<Held<'_>>) -> bool {
+    match compare {
+        Compare::ModRevision(_, expected) => held.map_or(0, |held| held.mod_revision) == *expected,
+        Compare::CreateRevision(_, expected) => held.map_or(0, |held| held.create_revision) == *expected,
+        Compare::Version(_, expected) => held.map_or(0, |held| held.version) == *expected,
+        Compare::Value(_, expected) => held.is_some_and(|held| held.value == expected),
+    }
+}
+
+/// Whether a read's limit may have ended its answer before it came to a key.
+pub(super) fn is_past_the_limit(range: &Range, got: &Ranged, key: &str) -> bool {
+    range.limit > 0 && got.kvs.last().is_some_and(|last| last.key.as_str() < key)
+}
+
 /// Whether a range from `key` to `end` holds `other`.
 pub(crate) fn covers(key: &str, end: Option<&str>, other: &str) -> bool {
     match end {
@@ -135,13 +166,7 @@ impl Store {
     }
 
     pub(crate) fn holds(&self, compare: &Compare) -> bool {
-        let number = |key: &str, of: fn(&KeyValue) -> i64| self.get(key).map_or(0, of);
-        match compare {
-            Compare::ModRevision(key, expected) => number(key, |kv| kv.mod_revision) == *expected,
-            Compare::CreateRevision(key, expected) => number(key, |kv| kv.create_revision) == *expected,
-            Compare::Version(key, expected) => number(key, |kv| kv.version) == *expected,
-            Compare::Value(key, expected) => self.get(key).is_some_and(|kv| kv.value == *expected),
-        }
+        holds(compare, self.get(compare.key()).map(Held::from))
     }
 
     /// Whether all comparisons hold.

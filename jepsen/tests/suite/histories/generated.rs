@@ -269,7 +269,7 @@ fn what_is_hard_to_explain_is_not_called_bad() {
         &[(6, 2, 1), (6, 1, 2), (0, 1, 1), (7, 0, 2), (5, 1, 2)],
         // A key goes with its lease, unknown to all, and is made again.
         &[(6, 2, 2), (7, 0, 1), (0, 2, 2), (0, 2, 2), (0, 2, 2), (0, 2, 1), (9, 0, 2)],
-        // Three deletions and puts that nobody knows of want the same free revisions.
+        // A deletion and puts that nobody knows of want the same free revisions.
         &[(4, 0, 2), (3, 0, 1), (3, 1, 2), (0, 1, 1), (0, 1, 1), (0, 0, 1), (0, 1, 1), (9, 0, 2)],
         // A revision is free only if the end of a lease found no keys.
         &[(0, 0, 2), (0, 0, 1), (6, 1, 2), (7, 0, 2), (6, 1, 2), (7, 0, 2), (0, 0, 1), (0, 0, 2), (6, 0, 2)],
