@@ -139,8 +139,7 @@ async fn many_keys_that_are_deleted_at_once_leave_nothing_for_ranges_to_go_throu
 
 /// 10,000 keys in two files and the buffer: written twice, and every other one deleted then.
 fn littered(disk: &RocksDisk) -> RocksEngine {
-    let families = Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), disk.family(table).unwrap()));
-    let engine = RocksEngine::new(DB::open_cf_descriptors(&disk.database().unwrap(), disk.root.join("state"), families).unwrap(), disk);
+    let engine = opened(disk);
     let row = |n: u32, value: Option<u8>| Change {
         table: Table::CURRENT,
         key: n.to_be_bytes().to_vec().into(),
@@ -151,7 +150,13 @@ fn littered(disk: &RocksDisk) -> RocksEngine {
     engine
 }
 
-/// Reads what is left of them.
+/// An engine whose insides can be looked at.
+fn opened(disk: &RocksDisk) -> RocksEngine {
+    let families = Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), disk.family(table).unwrap()));
+    RocksEngine::new(DB::open_cf_descriptors(&disk.database().unwrap(), disk.root.join("state"), families).unwrap(), disk)
+}
+
+/// Reads what is left of the keys of [`littered`].
 fn range(engine: &RocksEngine, start: &[u8]) {
     let view = engine.view().unwrap();
     let mut cursor = view.scan(Table::CURRENT, start, None).unwrap();
@@ -209,15 +214,16 @@ fn large(rows: Range<u32>) -> Vec<Change> {
         .collect()
 }
 
-#[test]
-fn many_large_values_lie_still_until_some_are_dead_and_give_their_room_back_then() {
+#[tokio::test]
+async fn many_large_values_lie_still_until_some_are_dead_and_give_their_room_back_then() {
     const ROWS: u32 = 4800;
     let dir = tempfile::tempdir().unwrap();
-    let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+    let engine = opened(&RocksDisk::new(dir.path(), RocksOptions::default()));
     (0..ROWS).step_by(100).for_each(|n| engine.write(large(n..n + 100), false).unwrap());
     engine.reclaim().unwrap();
     let files = || listed(&dir.path().join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("blob".as_ref()));
-    let before: Vec<PathBuf> = files().collect();
+    // What was moved on while there was little is removed some time after its merge has ended.
+    let before: Vec<PathBuf> = until_merged(|| files().collect::<Vec<_>>(), |files| files.len() as u64 == engine.blobs().files).await;
     // Their keys lie among those of all files, and are merged with them.
     (ROWS..ROWS + 8).for_each(|n| engine.write(large(n..n + 1), true).unwrap());
     engine.reclaim().unwrap();
