@@ -1,13 +1,15 @@
 //! What the authorizer knows: it is fed from the registry's watches of roles, bindings and what pods use.
 
+use crate::heavy;
 use crate::server::Server;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
+use tricorn_authz::Authorizer;
 use tricorn_meta::Status;
-use tricorn_registry::{ChangeKind, Object, Predicate, StoredResource, Version};
+use tricorn_registry::{ChangeKind, Object, Predicate, StoredResource, Version, WatchEvent};
 
 /// What decisions depend on: group, resource, whether it is namespaced.
 const SOURCES: [(&str, &str, bool); 11] = [
@@ -60,36 +62,33 @@ async fn follow(server: &Server, stored: &StoredResource, known: &mut HashSet<Ar
     let listed = server.registry.watch_list(stored, None, Version::Any, Predicate::all()).await;
     // What cannot be read gives no rights: they may have been taken away.
     let objects = listed.as_ref().map_or(&[][..], |(objects, ..)| objects);
-    {
-        let mut authorizer = server.authorizer.write();
-        let present: HashSet<Arc<str>> = objects.iter().map(|object| object.key().clone()).collect();
-        for gone in known.difference(&present) {
-            let mut parts = gone.rsplit('/');
-            let (name, namespace) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-            authorizer.remove(kind_of(&stored.plural), if stored.namespaced { namespace } else { "" }, name);
-        }
-        objects.iter().for_each(|object| authorizer.apply(kind_of(&stored.plural), &object.glance()));
-        *known = present;
+    let kind = kind_of(&stored.plural);
+    let learn = |object: &Object| {
+        // Every request waits while the authorizer is written to, so the object is read before.
+        let tree = object.excerpt(Authorizer::reads(kind));
+        server.authorizer.write().apply(kind, &tree);
+    };
+    let present: HashSet<Arc<str>> = objects.iter().map(|object| object.key().clone()).collect();
+    for gone in known.difference(&present) {
+        let mut parts = gone.rsplit('/');
+        let (name, namespace) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        server.authorizer.write().remove(kind, if stored.namespaced { namespace } else { "" }, name);
     }
+    heavy::at_once(objects.iter().map(|object| object.body().len()).sum(), || objects.iter().for_each(|object| learn(object)));
+    *known = present;
     if std::mem::replace(counted, listed.is_ok()) != *counted {
         let count = if *counted { AtomicUsize::fetch_add } else { AtomicUsize::fetch_sub };
         count(&server.authorizer_ready.0, 1, Ordering::Relaxed);
     }
     let mut watch = listed.map(|(.., watch)| watch)?;
     loop {
-        let batch = watch.next().await?;
-        if batch.events.is_empty() {
-            continue;
-        }
-        let mut authorizer = server.authorizer.write();
-        for event in batch.events {
-            let object: &Object = &event.object;
-            if event.kind == ChangeKind::Deleted {
+        for WatchEvent { kind: change, object } in watch.next().await?.events {
+            if change == ChangeKind::Deleted {
                 known.remove(object.key());
-                authorizer.remove(kind_of(&stored.plural), object.namespace(), object.name());
+                server.authorizer.write().remove(kind, object.namespace(), object.name());
             } else {
                 known.insert(object.key().clone());
-                authorizer.apply(kind_of(&stored.plural), &object.glance());
+                learn(&object);
             }
         }
     }

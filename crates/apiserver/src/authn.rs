@@ -158,7 +158,7 @@ fn is_overdue(object: &Object) -> bool {
     if !String::from_utf8_lossy(object.body()).contains("deletionTimestamp") {
         return false;
     }
-    let end = Timestamp::parse(stamp::text(&object.glance(), "deletionTimestamp"));
+    let end = Timestamp::parse(stamp::text(&object.excerpt(stamp::ENDING), "deletionTimestamp"));
     end.is_some_and(|end| stamp::now().seconds_since(end) > FAREWELL_SECONDS)
 }
 

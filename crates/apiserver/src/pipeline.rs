@@ -17,6 +17,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tricorn_admission::{Operation, Request};
+use tricorn_meta::json::equal;
 use tricorn_meta::{FieldError, FieldPath, GroupVersionKind, Status};
 use tricorn_registry::{Object, Step, WriteOptions};
 
@@ -488,9 +489,10 @@ fn same(old: &Value, new: &Value) -> bool {
     if old.len() != new.len() {
         return false;
     }
-    new.iter().all(|(field, value)| match (field.as_str(), old.get(field)) {
+    // Metadata come first in an object, and the status last: most writes differ sooner from that end.
+    new.iter().rev().all(|(field, value)| match (field.as_str(), old.get(field)) {
         ("metadata", Some(before)) => same_metadata(before, value),
-        (_, before) => before == Some(value),
+        (_, before) => before.is_some_and(|before| equal(before, value)),
     })
 }
 
@@ -501,7 +503,7 @@ fn same_metadata(old: &Value, new: &Value) -> bool {
         return false;
     }
     new.iter().filter(|(field, _)| field.as_str() != "resourceVersion").all(|(field, value)| match old.get(field) {
-        Some(before) if field == "managedFields" => before == value || same_but_for_times(before, value),
+        Some(before) if field == "managedFields" => equal(before, value) || same_but_for_times(before, value),
         before => before == Some(value),
     })
 }

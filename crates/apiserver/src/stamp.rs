@@ -2,6 +2,7 @@
 
 use rand::Rng;
 use serde_json::{Map, Value, json};
+use tricorn_meta::json::field;
 use tricorn_meta::{Timestamp, UserInfo};
 
 /// Letters and digits that spell no words.
@@ -50,7 +51,12 @@ pub(crate) fn metadata(value: &mut Value) -> Option<&mut Map<String, Value>> {
 
 /// A field of metadata as text; empty if it is not there.
 pub(crate) fn text<'a>(value: &'a Value, field: &str) -> &'a str {
-    value.get("metadata").and_then(|metadata| metadata.get(field)).and_then(Value::as_str).unwrap_or_default()
+    get(value, field).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// A field of metadata.
+fn get<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
+    field(field(value, "metadata")?, name)
 }
 
 /// Writes a field, or takes it out where there is no value for it.
@@ -73,7 +79,7 @@ pub(crate) fn put_condition(object: &mut Value, mut condition: Value) {
 
 /// The API version that an object is written in; empty if it does not say so.
 pub(crate) fn api_version(value: &Value) -> &str {
-    value.get("apiVersion").and_then(Value::as_str).unwrap_or_default()
+    field(value, "apiVersion").and_then(Value::as_str).unwrap_or_default()
 }
 
 /// A random UUID. The dice are the thread's own, which saves a system call.
@@ -101,7 +107,7 @@ pub(crate) fn update(new: &mut Value, old: &Value) {
     metadata.shift_remove("resourceVersion");
     metadata.shift_remove("selfLink");
     for field in KEPT {
-        put_field(metadata, field, old.get("metadata").and_then(|metadata| metadata.get(field)).cloned());
+        put_field(metadata, field, get(old, field).cloned());
     }
 }
 
@@ -123,7 +129,7 @@ pub(crate) fn unversioned(mut value: Value) -> Value {
 
 /// metadata.finalizers.
 pub(crate) fn finalizers(value: &Value) -> Vec<String> {
-    let list = value.get("metadata").and_then(|metadata| metadata.get("finalizers")).and_then(Value::as_array);
+    let list = get(value, "finalizers").and_then(Value::as_array);
     list.into_iter().flatten().filter_map(|name| name.as_str().map(str::to_owned)).collect()
 }
 
@@ -139,8 +145,12 @@ pub(crate) fn set_finalizers(value: &mut Value, finalizers: Vec<String>) {
 
 /// Whether the object is on its way out.
 pub(crate) fn is_terminating(value: &Value) -> bool {
-    value.get("metadata").and_then(|metadata| metadata.get("deletionTimestamp")).is_some_and(|at| !at.is_null())
+    get(value, "deletionTimestamp").is_some_and(|at| !at.is_null())
 }
+
+/// What [`is_terminating`] and [`may_vanish`] look at.
+pub(crate) const ENDING: &[&str] =
+    &["kind", "metadata.deletionTimestamp", "metadata.deletionGracePeriodSeconds", "metadata.finalizers", "spec.finalizers"];
 
 /// Whether nothing holds a terminating object any more.
 pub(crate) fn may_vanish(value: &Value) -> bool {

@@ -41,6 +41,12 @@ pub struct Authorizer {
 }
 
 impl Authorizer {
+    /// The dotted paths of all that [`Authorizer::apply`] looks at in an object of this kind; the empty one is the whole object. Pods are written
+    /// all the time, and little of them decides anything.
+    pub fn reads(kind: &str) -> &'static [&'static str] {
+        if kind == "Pod" { node::OF_POD } else { &[""] }
+    }
+
     /// Takes in an object that was added or changed. Kinds that decide nothing are ignored.
     pub fn apply(&mut self, kind: &str, object: &Value) {
         self.rbac.apply(kind, object);

@@ -14,6 +14,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
+use tricorn_meta::excerpt::part;
 
 /// First pause after a failed list or watch.
 const RETRY_FIRST_MS: u64 = 100;
@@ -23,7 +24,7 @@ const RETRY_MAX_MS: u64 = 5_000;
 /// Hands `take` all objects and then their changes, until `shutdown`; and all objects again whenever changes have been missed. It runs on the watching
 /// task, and must not wait. Who wants to look objects up takes a [`Shared`](crate::Shared).
 ///
-/// An object that is no `K` is left out with a warning: whoever may write one must not stop the work on all others.
+/// Objects come without their managed fields. One that is no `K` is left out with a warning: whoever may write one must not stop the work on all others.
 pub async fn follow<K>(api: Api<K>, config: watcher::Config, shutdown: CancellationToken, mut take: impl FnMut(Event<K>))
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
@@ -76,13 +77,20 @@ enum Read<K> {
     Not(Box<ObjectMeta>, String),
 }
 
-impl<'de, K: DeserializeOwned> Deserialize<'de> for Read<K> {
+impl<'de, K: Resource + DeserializeOwned> Deserialize<'de> for Read<K> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = <&RawValue>::deserialize(deserializer)?.get();
-        serde_json::from_str(text)
+        serde_json::from_str(&if K::metadata_api() { text.into() } else { without_managers(text) })
             .map(Self::Whole)
             .or_else(|error| Ok(Self::Not(named(text).map_err(D::Error::custom)?, error.to_string())))
     }
+}
+
+/// An object's text without its managed fields, which are half of it and would take longer to read than the rest.
+fn without_managers(text: &str) -> Cow<'_, str> {
+    let Some(managers) = part(text.as_bytes(), "metadata.managedFields") else { return text.into() };
+    let (before, rest) = text.split_at(managers.as_ptr().addr() - text.as_ptr().addr());
+    [before, "null", &rest[managers.len()..]].concat().into()
 }
 
 /// As much as a watch needs to go on behind an object.
@@ -154,6 +162,13 @@ mod tests {
     use kube::ResourceExt;
     use kube::client::Body;
     use serde_json::json;
+
+    #[test]
+    fn only_an_objects_own_managed_fields_are_left_out() {
+        let object = |managers| json!({"data": {"managedFields": "é"}, "metadata": {"managedFields": managers, "name": "a"}}).to_string();
+        assert_eq!(without_managers(&object(json!([{"manager": "]"}]))), object(json!(null)));
+        assert_eq!(without_managers("{}"), "{}");
+    }
 
     #[tokio::test]
     async fn who_cannot_be_read_holds_up_no_others() {

@@ -252,10 +252,7 @@ impl<K: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static> Sha
     fn take(&self, event: Event<K>, fresh: &mut Option<Vec<K>>) {
         match event {
             Event::Init => *fresh = Some(Vec::new()),
-            Event::InitApply(mut object) => {
-                object.meta_mut().managed_fields = None;
-                fresh.get_or_insert_with(Vec::new).push(object);
-            }
+            Event::InitApply(object) => fresh.get_or_insert_with(Vec::new).push(object),
             Event::InitDone => self.replace_all(fresh.take().unwrap_or_default()),
             Event::Apply(object) => self.apply(object),
             Event::Delete(object) => self.remove(object),

@@ -36,7 +36,7 @@ impl GroupVersionKind {
 
     /// Reads `apiVersion` and `kind` of an object; missing ones are empty.
     pub fn of(object: &serde_json::Value) -> Self {
-        let text = |key: &str| object.get(key).and_then(serde_json::Value::as_str).unwrap_or_default();
+        let text = |key: &str| crate::json::field(object, key).and_then(serde_json::Value::as_str).unwrap_or_default();
         let (group, version) = split_api_version(text("apiVersion"));
         Self::new(group, version, text("kind"))
     }

@@ -5,11 +5,22 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+/// Fields of an object up to which looking at each is faster than hashing a name.
+const FEW: usize = 24;
+
+/// A field of an object. The same as [`Value::get`], for those who ask all the time.
+pub fn field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
+    match value.as_object()? {
+        fields if fields.len() <= FEW => fields.iter().find_map(|(key, value)| (key == name).then_some(value)),
+        fields => fields.get(name),
+    }
+}
+
 /// The value at a dotted path such as `spec.nodeName`; list indexes are numbers (`spec.containers.0.name`).
 pub fn get<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
     path.split('.').try_fold(value, |at, key| match at {
         Value::Array(items) => key.parse::<usize>().ok().and_then(|i| items.get(i)),
-        _ => at.get(key),
+        _ => field(at, key),
     })
 }
 
@@ -71,6 +82,20 @@ pub fn remove(value: &mut Value, path: &str) -> Option<Value> {
     let (parent, key) = path.rsplit_once('.').unwrap_or(("", path));
     let parent = parent.split('.').filter(|k| !k.is_empty()).try_fold(value, |at, key| at.get_mut(key))?;
     parent.as_object_mut()?.remove(key)
+}
+
+/// Equality that expects fields in the same order, as they are where one object was made from the other; it hashes only where they are not.
+pub fn equal(a: &Value, b: &Value) -> bool {
+    match (a, b) {
+        (Value::Object(a), Value::Object(b)) => {
+            a.len() == b.len()
+                && a.iter().zip(b).all(|((name, value), (other_name, other))| {
+                    if name == other_name { equal(value, other) } else { b.get(name).is_some_and(|other| equal(value, other)) }
+                })
+        }
+        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| equal(a, b)),
+        _ => a == b,
+    }
 }
 
 /// Levels of lists and structures that an object may have. Readers of JSON stop at 127, and lists, events and tables put some around it.
@@ -156,6 +181,17 @@ mod tests {
     fn a_value_is_printed_as_go_does() {
         let value = json!({"spec": {"replicas": "x", "list": [1, null, {"b": true, "a": ""}]}});
         assert_eq!(printed(&value), "map[spec:map[list:[1 <nil> map[a: b:true]] replicas:x]]");
+    }
+
+    #[test]
+    fn a_field_is_found_among_few_and_among_many() {
+        for count in [1, FEW, FEW + 1] {
+            let value: Value = (0..count).map(|number| (number.to_string(), number)).collect();
+            for name in (0..=count).map(|number| number.to_string()) {
+                assert_eq!(field(&value, &name), value.get(&name));
+            }
+        }
+        assert_eq!(field(&json!(["0"]), "0"), None);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! every refusal becomes. It must never know a socket, a file, a clock or a store: a moment in time is always
 //! an argument, and every function is a function of its inputs.
 
+pub mod excerpt;
 pub mod field;
 pub mod field_selector;
 pub mod gvk;

@@ -81,6 +81,11 @@ impl Timestamp {
         Some(Self { seconds, nanos })
     }
 
+    /// Whether a text, if it is a moment at all, is what [`Timestamp::rfc3339`] writes for it. That is seen much sooner than it is written.
+    pub fn is_plain(text: &str) -> bool {
+        matches!(text.as_bytes().get(10..), Some([b'T', _, _, _, _, _, _, b'0'..=b'5', _, b'Z']))
+    }
+
     /// `2026-01-02T03:04:05Z`: the form of `Time` fields.
     pub fn rfc3339(self) -> String {
         format!("{}Z", self.civil())
@@ -304,6 +309,14 @@ mod tests {
         fn what_is_written_is_read_back(seconds in -62_000_000_000i64..250_000_000_000) {
             let t = Timestamp::from_seconds(seconds);
             prop_assert_eq!(Timestamp::parse(&t.rfc3339()), Some(t));
+            prop_assert!(Timestamp::is_plain(&t.rfc3339()));
+        }
+
+        #[test]
+        fn what_is_plain_is_written_as_it_was(text in "[0-9]{4}-0[1-9]-[0-2][0-9][Tt ][01][0-9]:[0-5][0-9]:(60|59|00)(\\.5)?(Z|z|\\+00:00)") {
+            if let Some(time) = Timestamp::parse(&text) {
+                prop_assert_eq!(Timestamp::is_plain(&text), time.rfc3339() == text);
+            }
         }
     }
 }

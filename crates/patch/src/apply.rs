@@ -1,11 +1,12 @@
 //! Server-side apply.
 
 use serde_json::{Map, Value, json};
+use tricorn_meta::json::equal;
 use tricorn_meta::{GroupVersionKind, Reason, Status};
 use tricorn_schema::Node;
 use tricorn_schema::kinds::ANNOTATIONS_MAX;
 
-use crate::compare::{Changes, NEVER_OWNED, compare, same};
+use crate::compare::{Changes, NEVER_OWNED, compare};
 use crate::conflict::{Conflicts, Contested};
 use crate::fields::FieldSet;
 use crate::managed::{self, Entry, Writer};
@@ -64,7 +65,7 @@ pub fn apply<'a>(
         object = merge(of, &prune(of, object, &last, &owned, emptied), applied);
     }
     // Who has said nothing that was not there gets no first time for that.
-    let wants_time = entries.iter().any(|e| e.is_of(writer, true) && e.time.is_none()) && !same(&live_object, &object);
+    let wants_time = entries.iter().any(|e| e.is_of(writer, true) && e.time.is_none()) && !equal(&live_object, &object);
     let changes = changed(of, &live_object, &object, writer);
     let mut unchanged = changes.is_empty();
     let others = |api_version: &str| {

@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 
 use serde_json::Value;
-use tricorn_meta::json::text;
+use tricorn_meta::json::{equal, text};
 use tricorn_schema::{Node, blank};
 
-use crate::compare::{Changes, compare, same};
+use crate::compare::{Changes, compare};
 use crate::fields::{FieldSet, subtract_encoded, union_encoded};
 use crate::managed::{self, Writer};
 use crate::reconcile::reconcile;
@@ -46,7 +46,7 @@ fn known_entries(old: Option<&Value>, new: &mut Value, writer: &Writer<'_>) -> O
     let stored = || old.and_then(|o| o.get("metadata")?.get("managedFields")).and_then(Value::as_array);
     let sent = new.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.shift_remove("managedFields"));
     let Some(Value::Array(sent)) = sent else { return Some(stored().cloned().unwrap_or_default()) };
-    if stored().is_some_and(|stored| stored.len() == sent.len() && stored.iter().zip(&sent).all(|(stored, sent)| same(stored, sent))) {
+    if stored().is_some_and(|stored| stored.len() == sent.len() && stored.iter().zip(&sent).all(|(stored, sent)| equal(stored, sent))) {
         return Some(sent);
     }
     if !writer.subresource.is_empty() {

@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 
 use serde_json::Value;
+use tricorn_meta::json::equal;
 use tricorn_schema::Node;
 
 use crate::apply::never_owned;
-use crate::compare::{Changes, compare, same};
+use crate::compare::{Changes, compare};
 use crate::fields::FieldSet;
 use crate::managed::Writer;
 use crate::prune::keep;
@@ -86,7 +87,7 @@ impl<'a> Versioned<'a> {
 /// Whether an object looks the same in both versions: they differ in nothing but their names.
 fn is_renamed(object: &Value, other: &Value) -> bool {
     let (Some(object), Some(other)) = (object.as_object(), other.as_object()) else { return false };
-    let is_there = |name: &str, value: &Value| name == "apiVersion" || other.get(name).is_some_and(|other| same(value, other));
+    let is_there = |name: &str, value: &Value| name == "apiVersion" || other.get(name).is_some_and(|other| equal(value, other));
     object.len() == other.len() && object.iter().all(|(name, value)| is_there(name, value))
 }
 

@@ -6,11 +6,10 @@ use crate::head::Head;
 use crate::selected::Selected;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use serde::Deserialize;
 use serde::de::Error;
 use serde_json::Value;
-use serde_json::value::RawValue;
 use std::sync::{Arc, OnceLock};
+use tricorn_meta::excerpt::{excerpt, part};
 
 /// One object at one revision; shared by all who list, watch or read it. It is kept as its text: most objects are only ever handed on, and a
 /// tree takes several times the room.
@@ -135,6 +134,14 @@ impl Object {
         Arc::new(self.parse())
     }
 
+    /// A tree that has what is at these dotted paths, and may have nothing else: for somebody who wants little of the object.
+    pub fn excerpt(&self, paths: &[&str]) -> Arc<Value> {
+        if self.tree.get().is_some() || matches!(*self.glances.lock(), Glances::Shared(Some(_))) {
+            return self.glance();
+        }
+        excerpt(&self.body, paths).map_or_else(|_| self.glance(), Arc::new)
+    }
+
     /// Whether the tree of a glance is kept for the next one from now on.
     pub(crate) fn share_glances(&self, are_shared: bool) {
         *self.glances.lock() = if are_shared { Glances::Shared(None) } else { Glances::Apart };
@@ -172,12 +179,7 @@ impl Object {
 
     /// The part of its text that is its metadata.
     pub fn metadata_text(&self) -> &str {
-        #[derive(Deserialize)]
-        struct Parts<'a> {
-            #[serde(borrow)]
-            metadata: &'a RawValue,
-        }
-        serde_json::from_slice::<Parts<'_>>(&self.body).map_or("{}", |parts| parts.metadata.get())
+        part(&self.body, "metadata").unwrap_or("{}")
     }
 
     /// One of metadata.labels.
@@ -186,8 +188,8 @@ impl Object {
     }
 
     /// What field selectors find at `path`: `read` says it to the first who asks, and it is kept for as long as the object is.
-    pub fn field(&self, path: &str, read: impl Fn(&Value) -> String) -> &str {
-        self.selected.field(path, || read(&self.glance()))
+    pub fn field(&self, path: &str, read: impl Fn() -> String) -> &str {
+        self.selected.field(path, read)
     }
 
     /// metadata.uid.
@@ -248,9 +250,9 @@ mod tests {
         let object = object(&format!(r#"{{"apiVersion":"v1","kind":"Pod","metadata":{{"labels":{labels}}},"spec":{{"nodeName":"n"}}}}"#));
         assert_eq!(["a", "empty", "z"].map(|key| object.label(key)), [Some("b"), Some(""), Some("a")]);
         assert_eq!(["odd", "none", "b", ""].map(|key| object.label(key)), [None; 4]);
-        assert_eq!(object.field("spec.nodeName", |pod| pod["spec"]["nodeName"].as_str().unwrap().into()), "n");
-        assert_eq!(object.field("status.phase", |_| String::new()), "");
-        assert_eq!(object.field("spec.nodeName", |_| panic!("it has been read")), "n");
+        assert_eq!(object.field("spec.nodeName", || object.excerpt(&["spec.nodeName"])["spec"]["nodeName"].as_str().unwrap().into()), "n");
+        assert_eq!(object.field("status.phase", String::new), "");
+        assert_eq!(object.field("spec.nodeName", || panic!("it has been read")), "n");
         assert_eq!(object.apart().value()["kind"], "Pod");
         assert!(object.tree.get().is_none());
     }

@@ -1,8 +1,8 @@
 //! What selectors have asked of an object. A few words are kept in the place of its tree, which takes ten times the room of its text.
 
-use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use std::sync::OnceLock;
+use tricorn_meta::excerpt::part;
 
 /// A name and its value.
 type Pair = (Box<str>, Box<str>);
@@ -19,21 +19,11 @@ pub(crate) struct Selected {
 #[derive(Debug, Default)]
 struct Fields(OnceLock<Box<(Pair, Fields)>>);
 
-#[derive(Deserialize)]
-struct Labelled {
-    metadata: Metadata,
-}
-
-#[derive(Deserialize)]
-struct Metadata {
-    labels: serde_json::Map<String, Value>,
-}
-
 impl Selected {
     /// One label of the object with this text.
     pub fn label(&self, text: &[u8], key: &str) -> Option<&str> {
         let labels = self.labels.get_or_init(|| {
-            let labels = serde_json::from_slice::<Labelled>(text).into_iter().flat_map(|object| object.metadata.labels);
+            let labels = part(text, "metadata.labels").into_iter().flat_map(serde_json::from_str::<Map<String, Value>>).flatten();
             let length = |word: &str| char::from_u32(word.len().try_into().ok()?);
             let written = |key: &str, value: &str| Some(format!("{}{key}{}{value}", length(key)?, length(value)?));
             labels.filter_map(|(key, value)| written(&key, value.as_str()?)).collect()

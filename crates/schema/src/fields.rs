@@ -1,7 +1,6 @@
 //! Field selectors: which fields of a kind can be selected by, and what they hold.
 
 use serde_json::Value;
-use tricorn_meta::json::{flag, get, text};
 
 const META: [&str; 2] = ["metadata.name", "metadata.namespace"];
 
@@ -77,32 +76,34 @@ pub fn refusal(group: &str, kind: &str, field: &str) -> String {
 }
 
 /// What a field holds as field selectors compare it: empty where it is not set. `None` when the kind cannot be selected by it.
-pub fn value(group: &str, kind: &str, object: &Value, path: &str) -> Option<String> {
+/// `at` says what the object has at a dotted path: null for nothing.
+pub fn value(group: &str, kind: &str, path: &str, at: impl Fn(&str) -> Value) -> Option<String> {
     if !supported(group, kind).contains(&path) {
         return None;
     }
+    let number = |path| at(path).as_i64().unwrap_or(0).to_string();
     Some(match (kind, path) {
-        ("Node", "spec.unschedulable") | ("Pod", "spec.hostNetwork") => flag(object, path).to_string(),
-        ("Pod", "spec.host") => text(object, "spec.nodeName").to_owned(),
+        ("Node", "spec.unschedulable") | ("Pod", "spec.hostNetwork") => (at(path) == true).to_string(),
+        ("Pod", "spec.host") => compared(at("spec.nodeName")),
         // Upstream takes this field, and has nothing in it.
         ("Pod", "status.podIPs") => String::new(),
-        ("ReplicationController", "status.replicas") => number(object, path),
-        ("Job", "status.successful") => number(object, "status.succeeded"),
+        ("ReplicationController", "status.replicas") => number(path),
+        ("Job", "status.successful") => number("status.succeeded"),
         ("Event", "source") => {
-            let component = text(object, "source.component");
-            let component = if component.is_empty() { text(object, "deprecatedSource.component") } else { component };
-            if component.is_empty() { text(object, "reportingComponent").to_owned() } else { component.to_owned() }
+            let names = ["source.component", "deprecatedSource.component", "reportingComponent"];
+            names.into_iter().map(|path| compared(at(path))).find(|name| !name.is_empty()).unwrap_or_default()
         }
-        _ => match get(object, path) {
-            Some(Value::String(s)) => s.clone(),
-            None | Some(Value::Null) => String::new(),
-            Some(other) => other.to_string(),
-        },
+        _ => compared(at(path)),
     })
 }
 
-fn number(object: &Value, path: &str) -> String {
-    get(object, path).and_then(Value::as_i64).unwrap_or(0).to_string()
+/// Any value as field selectors compare it.
+pub fn compared(value: Value) -> String {
+    match value {
+        Value::String(text) => text,
+        Value::Null => String::new(),
+        other => other.to_string(),
+    }
 }
 
 #[cfg(test)]
@@ -110,15 +111,19 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    fn of(group: &str, kind: &str, object: &Value, path: &str) -> Option<String> {
+        value(group, kind, path, |path| tricorn_meta::json::get(object, path).cloned().unwrap_or_default())
+    }
+
     #[test]
     fn fields_are_compared_as_text() {
         let pod = json!({"metadata": {"name": "a"}, "spec": {"nodeName": "n"}, "status": {"podIPs": [{"ip": "1.2.3.4"}]}});
-        assert_eq!(value("", "Pod", &json!({}), "spec.nodeName").as_deref(), Some(""));
-        assert_eq!(value("", "Pod", &pod, "spec.host").as_deref(), Some("n"));
-        assert_eq!(value("", "Pod", &pod, "status.podIPs").as_deref(), Some(""));
-        assert_eq!(value("", "Node", &json!({}), "spec.unschedulable").as_deref(), Some("false"));
-        assert_eq!(value("batch", "Job", &json!({"status": {"succeeded": 2}}), "status.successful").as_deref(), Some("2"));
-        assert_eq!(value("", "Pod", &pod, "spec.color"), None);
+        assert_eq!(of("", "Pod", &json!({}), "spec.nodeName").as_deref(), Some(""));
+        assert_eq!(of("", "Pod", &pod, "spec.host").as_deref(), Some("n"));
+        assert_eq!(of("", "Pod", &pod, "status.podIPs").as_deref(), Some(""));
+        assert_eq!(of("", "Node", &json!({}), "spec.unschedulable").as_deref(), Some("false"));
+        assert_eq!(of("batch", "Job", &json!({"status": {"succeeded": 2}}), "status.successful").as_deref(), Some("2"));
+        assert_eq!(of("", "Pod", &pod, "spec.color"), None);
     }
 
     #[test]
@@ -135,7 +140,7 @@ mod tests {
                     _ => json!("a"),
                 };
                 let object = path.rsplit('.').fold(held.clone(), |inner, name| json!({name: inner}));
-                assert_eq!(value(&resource.group, &resource.kind, &object, path).as_deref(), Some(held.to_string().trim_matches('"')));
+                assert_eq!(of(&resource.group, &resource.kind, &object, path).as_deref(), Some(held.to_string().trim_matches('"')));
             }
         }
     }

@@ -16,6 +16,7 @@ pub mod openapi;
 pub mod openapi_proto;
 pub mod protobuf;
 pub mod structure;
+mod trail;
 pub mod usage;
 
 pub use catalog::{Catalog, Resource, Subresource, catalog, definition_name, definitions};

@@ -8,6 +8,7 @@ use serde_json::Value;
 use tricorn_meta::{Quantity, Timestamp};
 
 use crate::node::{Kind, Node};
+use crate::trail::Trail;
 
 /// How deep objects may nest.
 pub const DEPTH_MAX: usize = 100;
@@ -33,93 +34,63 @@ pub struct Mismatch {
 
 /// The first value that is of the wrong type, nulls aside, or nests too deep.
 pub fn mismatch(node: Node<'_>, value: &Value) -> Option<Mismatch> {
-    Walk::default().at(node, value, 0).break_value()
+    walk(node, value, &Trail::Root, true, 0).break_value()
 }
 
 /// The same for an object of a custom kind, in which only metadata have types that are read.
 pub fn mismatch_of_custom(node: Node<'_>, value: &Value) -> Option<Mismatch> {
-    Walk { only_metadata: true, ..Walk::default() }.at(node, value, 0).break_value()
+    walk(node, value, &Trail::Root, false, 0).break_value()
 }
 
-/// Where the reader is: the path with indexes and keys, the innermost structure, and the fields that led there.
-#[derive(Default)]
-struct Walk<'a> {
-    path: String,
-    structure: String,
-    fields: Vec<&'a str>,
-    only_metadata: bool,
-}
-
-impl<'a> Walk<'a> {
-    fn at(&mut self, node: Node<'_>, value: &'a Value, depth: usize) -> ControlFlow<Mismatch> {
-        let node = if node.kind() == Kind::Any { meant(node, value).unwrap_or(node) } else { node };
-        let too_deep = depth > DEPTH_MAX;
-        let is_read = !self.only_metadata || self.path == "metadata" || self.path.starts_with("metadata.");
-        let wrong = if too_deep { Some("json: exceeded max depth".to_owned()) } else { is_read.then(|| self.wrong(node, value)).flatten() };
-        if let Some(reason) = wrong {
-            let conversion = conversion(node, value).unwrap_or_else(|| reason.clone());
-            return ControlFlow::Break(Mismatch { path: self.path.clone(), reason, conversion });
-        }
-        let length = self.path.len();
-        match value {
-            Value::Object(map) => {
-                for (key, value) in map {
-                    let field = node.field(key);
-                    let Some(of) = field.or_else(|| node.additional()) else { continue };
-                    if length > 0 {
-                        self.path.push('.');
-                    }
-                    self.path.push_str(key);
-                    if field.is_some() {
-                        let outer = std::mem::replace(&mut self.structure, short(node.type_name().unwrap_or_default()).to_owned());
-                        self.fields.push(key);
-                        self.at(of, value, depth + 1)?;
-                        self.fields.pop();
-                        self.structure = outer;
-                    } else {
-                        self.at(of, value, depth + 1)?;
-                    }
-                    self.path.truncate(length);
-                }
-            }
-            Value::Array(items) => {
-                let Some(of) = node.items() else { return ControlFlow::Continue(()) };
-                for (index, item) in items.iter().enumerate() {
-                    self.path.push_str(&format!("[{index}]"));
-                    self.at(of, item, depth + 1)?;
-                    self.path.truncate(length);
-                }
-            }
-            _ => {}
-        }
-        ControlFlow::Continue(())
+/// Looks at a value and all that is in it. What is not read may have any type, but not any depth.
+fn walk(node: Node<'_>, value: &Value, trail: &Trail<'_>, is_read: bool, depth: usize) -> ControlFlow<Mismatch> {
+    let node = if node.kind() == Kind::Any { meant(node, value).unwrap_or(node) } else { node };
+    let too_deep = depth > DEPTH_MAX;
+    let why = if too_deep { Some("json: exceeded max depth".to_owned()) } else { is_read.then(|| wrong(node, value, trail)).flatten() };
+    if let Some(reason) = why {
+        let conversion = conversion(node, value).unwrap_or_else(|| reason.clone());
+        return ControlFlow::Break(Mismatch { path: trail.path(), reason, conversion });
     }
-
-    /// Why a value cannot be read.
-    fn wrong(&self, node: Node<'_>, value: &Value) -> Option<String> {
-        let unfit = |wanted: String, found: String| {
-            let place = match self.fields.is_empty() {
-                true => "Go value".to_owned(),
-                false => format!("Go struct field {}.{}", self.structure, self.fields.join(".")),
-            };
-            Some(format!("json: cannot unmarshal {found} into {place} of type {wanted}"))
-        };
-        match (node.kind(), value) {
-            (_, Value::Null) | (Kind::Any, _) => None,
-            (Kind::Object, Value::Object(_)) | (Kind::Array, Value::Array(_)) | (Kind::Boolean, Value::Bool(_)) => None,
-            (Kind::Number, Value::Number(_)) => None,
-            (Kind::String, Value::String(text)) => not_of_format(node.format().unwrap_or_default(), text),
-            (Kind::Integer, Value::Number(number)) => {
-                let wide = node.format() != Some("int32");
-                let fits = number.as_i64().is_some_and(|n| wide || i32::try_from(n).is_ok());
-                if fits { None } else { unfit(type_of(node), format!("number {number}")) }
-            }
-            (Kind::IntOrString, Value::String(_)) => None,
-            (Kind::IntOrString, Value::Number(number)) if number.as_i64().is_some_and(|n| i32::try_from(n).is_ok()) => None,
-            (Kind::IntOrString, Value::Number(number)) => unfit("int32".to_owned(), format!("number {number}")),
-            (Kind::Quantity, value) => not_a_quantity(value),
-            (_, value) => unfit(type_of(node), json_type(value).to_owned()),
+    match (value, node.items()) {
+        (Value::Object(map), _) => map.iter().try_for_each(|(key, value)| match trail.enter(node, key) {
+            Some((inner, of)) => walk(of, value, &inner, is_read || (depth == 0 && key == "metadata"), depth + 1),
+            None => ControlFlow::Continue(()),
+        }),
+        (Value::Array(items), Some(of)) => {
+            items.iter().enumerate().try_for_each(|(index, item)| walk(of, item, &Trail::Index(trail, index), is_read, depth + 1))
         }
+        _ => ControlFlow::Continue(()),
+    }
+}
+
+/// A place as Go's decoder names it: the innermost structure, and the fields that led there.
+fn place(trail: &Trail<'_>) -> String {
+    let fields = trail.steps().filter_map(|step| if let Trail::Field(_, name, of) = step { Some((name, of)) } else { None });
+    let (names, structures): (Vec<_>, Vec<_>) = fields.unzip();
+    match structures.last() {
+        Some(innermost) => format!("Go struct field {}.{}", short(innermost.type_name().unwrap_or_default()), names.join(".")),
+        None => "Go value".to_owned(),
+    }
+}
+
+/// Why a value cannot be read.
+fn wrong(node: Node<'_>, value: &Value, trail: &Trail<'_>) -> Option<String> {
+    let unfit = |wanted: String, found: String| Some(format!("json: cannot unmarshal {found} into {} of type {wanted}", place(trail)));
+    match (node.kind(), value) {
+        (_, Value::Null) | (Kind::Any, _) => None,
+        (Kind::Object, Value::Object(_)) | (Kind::Array, Value::Array(_)) | (Kind::Boolean, Value::Bool(_)) => None,
+        (Kind::Number, Value::Number(_)) => None,
+        (Kind::String, Value::String(text)) => not_of_format(node.format().unwrap_or_default(), text),
+        (Kind::Integer, Value::Number(number)) => {
+            let wide = node.format() != Some("int32");
+            let fits = number.as_i64().is_some_and(|n| wide || i32::try_from(n).is_ok());
+            if fits { None } else { unfit(type_of(node), format!("number {number}")) }
+        }
+        (Kind::IntOrString, Value::String(_)) => None,
+        (Kind::IntOrString, Value::Number(number)) if number.as_i64().is_some_and(|n| i32::try_from(n).is_ok()) => None,
+        (Kind::IntOrString, Value::Number(number)) => unfit("int32".to_owned(), format!("number {number}")),
+        (Kind::Quantity, value) => not_a_quantity(value),
+        (_, value) => unfit(type_of(node), json_type(value).to_owned()),
     }
 }
 

@@ -26,8 +26,10 @@ pub fn normalize(node: Node<'_>, value: &mut Value) {
         Value::String(text) if node.format() == Some("byte") && text.contains(['\n', '\r']) => text.retain(|c| !matches!(c, '\n' | '\r')),
         // One that Go cannot read would spoil every list that it is in.
         Value::String(text) if node.format() == Some("date-time") => {
-            if let Some(time) = Timestamp::parse(text) {
-                let is_micro = node.type_name().is_some_and(|name| name.ends_with(".MicroTime"));
+            let is_micro = node.type_name().is_some_and(|name| name.ends_with(".MicroTime"));
+            if (is_micro || !Timestamp::is_plain(text))
+                && let Some(time) = Timestamp::parse(text)
+            {
                 *text = if is_micro { time.rfc3339_micro() } else { time.rfc3339() };
             }
         }

@@ -3,11 +3,12 @@
 use serde_json::{Map, Value};
 
 use crate::node::{Kind, Node, Written};
+use crate::trail::Trail;
 
 /// Takes away what the type does not have, and nulls, which say nothing; gives the paths of the unknown fields.
 pub fn prune(node: Node<'_>, value: &mut Value) -> Vec<String> {
     let mut unknown = Unknown::default();
-    prune_at(node, value, &mut String::new(), &mut unknown);
+    prune_at(node, value, &Trail::Root, &mut unknown);
     unknown.paths
 }
 
@@ -22,51 +23,47 @@ struct Unknown {
 }
 
 impl Unknown {
-    fn tell(&mut self, path: &str, key: &str) {
+    fn tell(&mut self, trail: &Trail<'_>, key: &str) {
         if self.bytes < MAX_TOLD_BYTES {
-            let path = join(path, key);
+            let path = Trail::Key(trail, key).path();
             self.bytes += path.len();
             self.paths.push(path);
         }
     }
 }
 
-fn prune_at(node: Node<'_>, value: &mut Value, path: &mut String, unknown: &mut Unknown) {
-    let length = path.len();
+fn prune_at(node: Node<'_>, value: &mut Value, trail: &Trail<'_>, unknown: &mut Unknown) {
     match value {
         Value::Object(map) if node.kind() == Kind::Object => {
-            prune_object(node, map, path, unknown);
+            prune_object(node, map, trail, unknown);
         }
         Value::Array(items) if node.items().is_some() || !node.preserve_unknown() => {
             for (index, item) in items.iter_mut().enumerate() {
-                path.push_str(&format!("[{index}]"));
+                let trail = &Trail::Index(trail, index);
                 match node.items() {
-                    Some(of) => prune_at(of, item, path, unknown),
-                    None => empty(item, path, unknown),
+                    Some(of) => prune_at(of, item, trail, unknown),
+                    None => empty(item, trail, unknown),
                 }
-                path.truncate(length);
             }
         }
-        _ if !node.preserve_unknown() => empty(value, path, unknown),
+        _ if !node.preserve_unknown() => empty(value, trail, unknown),
         _ => {}
     }
 }
 
 /// Of an object where none belongs no field is known. What is left is for somebody else to refuse.
-fn empty(value: &mut Value, path: &str, unknown: &mut Unknown) {
+fn empty(value: &mut Value, trail: &Trail<'_>, unknown: &mut Unknown) {
     if let Value::Object(map) = value {
-        std::mem::take(map).keys().for_each(|key| unknown.tell(path, key));
+        std::mem::take(map).keys().for_each(|key| unknown.tell(trail, key));
     }
 }
 
-fn prune_object(node: Node<'_>, map: &mut Map<String, Value>, path: &mut String, unknown: &mut Unknown) {
-    let length = path.len();
+fn prune_object(node: Node<'_>, map: &mut Map<String, Value>, trail: &Trail<'_>, unknown: &mut Unknown) {
     let keeps = node.preserve_unknown();
     map.retain(|key, value| {
-        let of = node.field(key);
-        let Some(of) = of.or_else(|| node.additional()) else {
+        let Some((inner, of)) = trail.enter(node, key) else {
             if !keeps {
-                unknown.tell(path, key);
+                unknown.tell(trail, key);
             }
             return keeps;
         };
@@ -77,18 +74,9 @@ fn prune_object(node: Node<'_>, map: &mut Map<String, Value>, path: &mut String,
             *value = crate::normal::zero(of);
             return node.written() != Written::Set && node.additional().is_some();
         }
-        if !path.is_empty() {
-            path.push('.');
-        }
-        path.push_str(key);
-        prune_at(of, value, path, unknown);
-        path.truncate(length);
+        prune_at(of, value, &inner, unknown);
         true
     });
-}
-
-fn join(path: &str, key: &str) -> String {
-    if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }
 
 #[cfg(test)]

@@ -70,7 +70,10 @@ fn every_kind_can_be_prepared_judged_and_printed() {
             "{group}/{kind}"
         );
         for field in fields::supported(group, kind) {
-            assert!(fields::value(group, kind, &object, field).is_some(), "{group}/{kind} {field}");
+            assert!(
+                fields::value(group, kind, field, |path| tricorn_meta::json::get(&object, path).cloned().unwrap_or_default()).is_some(),
+                "{group}/{kind} {field}"
+            );
         }
         assert!(kinds::has_status(group, kind) || resource.subresource("status").is_none(), "{group}/{kind}: its status");
     }

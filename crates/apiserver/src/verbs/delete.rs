@@ -31,7 +31,8 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
     warn_of_orphans(context, endpoint, &parameters);
     let target = Target::new(endpoint, context);
     let object = delete_object(server, context, target, &parameters).await?;
-    let gone = !stamp::is_terminating(object.value()) || stamp::may_vanish(object.value());
+    let ending = object.excerpt(stamp::ENDING);
+    let gone = !stamp::is_terminating(&ending) || stamp::may_vanish(&ending);
     if gone && !endpoint.resource.returns_deleted() {
         let details = StatusDetails {
             name: target.name.to_owned(),
@@ -75,7 +76,7 @@ pub(crate) async fn delete_object(
     if let Some(last) = last.lock().take().filter(|last| last.uid() != object.uid()) {
         object = last;
     }
-    if is_pod(endpoint) && !parameters.dry_run && stamp::may_vanish(object.value()) {
+    if is_pod(endpoint) && !parameters.dry_run && stamp::may_vanish(&object.excerpt(stamp::ENDING)) {
         object = let_go(server, context, target, object).await?;
     }
     if !parameters.dry_run {
@@ -88,7 +89,7 @@ pub(crate) async fn delete_object(
 async fn let_go(server: &Server, context: &Context, target: Target<'_>, told: Arc<Object>) -> Result<Arc<Object>, Status> {
     let uid = told.uid();
     let change = |current: Arc<Object>| async move {
-        let may_go = current.uid() == uid && stamp::may_vanish(current.value());
+        let may_go = current.uid() == uid && stamp::may_vanish(&current.excerpt(stamp::ENDING));
         Ok(if may_go { Step::Delete } else { Step::Keep })
     };
     let options = context.write_options(false);

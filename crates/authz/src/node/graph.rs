@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use serde_json::Value;
+use tricorn_meta::json::{get, text};
 
 use super::references::{Key, What, of_pod, of_volume};
 
@@ -21,21 +22,17 @@ pub(super) struct Graph {
     slices: HashMap<String, String>,
 }
 
-fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
-
 impl Graph {
     pub(super) fn apply(&mut self, kind: &str, object: &Value) {
-        let (namespace, name) = (text(object, "/metadata/namespace"), text(object, "/metadata/name"));
+        let (namespace, name) = (text(object, "metadata.namespace"), text(object, "metadata.name"));
         match kind {
             "Pod" => self.apply_pod(namespace, name, object),
             "PersistentVolume" => self.apply_volume(name, object),
             "VolumeAttachment" => {
-                self.attachments.insert(name.to_owned(), text(object, "/spec/nodeName").to_owned());
+                self.attachments.insert(name.to_owned(), text(object, "spec.nodeName").to_owned());
             }
             "ResourceSlice" => {
-                self.slices.insert(name.to_owned(), text(object, "/spec/nodeName").to_owned());
+                self.slices.insert(name.to_owned(), text(object, "spec.nodeName").to_owned());
             }
             _ => {}
         }
@@ -75,8 +72,8 @@ impl Graph {
 
     fn apply_pod(&mut self, namespace: &str, name: &str, pod: &Value) {
         let key = (namespace.to_owned(), name.to_owned());
-        let node = text(pod, "/spec/nodeName");
-        let ended = matches!(text(pod, "/status/phase"), "Succeeded" | "Failed") && pod.pointer("/metadata/deletionTimestamp").is_some();
+        let node = text(pod, "spec.nodeName");
+        let ended = matches!(text(pod, "status.phase"), "Succeeded" | "Failed") && get(pod, "metadata.deletionTimestamp").is_some();
         if node.is_empty() || ended {
             self.remove_pod(&key);
             return;

@@ -11,6 +11,7 @@ use tricorn_meta::UserInfo;
 use crate::bootstrap::cluster_role_rules;
 use crate::{Attributes, Decision, Rule};
 use graph::Graph;
+pub(crate) use references::OF_POD;
 use references::What;
 
 const NODES: &str = "system:nodes";

@@ -54,6 +54,33 @@ fn a_node_reads_what_its_pods_use() {
 }
 
 #[test]
+fn what_is_read_of_a_pod_says_all_that_the_pod_does() {
+    let containers = |name: &str| {
+        let named = |what: &str| json!({"name": format!("{name}-{what}")});
+        json!([{"env": [{"valueFrom": {"secretKeyRef": named("a")}}, {"valueFrom": {"configMapKeyRef": named("b")}}],
+            "envFrom": [{"secretRef": named("c")}, {"configMapRef": named("d")}]}])
+    };
+    let mut full = pod();
+    for name in ["initContainers", "containers", "ephemeralContainers"] {
+        full["spec"][name] = containers(name);
+    }
+    full["spec"]["resourceClaims"] = json!([{"resourceClaimName": "named"}]);
+    full["status"] = json!({"phase": "Failed", "resourceClaimStatuses": [{"resourceClaimName": "made"}]});
+    let (mut mirror, mut ended) = (full.clone(), full.clone());
+    mirror["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": ""});
+    ended["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+    for (pod, count) in [(full, 21), (mirror, 1), (ended, 0)] {
+        let read = tricorn_meta::excerpt::excerpt(pod.to_string().as_bytes(), OF_POD).unwrap_or_default();
+        let [whole, read] = [pod, read].map(|pod| {
+            let mut authorizer = NodeAuthorizer::new();
+            authorizer.apply("Pod", &pod);
+            authorizer.graph.nodes.remove("n1").unwrap_or_default()
+        });
+        assert_eq!((&read, read.len()), (&whole, count));
+    }
+}
+
+#[test]
 fn references_are_counted() {
     let mut authorizer = NodeAuthorizer::new();
     let mut other = pod();

@@ -1,4 +1,4 @@
-//! The objects that watchers are being told of. Each encoding and each selected field wants the tree of such an object, so it is parsed once for all
+//! The objects that watchers are being told of. Each encoding wants the tree of such an object, so it is parsed once for all
 //! of them; and is forgotten soon, since a tree takes ten times the room of its text.
 
 use crate::object::Object;
@@ -83,7 +83,7 @@ mod tests {
         news.add(&object);
         let tree = Arc::downgrade(&object.glance());
         let is_it = |value: &_| std::ptr::eq(value, tree.as_ptr()).to_string();
-        assert_eq!(object.field("spec.nodeName", is_it), "true");
+        assert_eq!(is_it(&*object.excerpt(&["spec.nodeName"])), "true");
         for encoding in [Encoding::Protobuf, Encoding::Cbor] {
             assert_eq!(object.encoded(encoding, |value| Ok::<_, ()>(is_it(value).into())).unwrap(), "true");
         }

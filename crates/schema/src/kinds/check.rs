@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use serde_json::{Map, Value};
+use tricorn_meta::json::{equal, field};
 use tricorn_meta::{FieldError, FieldPath, Quantity, names};
 
 static NULL: Value = Value::Null;
@@ -35,7 +36,7 @@ impl<'a> At<'a> {
 
     /// A field of this one; a missing field is a null one.
     pub fn get(&self, key: &str) -> At<'a> {
-        At { value: self.value.get(key).unwrap_or(&NULL), path: self.path.child(key) }
+        At { value: field(self.value, key).unwrap_or(&NULL), path: self.path.child(key) }
     }
 
     /// A field further down, by a dotted path.
@@ -296,7 +297,7 @@ pub(crate) fn same(a: &Value, b: &Value) -> bool {
         Value::String(s) => s.is_empty(),
         _ => false,
     };
-    a == b || (empty(a) && empty(b))
+    equal(a, b) || (empty(a) && empty(b))
 }
 
 /// The number of a value that may also be a percentage of something (`25%` is 25, marked).

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 use tricorn_meta::Timestamp;
-use tricorn_meta::json::{ensure_object, get, int, list, remove, set};
+use tricorn_meta::json::{ensure_object, equal, get, int, list, remove, set};
 
 use super::check::same;
 use super::{api_service, certificates, core, definition, devices, disabled, job, node, pod, service, volume, workload};
@@ -201,6 +201,7 @@ fn keep(new: &mut Value, old: &Value, keys: &[&str]) {
     let Some(map) = new.as_object_mut() else { return };
     for key in keys {
         match old.get(*key) {
+            Some(value) if map.get(*key).is_some_and(|there| equal(there, value)) => continue,
             Some(value) => map.insert((*key).to_owned(), value.clone()),
             None => map.remove(*key),
         };

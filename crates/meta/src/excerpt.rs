@@ -1,0 +1,163 @@
+//! Parts of an object, read from its text. To pass over JSON is several times as fast as to build its tree, and who asks for a pod's node has no
+//! use for the hundreds of fields around it.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::fmt;
+
+use serde::Deserialize;
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
+use serde_json::{Map, Value};
+
+/// The tree of an object that has nothing but what is at these dotted paths. A path goes on in every item of a list that it meets.
+///
+/// Fails where the text is no JSON, or a path leads through something that has neither fields nor items.
+pub fn excerpt(text: &[u8], paths: &[&str]) -> Result<Value, serde_json::Error> {
+    Excerpt(paths).deserialize(&mut serde_json::Deserializer::from_slice(text))
+}
+
+/// The part of an object's text that is at a dotted path of objects. What follows it is not looked at.
+pub fn part<'t>(text: &'t [u8], path: &str) -> Option<&'t str> {
+    let found = Cell::new(None);
+    // To fail is the only way of ending early.
+    let _ended = Part { path, found: &found }.deserialize(&mut serde_json::Deserializer::from_slice(text));
+    found.get()
+}
+
+/// The name of a field, which is copied only if it has escapes.
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct Name<'t>(#[serde(borrow)] Cow<'t, str>);
+
+impl Name<'_> {
+    /// How a path goes on below this field, if it leads there.
+    fn below<'p>(&self, path: &'p str) -> Option<&'p str> {
+        let rest = path.strip_prefix(&*self.0).filter(|_| !self.0.contains('.'))?;
+        if rest.is_empty() { Some(rest) } else { rest.strip_prefix('.') }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Excerpt<'p>(&'p [&'p str]);
+
+impl<'t> DeserializeSeed<'t> for Excerpt<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'t>>(self, text: D) -> Result<Value, D::Error> {
+        if self.0.contains(&"") { Value::deserialize(text) } else { text.deserialize_any(self) }
+    }
+}
+
+impl<'t> Visitor<'t> for Excerpt<'_> {
+    type Value = Value;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("an object or a list")
+    }
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_seq<A: SeqAccess<'t>>(self, mut items: A) -> Result<Value, A::Error> {
+        std::iter::from_fn(|| items.next_element_seed(self).transpose()).collect()
+    }
+
+    fn visit_map<A: MapAccess<'t>>(self, mut fields: A) -> Result<Value, A::Error> {
+        let mut kept = Map::new();
+        while let Some(name) = fields.next_key::<Name<'t>>()? {
+            let below: Vec<&str> = self.0.iter().filter_map(|path| name.below(path)).collect();
+            if below.is_empty() {
+                fields.next_value::<IgnoredAny>()?;
+            } else {
+                kept.insert(name.0.into_owned(), fields.next_value_seed(Excerpt(&below))?);
+            }
+        }
+        Ok(kept.into())
+    }
+}
+
+struct Part<'p, 't> {
+    path: &'p str,
+    found: &'p Cell<Option<&'t str>>,
+}
+
+impl<'t> DeserializeSeed<'t> for Part<'_, 't> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'t>>(self, text: D) -> Result<(), D::Error> {
+        if !self.path.is_empty() {
+            return text.deserialize_map(self);
+        }
+        self.found.set(Some(<&RawValue>::deserialize(text)?.get()));
+        Ok(())
+    }
+}
+
+impl<'t> Visitor<'t> for Part<'_, 't> {
+    type Value = ();
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'t>>(self, mut fields: A) -> Result<(), A::Error> {
+        while let Some(name) = fields.next_key::<Name<'t>>()? {
+            if let Some(path) = name.below(self.path) {
+                fields.next_value_seed(Part { path, ..self })?;
+                break;
+            }
+            fields.next_value::<IgnoredAny>()?;
+        }
+        Err(A::Error::custom(""))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    const POD: &[u8] = br#"{"metadata": {"n\u0061me": "a", "names": 1}, "spec.node": 1,
+        "spec": {"containers": [{"env": [1], "image": "i"}, {}, null], "node": "n"}, "status": null}"#;
+
+    #[test]
+    fn an_excerpt_has_what_is_asked_for_and_the_way_there() {
+        for (paths, expected) in [
+            (&[][..], json!({})),
+            (&["metadata.name", "spec.node"], json!({"metadata": {"name": "a"}, "spec": {"node": "n"}})),
+            (&["metadata.name", "metadata"], json!({"metadata": {"name": "a", "names": 1}})),
+            (&["spec.containers.env"], json!({"spec": {"containers": [{"env": [1]}, {}, null]}})),
+            (&["status.phase", "kind", "spec.nod"], json!({"spec": {}, "status": null})),
+        ] {
+            assert_eq!(excerpt(POD, paths).unwrap(), expected, "{paths:?}");
+        }
+        assert!(excerpt(POD, &["spec.node.name"]).is_err());
+        assert!(excerpt(b"{\"a\": [", &[]).is_err());
+    }
+
+    #[test]
+    fn a_part_is_found_whatever_follows_it() {
+        assert_eq!(part(POD, "metadata.name"), Some("\"a\""));
+        assert_eq!(part(POD, "spec.node"), Some("\"n\""));
+        assert_eq!(part(br#"{"a": {"b": [1, 2]}, "c": nonsense"#, "a"), Some(r#"{"b": [1, 2]}"#));
+        for nowhere in ["kind", "metadata.uid", "spec.containers.env", "status.phase"] {
+            assert_eq!(part(POD, nowhere), None, "{nowhere}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn both_find_what_the_tree_has(fields in prop::collection::vec("[ab\"]{1,2}(\\.[ab\"]{1,2}){2}", 0..12), path in "[ab\"]{1,2}(\\.[ab\"]){0,2}") {
+            let mut tree = json!({});
+            fields.iter().for_each(|field| crate::json::set(&mut tree, field, field.as_str()));
+            let (text, there) = (serde_json::to_vec(&tree).unwrap(), crate::json::get(&tree, &path));
+            let kept = excerpt(&text, &[&path]).unwrap();
+            prop_assert_eq!(crate::json::get(&kept, &path), there);
+            prop_assert_eq!(part(&text, &path).map(str::to_owned), there.map(Value::to_string));
+        }
+    }
+}
