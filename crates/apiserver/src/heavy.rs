@@ -1,10 +1,10 @@
-//! Work on large objects. Checking and merging one may take seconds without a pause, and the threads that serve requests also keep Raft's time.
+//! Work on large objects. Checking and merging one may take seconds without a pause, and other requests are not to wait for that.
 
 use std::future::poll_fn;
 use std::pin::pin;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// From this size on, a body or a stored object may take longer than a heartbeat can wait.
+/// From this size on, a body or a stored object may take longer than others should wait.
 const HEAVY_BYTES: usize = 64 << 10;
 
 /// Does work while the other tasks of this thread are handed to another.

@@ -32,7 +32,7 @@ const OUTGOING: usize = 64;
 const BATCH_EVENTS: usize = 1024;
 /// Bytes of events after which no more revisions are added to an answer.
 const BATCH_BYTES: usize = 1 << 20;
-/// What follows an answer to a watch this closely is gathered for the next one.
+/// Between two answers to a busy watch, at least.
 const GAP: Duration = Duration::from_millis(2);
 
 /// What goes to the client.
@@ -177,7 +177,7 @@ impl Pump {
             let more = match message {
                 Some(WatchMessage::Events { revision, events }) => {
                     let (revision, events) = self.gather(revision, events, &mut next);
-                    pacing.sent(self.watcher.audience());
+                    pacing.sent(events.len(), self.watcher.audience());
                     self.send_events(revision, events).await
                 }
                 Some(WatchMessage::Progress { revision }) => self.progress(revision).await,

@@ -9,6 +9,7 @@ use crate::object::Object;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 use tricorn_meta::Status;
 use tricorn_store::Pacing;
 
@@ -82,10 +83,17 @@ impl Watch {
         }
         loop {
             self.pacing.rest().await;
+            let tick = self.pacing.tick();
+            let may_be_kept = self.audience.is_some() && Instant::now() < tick;
             if let Some(audience) = &self.audience {
                 audience.forget();
             }
-            if self.reached.changed().await.is_err() {
+            let changed = tokio::select! {
+                biased;
+                changed = self.reached.changed() => changed,
+                () = sleep_until(tick), if may_be_kept => continue,
+            };
+            if changed.is_err() {
                 return Err(Status::service_unavailable("the server is shutting down".to_owned()));
             }
             let reached = *self.reached.borrow_and_update();
@@ -98,7 +106,7 @@ impl Watch {
                 self.reached.mark_changed();
             }
             if !batch.events.is_empty() && !more {
-                self.pacing.sent(self.mates());
+                self.pacing.sent(batch.events.len(), self.mates());
             }
             if batch.revision > self.seen || !batch.events.is_empty() {
                 self.seen = batch.revision;
@@ -249,7 +257,7 @@ mod tests {
             assert_eq!(revisions(&watch.next_shared().await.unwrap()), [2]);
         }
 
-        // What comes between the two is for the next tick.
+        // What comes between the two is for the next batch.
         write(&cache, "n/a", 3);
         let told = prompt.next_shared().await.unwrap();
         write(&cache, "n/a", 4);

@@ -21,8 +21,6 @@ use tokio::time::{Instant, Sleep};
 type Request = AppendEntriesRequest<Types>;
 type Answer = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
-/// Entries that follow each other this closely, beyond what a commit waits for them, are likely to be followed by more.
-const BUSY: Duration = Duration::from_millis(10);
 /// How long a message that tells of a commit and nothing else waits for entries to go with, in busy times, for each command of the last entry. Many
 /// writers take longer to come back than one; and one who writes only when it has seen its last write at another member is not held up for long.
 const HELD: Duration = Duration::from_millis(1);
@@ -71,6 +69,7 @@ impl Ledger {
 /// How closely entries follow each other.
 #[derive(Default)]
 struct Traffic {
+    /// When the last entry went out, or was committed.
     last: Option<Instant>,
     /// In busy times, how long a commit may wait for the next entries.
     patience: Option<Duration>,
@@ -83,12 +82,17 @@ impl Traffic {
         let commands = if let EntryPayload::Normal(proposal) = &entry.payload { proposal.commands } else { 0 };
         let patience = HELD * u32::try_from(commands).unwrap_or(u32::MAX).clamp(1, MOST_COUNTED);
         let now = Instant::now();
-        self.patience = self.last.replace(now).is_some_and(|before| now - before < BUSY + patience).then_some(patience);
+        // Where the last commit would have waited in vain by far, the next one is likely to.
+        self.patience = self.last.replace(now).is_some_and(|before| now - before < patience * 2 + HELD).then_some(patience);
     }
 
     /// How long this can wait, if it says nothing but that all which was sent is committed, and more is likely to follow soon.
-    fn can_wait(&self, request: &Request) -> Option<Duration> {
-        self.patience.filter(|_| request.entries.is_empty() && request.leader_commit == request.prev_log_id)
+    fn can_wait(&mut self, request: &Request) -> Option<Duration> {
+        if !request.entries.is_empty() || request.leader_commit != request.prev_log_id {
+            return None;
+        }
+        self.last = Some(Instant::now());
+        self.patience
     }
 }
 
@@ -275,19 +279,23 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_commit_waits_the_longer_the_more_have_written() {
-        for (commands, apart, waits) in [(0, 5, 1), (1, 5, 1), (1, 15, 0), (3, 5, 3), (8, 15, 8), (500, 5, 8), (500, 20, 0)] {
+        for (commands, lull, waits) in [(0, 2, 1), (1, 2, 1), (1, 5, 0), (3, 5, 3), (8, 15, 8), (500, 5, 8), (500, 20, 0)] {
             let Conversation { ask, mut requests, .. } = conversation();
+            let mut waited = Vec::new();
             for index in [1, 2] {
-                tokio::time::sleep(Duration::from_millis(apart)).await;
-                let mut request = request(index - 1, &[index]);
-                request.entries[0].payload = EntryPayload::Normal(crate::types::Proposal { bytes: bytes::Bytes::new(), commands });
-                ask.send(request).unwrap();
+                let mut entries = request(index - 1, &[index]);
+                entries.entries[0].payload = EntryPayload::Normal(crate::types::Proposal { bytes: bytes::Bytes::new(), commands });
+                ask.send(entries).unwrap();
                 assert!(requests.next().await.is_some());
+                // How long the disks take does not count.
+                tokio::time::advance(Duration::from_millis(30)).await;
+                ask.send(AppendEntriesRequest { leader_commit: Some(id(index)), ..request(index, &[]) }).unwrap();
+                let begun = Instant::now();
+                assert!(requests.next().await.is_some());
+                waited.push(begun.elapsed().as_millis());
+                tokio::time::advance(Duration::from_millis(lull)).await;
             }
-            ask.send(AppendEntriesRequest { leader_commit: Some(id(2)), ..request(2, &[]) }).unwrap();
-            let begun = Instant::now();
-            assert!(requests.next().await.is_some());
-            assert_eq!(begun.elapsed().as_millis(), waits, "{commands} commands, {apart} ms apart");
+            assert_eq!(waited, [0, waits], "{commands} commands, {lull} ms after a commit");
         }
     }
 

@@ -42,6 +42,10 @@ pub struct StoreConfig {
     pub lease_reads: bool,
     /// How clients log in.
     pub auth: AuthConfig,
+    /// Raft, and all that members say to each other, runs on a thread of its own and not on the caller's runtime. For a process that has
+    /// other work: however busy that is, heartbeats, votes and the writes of other members do not wait for it. While that runtime
+    /// stands still for longer than a request may take, the member does not keep the lead.
+    pub has_own_thread: bool,
 }
 
 /// What of the past becomes unreadable by itself, and its space free.
@@ -102,6 +106,7 @@ impl StoreConfig {
             force_new_cluster: false,
             lease_reads: false,
             auth: AuthConfig::default(),
+            has_own_thread: false,
         }
     }
 }

@@ -108,6 +108,15 @@ impl Gathering {
         }
     }
 
+    /// How many more asks must come before [`Gathering::holds`] may answer otherwise, but for the time that goes by.
+    pub fn misses(&self, asks: Asks) -> usize {
+        let missing = self.crowds.iter().zip(asks).filter(|(crowd, asks)| *asks < crowd.wanted).map(|(crowd, asks)| {
+            let (all, half) = (crowd.wanted - asks, crowd.last / 2);
+            if all > half { all - half } else { all }
+        });
+        missing.chain([GROUP.saturating_sub(asks.iter().sum())]).min().unwrap_or_default().max(1)
+    }
+
     /// Until when these wait for more. None where there is nothing to wait for: they count as having set off now.
     pub fn holds(&mut self, now: Instant, asks: Asks) -> Option<Instant> {
         let (mut until, may_wait) = (None, self.company >= CROWDED && now < self.quiet && asks.iter().sum::<usize>() < GROUP);
@@ -202,6 +211,17 @@ mod tests {
             let at = |quarters: u32| now + ROUND / 4 * quarters;
             came.into_iter().for_each(|came| gathering.came(at(came)));
             assert_eq!(gathering.holds(at(asked), asks), until.map(at), "{why}");
+        }
+    }
+
+    #[test]
+    fn it_is_enough_to_look_when_one_is_back_half_of_them_and_all() {
+        let mut now = Instant::now();
+        let mut gathering = Gathering::new(now);
+        assert_eq!(gathering.holds(now, [32, 2]), None);
+        answer(&mut gathering, &mut now, [0, 0]);
+        for (asks, missing) in [([1, 2], 15), ([15, 2], 1), ([16, 2], 16), ([31, 2], 1), ([1, 0], 1), ([GROUP - 1, 2], 1)] {
+            assert_eq!(gathering.misses(asks), missing, "{asks:?}");
         }
     }
 

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tricorn_mvcc::Span;
 
@@ -19,6 +20,8 @@ use tricorn_mvcc::Span;
 const QUEUE: usize = 512;
 /// Bytes of their keys and values, as long as there is more than one.
 const QUEUE_BYTES: usize = 16 << 20;
+/// Watchers that apply wakes itself, one by one.
+const FEW: usize = 2;
 
 /// One applied revision.
 pub(crate) struct Published {
@@ -111,15 +114,15 @@ impl Feed {
         queue.next = queue.next.max(next);
     }
 
-    /// Queues what is new to it: one lock and one call for all that was applied together.
-    fn push(&self, news: &[(i64, Events)], counters: &Counters) {
+    /// Queues what is new to it: one lock and one call for all that was applied together. Whether its watcher is to be woken: one
+    /// that has not taken all yet does not sleep.
+    fn push(&self, news: &[(i64, Events)], counters: &Counters) -> bool {
         let mut queue = self.queue.lock();
-        let mut concerned = false;
+        let was_empty = queue.items.is_empty();
         for (revision, events) in news {
             if !queue.live || *revision < queue.next {
                 continue;
             }
-            concerned = true;
             if queue.is_full() {
                 queue.live = false;
                 add(&counters.slow_watchers, 1);
@@ -129,10 +132,27 @@ impl Feed {
                 queue.next = revision + 1;
             }
         }
-        drop(queue);
-        if concerned {
-            self.wake.notify_one();
+        was_empty && !queue.items.is_empty()
+    }
+}
+
+/// Feeds whose watchers are woken when this is dropped.
+#[derive(Default)]
+struct Sleepers(Vec<Arc<Feed>>);
+
+impl Sleepers {
+    /// From another thread each would cost a system call, and the first would have sent its event before the next on the same connection
+    /// is awake. So many are woken from where they run.
+    fn wake(self, runtime: Option<&Handle>) {
+        if let Some(runtime) = runtime.filter(|_| self.0.len() > FEW && Handle::try_current().is_err()) {
+            runtime.spawn(async move { drop(self) });
         }
+    }
+}
+
+impl Drop for Sleepers {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|feed| feed.wake.notify_one());
     }
 }
 
@@ -144,6 +164,8 @@ struct Inner {
     feeds: Interests<Arc<Feed>>,
     /// Watchers of a time to come that want to hear of progress: there is none before they begin.
     early: Vec<Arc<Feed>>,
+    /// Where the newest watcher runs.
+    runtime: Option<Handle>,
 }
 
 impl Inner {
@@ -193,6 +215,7 @@ impl Hub {
     pub fn add(&self, key: Bytes, range_end: Bytes, start: i64) -> Arc<Feed> {
         let mut inner = self.inner.lock();
         inner.next_id += 1;
+        inner.runtime = Handle::try_current().ok();
         let next = if start > 0 { start } else { inner.revision + 1 };
         let queue = Queue { live: next > inner.revision, next, closed: inner.closed, ..Queue::default() };
         let feed = Arc::new(Feed {
@@ -255,16 +278,20 @@ impl Hub {
         let Some(last) = batch.last() else { return };
         let mut inner = self.inner.lock();
         inner.revision = last.revision;
+        let mut sleepers = Sleepers::default();
         if !inner.feeds.is_empty() {
             inner.feeds.concerned(&by_key(batch), |group, inside| {
                 let news = news(batch, inside);
                 for feed in group.values() {
                     feed.audience.store(group.len(), Ordering::Relaxed);
-                    feed.push(&news, &self.counters);
+                    if feed.push(&news, &self.counters) {
+                        sleepers.0.push(feed.clone());
+                    }
                 }
             });
         }
         inner.report_to_early();
+        sleepers.wake(inner.runtime.as_ref());
     }
 
     /// The state has been replaced by a snapshot: everybody reads history from where they are.
@@ -324,7 +351,9 @@ fn news(batch: &[Published], some: &[(&[u8], Place)]) -> Vec<(i64, Events)> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
+    use futures::FutureExt;
     use tricorn_proto::mvccpb::{Event, KeyValue};
 
     fn changed(revision: i64, keys: &[&'static str]) -> Published {
@@ -352,6 +381,24 @@ mod tests {
         assert_eq!(told(&one), [(6, 1), (8, 1)]);
         hub.publish(&[]);
         assert!(matches!(all.step(), Step::Wait));
+    }
+
+    #[test]
+    fn many_are_woken_by_their_runtime_or_without_it_when_it_has_ended() {
+        let (hub, runtime) = (Hub::new(0, Arc::default()), tokio::runtime::Builder::new_current_thread().build().unwrap());
+        let feeds: Vec<_> = runtime.block_on(async { (0..=FEW).map(|_| hub.add("k".into(), Bytes::new(), 0)).collect() });
+        let woken = || feeds.iter().filter_map(|feed| feed.wake.notified().now_or_never()).count();
+        hub.publish(&[changed(1, &["k"])]);
+        assert_eq!(woken(), 0);
+        runtime.block_on(tokio::task::yield_now());
+        assert_eq!(woken(), FEW + 1);
+
+        drop(runtime);
+        hub.publish(&[changed(2, &["k"])]);
+        assert_eq!(woken(), 0, "who has something to take does not sleep");
+        feeds.iter().for_each(|feed| assert_eq!(told(feed).len(), 2));
+        hub.publish(&[changed(3, &["k"])]);
+        assert_eq!(woken(), FEW + 1);
     }
 
     #[test]

@@ -56,6 +56,7 @@ mod ticks;
 mod tokens;
 mod trim;
 mod types;
+mod watchdog;
 mod watcher;
 mod worker;
 

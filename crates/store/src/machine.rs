@@ -1,6 +1,7 @@
 //! What openraft calls the state machine: a handle to the thread that applies.
 
 use crate::engine::Engine;
+use crate::failure::Failure;
 use crate::host;
 use crate::mutation::{Mutation, active};
 use crate::snapshot;
@@ -15,9 +16,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
-
-/// Commands waiting for the apply worker.
-const QUEUE: usize = 64;
 
 type Done = oneshot::Sender<io::Result<()>>;
 
@@ -39,25 +37,40 @@ pub(crate) enum SnapshotData {
 pub(crate) struct StateMachine {
     state: Arc<State>,
     tasks: mpsc::Sender<Task>,
+    /// How the last task ends, where that has not been waited for.
+    under_way: Option<oneshot::Receiver<io::Result<()>>>,
     cluster_id: u64,
 }
 
 impl StateMachine {
     /// Starts the apply worker; it ends with this handle at the latest. `logged` is the last entry that the log has by now.
-    pub fn start(state: Arc<State>, cluster_id: u64, logged: Option<LogId>) -> io::Result<(Self, Worker)> {
+    pub fn start(state: Arc<State>, cluster_id: u64, logged: Option<LogId>, failure: Failure) -> io::Result<(Self, Worker)> {
         let mut applier = Applier::new(state.clone())?;
         applier.logged_before = logged;
-        let (tasks, queue) = mpsc::channel(QUEUE);
-        let worker = Worker::start("apply", queue, |queue| run(applier, queue))?;
-        Ok((Self { state, tasks, cluster_id }, worker))
+        let (tasks, queue) = mpsc::channel(1);
+        let worker = Worker::start("apply", queue, |queue| run(applier, queue, failure))?;
+        Ok((Self { state, tasks, under_way: None, cluster_id }, worker))
     }
 
-    async fn ask(&self, task: impl FnOnce(Done) -> Task) -> io::Result<()> {
+    /// Hands the worker a task, once it has done the last one.
+    async fn begin(&mut self, task: impl FnOnce(Done) -> Task) -> io::Result<()> {
+        self.settle().await?;
         let (done, result) = oneshot::channel();
-        let stopped = || io::Error::other("the apply thread has stopped");
-        self.tasks.send(task(done)).await.map_err(|_| stopped())?;
-        result.await.map_err(|_| stopped())?
+        self.under_way = Some(result);
+        self.tasks.send(task(done)).await.map_err(stopped)
     }
+
+    /// Waits until the state is what Raft takes it to be.
+    async fn settle(&mut self) -> io::Result<()> {
+        match self.under_way.take() {
+            Some(result) => result.await.map_err(stopped)?,
+            None => Ok(()),
+        }
+    }
+}
+
+fn stopped<E>(_: E) -> io::Error {
+    io::Error::other("the apply thread has stopped")
 }
 
 /// Dropping compacted rows is no hurry: after each step so many times its length go by while clients write, and else once its length.
@@ -65,7 +78,7 @@ const REST: u32 = 8;
 /// For so long after an entry more are expected.
 const BUSY: Duration = Duration::from_millis(100);
 
-async fn run(mut applier: Applier, mut queue: Queue<Task>) {
+async fn run(mut applier: Applier, mut queue: Queue<Task>, failure: Failure) {
     let (mut rested, mut applied) = (Instant::now(), Instant::now());
     loop {
         let rest = if applier.has_idle_work() { rested.saturating_duration_since(Instant::now()) } else { Duration::ZERO };
@@ -86,6 +99,7 @@ async fn run(mut applier: Applier, mut queue: Queue<Task>) {
                 let begun = Instant::now();
                 if let Err(error) = applier.idle() {
                     tracing::error!(%error, "could not drop compacted rows");
+                    failure.note(&error);
                     return;
                 }
                 rested = Instant::now() + begun.elapsed() * if applied.elapsed() < BUSY { REST } else { 1 };
@@ -96,9 +110,14 @@ async fn run(mut applier: Applier, mut queue: Queue<Task>) {
         if let Err(error) = &result {
             let position = applier.position().applied.map(|id| id.to_string());
             tracing::error!(%error, applied = position, "apply failed");
+            failure.note(error);
         }
+        let has_failed = result.is_err();
         // The one who asked is gone only when the member is closing.
         let _gone = done.send(result);
+        if has_failed {
+            return;
+        }
     }
 }
 
@@ -107,6 +126,7 @@ impl RaftStateMachine<Types> for StateMachine {
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembers), io::Error> {
+        self.settle().await?;
         let position = self.state.position()?;
         Ok((position.applied, position.members))
     }
@@ -116,16 +136,24 @@ impl RaftStateMachine<Types> for StateMachine {
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
         let batch: Batch = entries.try_collect().await?;
-        self.ask(|done| Task::Apply(batch, done)).await
+        let is_awaited = batch.iter().any(|(_, proposer)| proposer.is_some());
+        self.begin(|done| Task::Apply(batch, done)).await?;
+        // A follower would be woken for nothing but to hear that it is done. Who has proposed must learn of a failure at once.
+        if is_awaited { self.settle().await } else { Ok(()) }
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
+        // A failure has been noted, and has left the state as it was.
+        let _noted = self.settle().await;
         Builder { state: self.state.clone() }
     }
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: SnapshotData) -> Result<(), io::Error> {
         match snapshot {
-            SnapshotData::Staged(staged) => self.ask(|done| Task::Install(staged, done)).await,
+            SnapshotData::Staged(staged) => {
+                self.begin(|done| Task::Install(staged, done)).await?;
+                self.settle().await
+            }
             SnapshotData::Kept | SnapshotData::Outgoing(_) => {
                 Err(io::Error::new(io::ErrorKind::InvalidInput, "only a snapshot that has been received can be installed"))
             }
@@ -138,6 +166,7 @@ impl RaftStateMachine<Types> for StateMachine {
         Option<Snapshot<openraft::type_config::alias::CommittedLeaderIdOf<Types>, u64, crate::types::Member, SnapshotData>>,
         io::Error,
     > {
+        self.settle().await?;
         if self.state.position()?.applied.is_none() {
             return Ok(None);
         }

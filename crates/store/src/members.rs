@@ -239,7 +239,7 @@ impl Node {
     }
 
     /// Hands leadership to the first of these that can be reached, if one can.
-    async fn hand_over_to_one_of(&self, members: &StoredMembers, voters: &BTreeSet<u64>) -> Result<()> {
+    pub async fn hand_over_to_one_of(&self, members: &StoredMembers, voters: &BTreeSet<u64>) -> Result<()> {
         let reachable = self.reachable();
         match voters.iter().find(|voter| reachable.contains(voter)) {
             Some(next) => self.hand_over(members, *next).await,

@@ -9,7 +9,7 @@ use crate::log::Log;
 use crate::machine::StateMachine;
 use crate::mutation::{Mutation, active};
 use crate::passwords::Passwords;
-use crate::proposer::{Ask, Load};
+use crate::proposer::{Load, Proposals};
 use crate::reads::Waiter;
 use crate::state::State;
 use crate::types::{Outcome, Proposal, Types};
@@ -64,7 +64,7 @@ pub(crate) struct Node {
     pub indices: mpsc::Sender<Waiter<Attempt<u64>>>,
     /// Held while rests of leases are written down; shared by those who clear them.
     pub marking: RwLock<()>,
-    pub proposals: mpsc::Sender<Ask>,
+    pub proposals: Proposals,
     /// Held while this member, as the leader, changes who is in the group.
     pub changing: Mutex<()>,
     pub stop: CancellationToken,
@@ -91,11 +91,21 @@ pub(crate) async fn queued<Q, T>(
     deadline: Instant,
     ask: impl FnOnce(oneshot::Sender<Result<T>>) -> Q,
 ) -> Result<T> {
+    answered(enqueue(queue, ask)?, deadline).await
+}
+
+/// The first half of [`queued`].
+pub(crate) fn enqueue<Q, T>(queue: &mpsc::Sender<Q>, ask: impl FnOnce(oneshot::Sender<T>) -> Q) -> Result<oneshot::Receiver<T>> {
     let (done, answer) = oneshot::channel();
     queue.try_send(ask(done)).map_err(|error| match error {
         mpsc::error::TrySendError::Full(_) => Error::TooManyRequests,
         mpsc::error::TrySendError::Closed(_) => Error::Stopped,
     })?;
+    Ok(answer)
+}
+
+/// The second.
+pub(crate) async fn answered<T>(answer: oneshot::Receiver<Result<T>>, deadline: Instant) -> Result<T> {
     match tokio::time::timeout_at(deadline, answer).await {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => Err(Error::Stopped),

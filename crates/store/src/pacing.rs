@@ -1,4 +1,4 @@
-//! The pace of a stream of events: what comes after a rest goes out at once, and what follows closely goes out together.
+//! The pace of a stream of events: as long as they are few each goes out at once, and when they are many they go out together.
 //!
 //! All streams that are held are let go at the same ticks of one clock: answers to watches that share a connection then leave in one system
 //! call, and one wake-up serves many of them.
@@ -8,10 +8,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// What the gap grows by with each stream that the same events go to. An answer costs some 20 microseconds whatever is in it, so that streams
-/// which are busy all the time take no more than a tenth of a core.
+/// which are busy all the time take a tenth of a core, and [`FEW`] tenths just before they count as busy.
 const GAP_PER_STREAM: Duration = Duration::from_micros(200);
 /// No event waits longer than this for others.
 const LONGEST_GAP: Duration = Duration::from_millis(64);
+/// Events that a stream may have in each gap without being held: to put fewer together would make all of them late, and save little.
+const FEW: u32 = 4;
+/// For so long's worth of them it may be ahead, since events come in bursts.
+const BURST: Duration = Duration::from_millis(32);
 
 /// Where ticks are counted from.
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -21,41 +25,65 @@ static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 #[derive(Debug)]
 pub struct Pacing {
     gap: Duration,
-    rested: Instant,
+    /// The first one after the last answer.
+    tick: Instant,
+    /// When the last event would have come, if they had never been more than few.
+    due: Instant,
+    is_held: bool,
 }
 
 impl Pacing {
-    /// About one answer every `gap` at most, if this is the only stream. It is rounded up to 1, 2, 4, 8 … milliseconds.
+    /// While it is busy, one answer every `gap`, if this is the only stream. That is rounded up to 1, 2, 4, 8 … milliseconds.
     #[must_use]
     pub fn new(gap: Duration) -> Self {
-        Self { gap, rested: Instant::now() }
+        let now = Instant::now();
+        Self { gap, tick: now, due: now, is_held: false }
     }
 
-    /// Waits until the gap behind the last answer is over. May be dropped and called again.
+    /// Waits for the next tick, if the stream is busy. May be dropped and called again.
     pub async fn rest(&self) {
-        if self.is_resting() {
-            tokio::time::sleep_until(self.rested).await;
+        if self.is_held && Instant::now() < self.tick {
+            tokio::time::sleep_until(self.tick).await;
         }
     }
 
-    /// Whether the gap behind the last answer is not over yet.
-    pub fn is_resting(&self) -> bool {
-        Instant::now() < self.rested
+    /// The first tick after the last answer.
+    #[must_use]
+    pub fn tick(&self) -> Instant {
+        self.tick
     }
 
-    /// An answer goes out now, on one of about so many streams that tell the same.
-    pub fn sent(&mut self, streams: usize) {
-        let shared = GAP_PER_STREAM.saturating_mul(u32::try_from(streams).unwrap_or(u32::MAX)).min(LONGEST_GAP);
-        self.rested = *EPOCH + next_tick(EPOCH.elapsed(), self.gap.max(shared));
+    /// The first tick from now on, for one of about so many streams that tell the same.
+    #[must_use]
+    pub fn next_tick(&self, streams: usize) -> Instant {
+        *EPOCH + next_tick(EPOCH.elapsed(), self.gap_among(streams))
+    }
+
+    /// An answer with so many events goes out now, on one of about so many streams that tell the same.
+    pub fn sent(&mut self, events: usize, streams: usize) {
+        let (now, gap) = (Instant::now(), self.gap_among(streams));
+        // By the gap as it would be without a limit: to thousands of streams even few events are many.
+        let worth = (self.wanted_among(streams) / FEW).saturating_mul(u32::try_from(events).unwrap_or(u32::MAX));
+        // However many there were, it takes few ticks with little in them to be free again.
+        let ahead = (self.due - now).saturating_add(worth).min(BURST + gap);
+        (self.tick, self.due, self.is_held) = (self.next_tick(streams), now + ahead, ahead > BURST);
+    }
+
+    fn wanted_among(&self, streams: usize) -> Duration {
+        self.gap.max(GAP_PER_STREAM.saturating_mul(u32::try_from(streams).unwrap_or(u32::MAX)))
+    }
+
+    /// Gaps are rounded up to powers of two, so that every tick of a slow stream is one of all faster ones too.
+    fn gap_among(&self, streams: usize) -> Duration {
+        let millis = u32::try_from(self.wanted_among(streams).min(LONGEST_GAP).as_micros().div_ceil(1000)).unwrap_or(u32::MAX);
+        Duration::from_millis(u64::from(millis).next_power_of_two())
     }
 }
 
-/// The next tick for streams with this gap. Gaps are rounded up to powers of two, so that every tick of a slow stream is one of all faster
-/// ones too.
+/// The next tick for streams with this gap, which is of whole milliseconds.
 fn next_tick(now: Duration, gap: Duration) -> Duration {
-    let gap = u64::try_from(gap.as_micros().div_ceil(1000)).unwrap_or(u64::MAX / 2).next_power_of_two();
-    let ticks = u64::try_from(now.as_millis()).unwrap_or(u64::MAX) / gap + 1;
-    Duration::from_millis(ticks.saturating_mul(gap))
+    let [now, gap] = [now, gap].map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+    Duration::from_millis((now / gap + 1).saturating_mul(gap))
 }
 
 #[cfg(test)]
@@ -67,42 +95,64 @@ mod tests {
     #[test]
     fn ticks_of_slow_streams_are_ticks_of_fast_ones() {
         for (now, gap, tick) in [(0, 1, 1), (7, 2, 8), (8, 2, 10), (8, 5, 16), (15, 5, 16), (15, 50, 64), (64, 50, 128)] {
-            assert_eq!(next_tick(MS * now, MS * gap), MS * tick, "{now} {gap}");
+            assert_eq!(next_tick(MS * now, Pacing::new(MS * gap).gap_among(1)), MS * tick, "{now} {gap}");
         }
-        assert_eq!(next_tick(MS * 7 + MS / 2, MS / 5), MS * 8);
+        assert_eq!(next_tick(MS * 7 + MS / 2, Pacing::new(MS / 5).gap_among(1)), MS * 8);
+    }
+
+    /// Events come at these times. Says how many were in each answer, and how long any had to wait at most.
+    async fn play(pacing: &mut Pacing, times: impl IntoIterator<Item = u32>) -> (Vec<usize>, Duration) {
+        // It may be of another test's clock, and lie ahead of this one's.
+        tokio::time::sleep_until(*EPOCH).await;
+        let begun = Instant::now();
+        let mut events = times.into_iter().map(|time| begun + MS * time).peekable();
+        let (mut answers, mut longest) = (Vec::new(), Duration::ZERO);
+        while let Some(&first) = events.peek() {
+            pacing.rest().await;
+            tokio::time::advance(first - Instant::now()).await;
+            let count = std::iter::from_fn(|| events.next_if(|came| *came <= Instant::now())).count();
+            longest = longest.max(first.elapsed());
+            answers.push(count);
+            pacing.sent(count, 1);
+        }
+        (answers, longest)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_busy_stream_is_held_and_a_rested_one_is_not() {
-        let gap = MS * 8;
-        // It may be of another test's clock, and lie ahead of this one's.
-        tokio::time::sleep_until(*EPOCH).await;
-        let mut pacing = Pacing::new(gap);
-        let begun = Instant::now();
-        pacing.rest().await;
-        assert_eq!(begun.elapsed(), Duration::ZERO);
-        for turn in 0..3 {
-            pacing.sent(1);
-            pacing.rest().await;
-            assert!(begun.elapsed() > gap * turn && begun.elapsed() <= gap * (turn + 1), "{turn}: {:?}", begun.elapsed());
+    async fn few_events_wait_for_nothing_even_in_bursts() {
+        let even = (0..100).map(|event| event * 2);
+        assert_eq!(play(&mut Pacing::new(MS * 8), even).await, (vec![1; 100], Duration::ZERO));
+        let bursts = (0..100).map(|event| event / 10 * 50 + event % 10);
+        assert_eq!(play(&mut Pacing::new(MS * 8), bursts).await, (vec![1; 100], Duration::ZERO));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_stream_has_one_answer_a_tick_and_is_soon_free_again() {
+        let mut pacing = Pacing::new(MS * 8);
+        let (answers, longest) = play(&mut pacing, 0..800).await;
+        assert!((100..=135).contains(&answers.len()) && longest <= MS * 9, "{answers:?} {longest:?}");
+        pacing.sent(usize::MAX, 1);
+        let slowly = (2..100).map(|event| event * 8);
+        assert_eq!(play(&mut pacing, slowly).await, (vec![1; 98], Duration::ZERO));
+    }
+
+    #[test]
+    fn thousands_of_streams_are_held_after_any_event() {
+        for (streams, is_held) in [(100, false), (1000, true)] {
+            let mut pacing = Pacing::new(MS * 8);
+            pacing.sent(1, streams);
+            assert_eq!(pacing.is_held, is_held, "{streams}");
         }
-        pacing.sent(1);
-        assert!(pacing.is_resting());
-        tokio::time::advance(gap * 10).await;
-        assert!(!pacing.is_resting());
-        let rested = Instant::now();
-        pacing.rest().await;
-        assert_eq!(rested.elapsed(), Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]
     async fn many_streams_go_slower_to_a_limit() {
         for (streams, longest) in [(0, 8), (10, 8), (50, 16), (100, 32), (1_000_000, 64), (usize::MAX, 64)] {
             let mut pacing = Pacing::new(MS * 5);
-            pacing.sent(streams);
+            pacing.sent(100, streams);
             pacing.rest().await;
             let sent = Instant::now();
-            pacing.sent(streams);
+            pacing.sent(100, streams);
             pacing.rest().await;
             assert_eq!(sent.elapsed().as_millis(), longest, "{streams}");
         }

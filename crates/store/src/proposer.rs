@@ -7,7 +7,7 @@
 use crate::error::{Error, Result};
 use crate::gathering::{Asks, GROUP, Gathering};
 use crate::leadership::Leadership;
-use crate::node::{Attempt, Node, queued};
+use crate::node::{Attempt, Node, answered, enqueue};
 use crate::types::Proposal;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use prost::Message;
 use std::sync::Arc;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tricorn_proto::peer;
@@ -23,7 +23,7 @@ use tricorn_proto::peer::answer::Reply;
 use tricorn_proto::peer::command::Op;
 
 /// Asks that may wait to be taken into a group.
-pub(crate) const QUEUE: usize = 16_384;
+const QUEUE: usize = 16_384;
 /// Groups under way at once, with one leader.
 const AT_ONCE: usize = 1;
 /// Bytes of commands after which no more are taken into a group.
@@ -67,6 +67,7 @@ pub(crate) struct Ask {
     pub load: Load,
     /// Another member took this one for the leader: it is told when it was wrong.
     pub forwarded: bool,
+    pub came: Instant,
     pub done: oneshot::Sender<Result<Attempt<Reply>>>,
 }
 
@@ -74,6 +75,48 @@ impl Ask {
     fn settle(self, result: Result<Attempt<Reply>>) {
         // Whoever asked may have gone.
         let _gone = self.done.send(result);
+    }
+}
+
+/// Where asks are put.
+pub(crate) struct Proposals {
+    asks: mpsc::Sender<Ask>,
+    count: Arc<Semaphore>,
+}
+
+/// Where they are taken from. Who asks may run on another thread, and to wake one costs more than all else of an ask: so they are counted,
+/// and the proposer sleeps until there are as many as it waits for.
+pub(crate) struct Proposed {
+    asks: mpsc::Receiver<Ask>,
+    count: Arc<Semaphore>,
+}
+
+/// The queue of a member's asks.
+pub(crate) fn queue() -> (Proposals, Proposed) {
+    let ((put, taken), count) = (mpsc::channel(QUEUE), Arc::new(Semaphore::new(0)));
+    (Proposals { asks: put, count: count.clone() }, Proposed { asks: taken, count })
+}
+
+impl Proposals {
+    fn put(&self, load: Load, forwarded: bool) -> Result<oneshot::Receiver<Result<Attempt<Reply>>>> {
+        let answer = enqueue(&self.asks, |done| Ask { load, forwarded, came: Instant::now(), done })?;
+        self.count.add_permits(1);
+        Ok(answer)
+    }
+}
+
+impl Proposed {
+    /// Returns when so many are there.
+    async fn has(&self, asks: usize) {
+        // It is never closed, and the permits go back.
+        let _there = self.count.acquire_many(u32::try_from(asks).unwrap_or(u32::MAX)).await;
+    }
+
+    /// Fills up a group with those that are there; says when the last of them came.
+    fn take(&mut self, group: &mut Vec<Ask>) -> Option<Instant> {
+        let (before, taken) = (group.len(), self.count.forget_permits(GROUP - group.len()));
+        group.extend(std::iter::from_fn(|| self.asks.try_recv().ok()).take(taken));
+        group[before..].last().map(|ask| ask.came)
     }
 }
 
@@ -109,14 +152,14 @@ impl Flight {
 }
 
 /// Makes groups of what is asked, until the member stops.
-pub(crate) async fn serve(node: Arc<Node>, queue: mpsc::Receiver<Ask>) {
+pub(crate) async fn serve(node: Arc<Node>, queue: Proposed) {
     let send = |leader, group| -> BoxFuture<'static, u64> { Box::pin(propose(node.clone(), leader, group)) };
     drive(queue, node.leadership.subscribe(), &node.stop, send).await;
 }
 
 /// The same, whatever sending a group to a leader means.
 async fn drive(
-    mut queue: mpsc::Receiver<Ask>,
+    mut queue: Proposed,
     mut leadership: watch::Receiver<Leadership>,
     stop: &CancellationToken,
     send: impl Fn(u64, Vec<Ask>) -> BoxFuture<'static, u64>,
@@ -128,6 +171,11 @@ async fn drive(
     let stopped = stop.cancelled();
     tokio::pin!(stopped);
     loop {
+        if !flight.is_full()
+            && let Some(came) = queue.take(&mut asks)
+        {
+            gathering.came(came);
+        }
         // The clock is looked at once: either the group leaves now, or a timer will wake it.
         let now = Instant::now();
         let patience = if asks.is_empty() { None } else { gathering.holds(now, counted(&asks)) };
@@ -144,14 +192,12 @@ async fn drive(
                 }
             }
         }
-        let (full, room) = (flight.is_full(), GROUP - asks.len());
+        let (full, missing) = (flight.is_full(), if asks.is_empty() { 1 } else { gathering.misses(counted(&asks)) });
         tokio::select! {
             biased;
             () = &mut stopped => return,
             Some(leader) = flight.groups.next() => if flight.landed(leader) {
-                while asks.len() < GROUP && let Ok(ask) = queue.try_recv() {
-                    asks.push(ask);
-                }
+                queue.take(&mut asks);
                 gathering.answered(Instant::now(), counted(&asks));
             },
             changed = leadership.changed(), if full => {
@@ -161,12 +207,7 @@ async fn drive(
                 let leader = leadership.borrow_and_update().leader;
                 leader.into_iter().for_each(|leader| flight.towards(leader));
             }
-            taken = queue.recv_many(&mut asks, room), if !full => {
-                if taken == 0 {
-                    return;
-                }
-                gathering.came(Instant::now());
-            }
+            () = queue.has(missing), if !full => {}
             () = sleep_until(patience.unwrap_or(now)), if patience.is_some() => {}
         }
     }
@@ -257,7 +298,7 @@ fn share(group: Vec<Ask>, result: Result<Attempt<Reply>>) {
 impl Node {
     /// Has commands applied together with what else is being proposed, and waits for their answer.
     pub async fn ask(&self, load: Load, forwarded: bool, deadline: tokio::time::Instant) -> Result<Attempt<Reply>> {
-        queued(&self.proposals, deadline, |done| Ask { load, forwarded, done }).await
+        answered(self.proposals.put(load, forwarded)?, deadline).await
     }
 }
 
@@ -274,7 +315,7 @@ mod tests {
 
     /// What is asked is driven, and groups go nowhere.
     struct Yard {
-        asks: mpsc::Sender<Ask>,
+        asks: Proposals,
         waiters: Vec<Waiter>,
         leadership: watch::Sender<Leadership>,
         sent: mpsc::UnboundedReceiver<Sent>,
@@ -288,7 +329,7 @@ mod tests {
 
     impl Yard {
         fn new() -> Self {
-            let (asks, queue) = mpsc::channel(QUEUE);
+            let (asks, queue) = queue();
             let (leadership, known) = watch::channel(led_by(1));
             let (out, sent) = mpsc::unbounded_channel();
             let send = move |leader: u64, group: Vec<Ask>| -> BoxFuture<'static, u64> {
@@ -307,9 +348,7 @@ mod tests {
         }
 
         fn want(&mut self, command: Bytes) {
-            let (ask, waiter) = ask(Load::One(command));
-            assert!(self.asks.try_send(ask).is_ok());
-            self.waiters.push(waiter);
+            self.waiters.push(self.asks.put(Load::One(command), false).unwrap());
         }
 
         async fn next(&mut self) -> Sent {
@@ -354,9 +393,26 @@ mod tests {
         assert!((ROUND..=ROUND * 2).contains(&begun.elapsed()), "{:?}", begun.elapsed());
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_group_leaves_as_soon_as_all_are_back() {
+        for clients in [2, 3, 8, 33] {
+            let mut yard = Yard::new();
+            (0..clients).for_each(|_| yard.want(command("a")));
+            let (.., answer) = yard.next().await;
+            tokio::time::advance(Duration::from_millis(4)).await;
+            answer.send(()).unwrap();
+            let begun = Instant::now();
+            for _ in 0..clients {
+                tokio::task::yield_now().await;
+                yard.want(command("b"));
+            }
+            assert_eq!((yard.next().await.1, begun.elapsed()), (clients, Duration::ZERO));
+        }
+    }
+
     fn ask(load: Load) -> (Ask, Waiter) {
         let (done, waiter) = oneshot::channel();
-        (Ask { load, forwarded: false, done }, waiter)
+        (Ask { load, forwarded: false, came: Instant::now(), done }, waiter)
     }
 
     fn command(name: &str) -> Bytes {

@@ -21,7 +21,8 @@ use crate::state::State;
 use crate::store::Store;
 use crate::tokens::Tokens;
 use crate::types::Member;
-use crate::{compactor, corruption, force, host, leases, members, proposer, reads, removal, succession, trim};
+use crate::worker::Worker;
+use crate::{compactor, corruption, force, host, leases, members, proposer, reads, removal, succession, trim, watchdog};
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
 use sha2::{Digest, Sha256};
@@ -29,6 +30,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, RwLock, Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -236,6 +238,23 @@ const REQUEST_BYTES: usize = crate::grpc::MESSAGE_BYTES - (4 << 20);
 
 /// Starts a member that reaches the others over gRPC.
 pub(crate) async fn start(config: StoreConfig) -> Result<Store> {
+    if !config.has_own_thread {
+        return start_here(config).await;
+    }
+    let (thread, runtime) = Worker::runtime("raft").await.map_err(|error| Error::Raft(format!("start its thread: {error}")))?;
+    match runtime.spawn(start_here(config)).await.unwrap_or_else(|error| Err(Error::Raft(format!("start: {error}")))) {
+        Ok(store) => {
+            let watchdog = runtime.spawn(watchdog::drive(store.node().clone(), Handle::current()));
+            Ok(store.owning(watchdog, thread))
+        }
+        Err(error) => {
+            thread.finish().await;
+            Err(error)
+        }
+    }
+}
+
+async fn start_here(config: StoreConfig) -> Result<Store> {
     let transport = Arc::new(GrpcTransport::new(config.peer_tls.as_ref().map(|tls| &tls.client)));
     start_on(config, transport).await
 }
@@ -284,7 +303,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
                         the member and add it anew; where it is all that is left, force a new cluster of what its state holds";
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, what));
         }
-        let (machine, apply_worker) = StateMachine::start(state.clone(), identity.cluster_id, log.last())?;
+        let (machine, apply_worker) = StateMachine::start(state.clone(), identity.cluster_id, log.last(), failure.clone())?;
         workers.push(apply_worker);
         Raft::new(identity.member_id, raft_config, networks, log.clone(), machine).await.map_err(std::io::Error::other)
     };
@@ -300,7 +319,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     };
     let (barriers, readers) = mpsc::channel(reads::QUEUE);
     let (indices, questions) = mpsc::channel(reads::QUEUE);
-    let (proposals, proposed) = mpsc::channel(proposer::QUEUE);
+    let (proposals, proposed) = proposer::queue();
     let stop = CancellationToken::new();
     let node = Arc::new(Node {
         id: identity.member_id,

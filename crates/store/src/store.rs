@@ -96,6 +96,13 @@ impl Store {
         Self { inner: Arc::new(inner), client: None }
     }
 
+    /// One more task and one more thread to end with it, each after the others.
+    pub(crate) fn owning(self, task: JoinHandle<()>, worker: Worker) -> Self {
+        self.inner.tasks.lock().push(task);
+        self.inner.workers.lock().push(worker);
+        self
+    }
+
     // Boxed, as all that runs a whole server is: the body of a bare async function is compiled anew in every program that awaits it.
     /// Starts a member. It answers once its group has a leader.
     pub fn start(config: StoreConfig) -> BoxFuture<'static, Result<Self>> {

@@ -1,4 +1,4 @@
-//! Threads of a member's own: one writes its log, one applies. Each has an owner, and is waited for when the member stops, so
+//! Threads of a member's own: one writes its log, one applies, one may run its tasks. Each has an owner, and is waited for when the member stops, so
 //! that nothing uses the disk any more once the member says that it has stopped.
 
 use crate::host::{self, Host};
@@ -7,19 +7,21 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// How long workers are waited for: the longest write under way.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A running worker. To drop it leaves it alone; it ends with its queue.
+/// A running worker. To drop it leaves it alone, and it ends with its queue; one that has none ends then.
 pub(crate) struct Worker {
     name: &'static str,
     stop: CancellationToken,
     ended: oneshot::Receiver<()>,
     thread: Option<std::thread::JoinHandle<()>>,
+    _stopping: Option<DropGuard>,
 }
 
 /// What a worker takes its work from; none once it should stop.
@@ -87,7 +89,26 @@ impl Worker {
                 None
             }
         };
-        Ok(Self { name, stop, ended, thread })
+        Ok(Self { name, stop, ended, thread, _stopping: None })
+    }
+
+    /// Starts a thread that runs what is spawned on the handle. Those tasks end with it, wherever they are.
+    pub async fn runtime(name: &'static str) -> io::Result<(Self, Handle)> {
+        let stop = CancellationToken::new();
+        let ((done, ended), (tell, made)) = (oneshot::channel(), oneshot::channel());
+        let stopped = stop.clone().cancelled_owned();
+        // A runtime cannot be dropped by a task, which is what the caller is: so it never leaves its thread.
+        let run = move || {
+            let runtime = Builder::new_current_thread().thread_name(format!("{name}-blocking")).enable_all().build();
+            let _gone = match runtime {
+                Ok(runtime) => tell.send(Ok(runtime.handle().clone())).map(|()| runtime.block_on(stopped)),
+                Err(error) => tell.send(Err(error)),
+            };
+            let _alone = done.send(());
+        };
+        let thread = Some(std::thread::Builder::new().name(name.into()).spawn(run)?);
+        let worker = Self { name, _stopping: Some(stop.clone().drop_guard()), stop, ended, thread };
+        Ok((worker, made.await.map_err(io::Error::other)??))
     }
 
     /// Has the worker finish what it has been given, and waits until it has let go of everything.

@@ -5,10 +5,11 @@ use super::state::Position;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 use tricorn_meta::Status;
 use tricorn_store::Pacing;
 
-/// What follows a batch this closely is gathered for the next one.
+/// Between two batches of a busy watch, at least.
 pub(crate) const GAP: Duration = Duration::from_millis(8);
 /// At most so many batches are kept for those who come later.
 const KEPT_BATCHES: usize = 8;
@@ -28,14 +29,14 @@ pub(crate) struct Told {
 struct Kept {
     place: Position,
     told: Told,
-    /// Rests for as long as those who were told.
-    pacing: Pacing,
+    /// The next tick of those who were told.
+    until: Instant,
 }
 
 impl Kept {
     /// Whether the next tick is still to come.
     fn is_fresh(&self) -> bool {
-        self.pacing.is_resting()
+        Instant::now() < self.until
     }
 }
 
@@ -56,14 +57,12 @@ impl Audience {
             if batches.len() == KEPT_BATCHES {
                 batches.remove(0);
             }
-            let mut pacing = Pacing::new(GAP);
-            pacing.sent(watches);
-            batches.push(Kept { place, told: told.clone(), pacing });
+            batches.push(Kept { place, told: told.clone(), until: Pacing::new(GAP).next_tick(watches) });
         }
         Ok(told)
     }
 
-    /// Drops what nobody is told any more. Whoever has rested does so, since nothing else may happen for a long time.
+    /// Drops what nobody is told any more. Whoever has been told does so at the next tick, since nothing else may happen for a long time.
     pub fn forget(&self) {
         self.0.lock().retain(Kept::is_fresh);
     }

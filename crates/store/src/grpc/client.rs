@@ -1,7 +1,7 @@
 //! The calling side.
 
 use super::line::{self, Line};
-use super::{ANSWER_BYTES, CLUSTER, CONNECTION_WINDOW, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, Wire, written};
+use super::{ANSWER_BYTES, CLUSTER, CONNECTION_WINDOW, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, Wire, buffered, written};
 use crate::link::{Lane, Link, LinkError, LinkResult, Transport};
 use async_trait::async_trait;
 use futures::stream::BoxStream;
@@ -17,6 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio_rustls::TlsConnector;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -32,6 +33,8 @@ const CONNECT: Duration = Duration::from_secs(2);
 pub(crate) struct GrpcTransport {
     tls: Option<Arc<rustls::ClientConfig>>,
     cluster: Arc<OnceLock<MetadataValue<Ascii>>>,
+    /// Where connections are served, whoever is the first to need one.
+    runtime: Handle,
 }
 
 /// Puts on every request this member's cluster, once it is known, and whom it is for.
@@ -62,7 +65,7 @@ impl GrpcTransport {
             config.alpn_protocols = vec![b"h2".to_vec()];
             Arc::new(config)
         });
-        Self { tls, cluster: Arc::default() }
+        Self { tls, cluster: Arc::default(), runtime: Handle::current() }
     }
 }
 
@@ -102,6 +105,7 @@ impl GrpcTransport {
             .initial_connection_window_size(CONNECTION_WINDOW);
         let tls = if target.scheme_str() == Some("https") { self.tls.clone() } else { None };
         let secure = target.scheme_str() == Some("https");
+        let _here = self.runtime.enter();
         Some(endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
             let tls = tls.clone();
             async move { connect(&uri, secure, tls).await.map(TokioIo::new) }
@@ -124,7 +128,7 @@ async fn connect(uri: &Uri, secure: bool, tls: Option<Arc<rustls::ClientConfig>>
     }
     let tls = tls.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "an https peer URL, but no peer TLS is configured"))?;
     let name = ServerName::try_from(host).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-    Ok(Box::new(TlsConnector::from(tls).connect(name, stream).await?))
+    Ok(Box::new(TlsConnector::from(tls).connect(name, buffered(stream)).await?))
 }
 
 /// A boxed stream with a name of its own: without one the compiler cannot follow its lifetime through a call.

@@ -8,7 +8,8 @@ pub(crate) use client::GrpcTransport;
 pub(crate) use server::serve;
 
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::net::TcpStream;
 use tonic::metadata::{Ascii, MetadataValue};
 
 /// Largest message taken: a batch of log entries, or one large entry.
@@ -19,6 +20,7 @@ const ANSWER_BYTES: usize = crate::state::ANSWERS_BYTES + MESSAGE_BYTES;
 pub(crate) const SILENCE: Duration = Duration::from_secs(3);
 /// Each frame of HTTP/2 is a system call, and with its own 16 KiB a group of writes would take several.
 const FRAME_BYTES: u32 = 128 << 10;
+const READ_BYTES: usize = 64 << 10;
 pub(crate) const STREAM_WINDOW: u32 = 4 << 20;
 pub(crate) const CONNECTION_WINDOW: u32 = 16 << 20;
 /// Goes with every request: the id of the cluster that the asking member is of, as etcd's members tell it.
@@ -29,6 +31,11 @@ pub(crate) const TO: &str = "x-raft-to";
 /// A connection, secured or not.
 trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
+
+/// A socket for TLS to read from, which by itself takes 4 KiB with each system call.
+fn buffered(stream: TcpStream) -> BufReader<TcpStream> {
+    BufReader::with_capacity(READ_BYTES, stream)
+}
 
 fn written(id: u64) -> Option<MetadataValue<Ascii>> {
     format!("{id:x}").parse().ok()

@@ -110,7 +110,7 @@ async fn greet(stream: TcpStream, acceptor: Option<TlsAcceptor>, ready: mpsc::Se
     let _slower = stream.set_nodelay(true);
     let wire: Box<dyn Wire> = match acceptor {
         None => Box::new(stream),
-        Some(acceptor) => match tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await {
+        Some(acceptor) => match tokio::time::timeout(HANDSHAKE, acceptor.accept(super::buffered(stream))).await {
             Ok(Ok(stream)) => Box::new(stream),
             Ok(Err(error)) => {
                 tracing::warn!(%error, "a peer's TLS handshake failed");

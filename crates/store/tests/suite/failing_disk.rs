@@ -3,6 +3,7 @@
 use crate::group::disk::Trouble;
 use crate::group::{Group, calm, get, put, until, value, within};
 use std::io;
+use tricorn_proto::etcdserverpb::RangeRequest;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_fails_says_so_and_comes_back_to_everything() {
@@ -50,5 +51,28 @@ async fn a_write_that_nobody_waits_for_does_not_fail_in_silence() {
     assert!(said.starts_with("write the log: "), "{said}");
     assert!(within(store.range(get("k"))).await.is_err());
     group.kill(leader);
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_cannot_apply_says_so_and_leaves_no_entry_out() {
+    let mut group = Group::of_three(false, calm()).await;
+    let leader = group.leader().await;
+    let follower = (leader + 1) % 3;
+    assert_eq!(value(group.store(follower), "a").await, None);
+    group.seats[follower].hands.state.set(Some(Trouble::Fails(io::ErrorKind::StorageFull)));
+    // Raft does not wait for this one to be applied there, and none follows.
+    within(group.store(leader).put(put("a", "v"), None)).await.unwrap();
+    let said = within(group.store(follower).failure()).await.to_string();
+    assert!(said.contains(&io::Error::from(io::ErrorKind::StorageFull).to_string()), "{said}");
+
+    group.seats[follower].hands.let_go();
+    within(group.store(leader).put(put("b", "v"), None)).await.unwrap();
+    until("its Raft has stopped", async || group.store(follower).leadership().borrow().leader.is_none()).await;
+    let own = group.store(follower).range(RangeRequest { serializable: true, ..get("b") }).await;
+    assert!(!own.is_ok_and(|found| found.count > 0), "it went on behind a gap");
+    group.kill(follower);
+    group.revive(follower).await;
+    assert_eq!(value(group.store(follower), "a").await.unwrap(), "v");
     group.shutdown().await;
 }

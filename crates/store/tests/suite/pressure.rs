@@ -8,7 +8,7 @@ use std::future::ready;
 use std::path::Path;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tricorn_proto::etcdserverpb::RangeRequest;
+use tricorn_proto::etcdserverpb::{LeaseGrantRequest, RangeRequest};
 use tricorn_proto::peer;
 use tricorn_proto::peer::append_reply::Result as Reply;
 use tricorn_store::{Bootstrap, Error, InitialMember, MemoryDisk, Store, StoreConfig, Timing, WatchMessage, WatchOptions};
@@ -21,6 +21,38 @@ async fn alone(hands: &Hands, timing: Timing) -> Store {
     let mut config = StoreConfig::new("a", "");
     (config.storage, config.timing) = (hands.on(&MemoryDisk::default()), timing);
     within(Store::start(config)).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_group_goes_on_while_the_runtime_that_started_it_stands_still() {
+    let group = Group::of_three(true, Timing { request: Duration::from_secs(60), ..calm() }).await;
+    let follower = group.store((group.leader().await + 1) % 3);
+    let lease = within(follower.lease_grant(LeaseGrantRequest { ttl: 600, id: 0 })).await.unwrap().id;
+    let client = async || {
+        within(follower.put(put("a", "b"), None)).await.unwrap();
+        assert_eq!(value(follower, "a").await.unwrap(), "b");
+        within(follower.lease_keep_alive(lease)).await.unwrap();
+    };
+    client().await;
+    standing_still(client());
+    group.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_leader_whose_process_stands_still_for_long_lets_another_lead() {
+    let group = Group::of_three(true, Timing { request: Duration::from_secs(1), ..calm() }).await;
+    let leader = group.store(group.leader().await);
+    let mut leadership = leader.leadership();
+    standing_still(async {
+        within(leadership.wait_for(|now| now.leader.is_some_and(|id| id != leader.member_id()))).await.unwrap();
+    });
+    group.shutdown().await;
+}
+
+/// Does something elsewhere, while the only thread of the test's runtime waits for it.
+fn standing_still(work: impl Future<Output = ()> + Send) {
+    let elsewhere = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work);
+    std::thread::scope(|scope| scope.spawn(elsewhere).join()).unwrap();
 }
 
 /// One without a bound would take all memory when whoever empties it is slow. Tests may have some.

@@ -303,6 +303,7 @@ async fn open_store(config: &Config, trust: &Trust, certificates: &Certificates,
     store.quota_bytes = config.quota_bytes;
     store.auto_compaction = config.auto_compaction;
     store.force_new_cluster = config.force_new_cluster;
+    store.has_own_thread = true;
     Store::start(store).await.context("open the store")
 }
 

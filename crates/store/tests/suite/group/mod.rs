@@ -167,6 +167,8 @@ impl Group {
         config.peer_listen = listen;
         config.peer_tls = Some(self.tls.clone());
         config.timing = self.timing;
+        // As in a server.
+        config.has_own_thread = self.dir.is_some();
         config
     }
 
