@@ -43,6 +43,15 @@ async fn every_load_on_the_api_does_what_it_says() {
     ];
     assert_eq!(seen, wanted);
 
+    let found: Value = serde_json::from_str(&bench(&server.kubeconfig(), "--workloads pods").await.ok()).unwrap();
+    let pods = &found["measurements"][0];
+    assert_eq!(json!([pods["workload"], pods["operations"], pods["errors"]]), json!(["pods", singles / 5, 0]), "{found}");
+    for (resource, left) in [("pods", 0), ("serviceaccounts", 1)] {
+        let all = http::Request::get(format!("/api/v1/namespaces/default/{resource}")).body(Vec::new()).unwrap();
+        let all: Value = server.client().await.request(all).await.unwrap();
+        assert_eq!(all["items"].as_array().map(Vec::len), Some(left), "{all}");
+    }
+
     // One alone is given what it needs, by whoever may change a namespace, and leaves nothing behind.
     let found = bench(&of_an_editor(&server).await, "--workloads list-paged --lists 1").await.ok();
     let found: Value = serde_json::from_str(&found).unwrap();

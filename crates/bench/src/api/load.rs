@@ -23,11 +23,13 @@ pub enum ApiLoad {
     Watch,
     /// Delete every one
     Delete,
+    /// Make a pod that never runs, write its status three times, delete it; not among the default loads
+    Pods,
 }
 
 impl ApiLoad {
-    /// All of them, in the order in which they make sense.
-    pub const ALL: [Self; 10] = [
+    /// Those on ConfigMaps, in the order in which they make sense.
+    pub const ON_CONFIG_MAPS: [Self; 10] = [
         Self::Create,
         Self::Get,
         Self::List,
@@ -53,6 +55,7 @@ impl ApiLoad {
             Self::Mixed => "mixed",
             Self::Watch => "watch",
             Self::Delete => "delete",
+            Self::Pods => "pods",
         }
     }
 

@@ -4,6 +4,7 @@
 mod events;
 mod load;
 mod objects;
+mod pods;
 mod watch;
 
 use std::path::{Path, PathBuf};
@@ -31,16 +32,16 @@ pub struct ApiArgs {
     /// URL of the API server, in the place of the kubeconfig's
     #[arg(long)]
     pub server: Option<String>,
-    /// Namespace that the ConfigMaps are made in
+    /// Namespace that the objects are made in
     #[arg(long, default_value = "default")]
     pub namespace: String,
     /// Loads to run, one after the other, in the order in which they are named here
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = ApiLoad::ALL)]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = ApiLoad::ON_CONFIG_MAPS)]
     pub workloads: Vec<ApiLoad>,
     /// Clients that each wait for their answer before they ask again
     #[arg(long, default_value_t = 32)]
     pub clients: usize,
-    /// ConfigMaps to make, and operations of each load on single ones; they are deleted in the end
+    /// ConfigMaps to make, and operations of each load on single ones; they are deleted in the end. Pods are a fifth as many
     #[arg(long, default_value_t = 2_000)]
     pub total: u64,
     /// Bytes of data in each
@@ -79,11 +80,12 @@ const REQUEST: Duration = Duration::from_secs(30);
 /// Lists at once: as when some controllers begin at the same time.
 const LISTS_AT_ONCE: usize = 4;
 
-/// Runs the chosen loads on `total` ConfigMaps, which are made first and deleted last, measured or not.
+/// Runs the chosen loads on `total` ConfigMaps, which are made first and deleted last, measured or not; then that on pods.
 pub async fn run(args: &ApiArgs, progress: &ProgressBar) -> Result<ApiReport> {
     let clients = connect(args).await?;
     let mut measurements = Vec::new();
-    for load in ApiLoad::ALL {
+    let needs_config_maps = args.workloads.iter().any(|load| ApiLoad::ON_CONFIG_MAPS.contains(load));
+    for load in ApiLoad::ON_CONFIG_MAPS.into_iter().filter(|_| needs_config_maps) {
         let chosen = args.workloads.contains(&load);
         if !chosen && !matches!(load, ApiLoad::Create | ApiLoad::Delete) {
             continue;
@@ -97,6 +99,13 @@ pub async fn run(args: &ApiArgs, progress: &ProgressBar) -> Result<ApiReport> {
         if chosen {
             measurements.push(measured);
         }
+    }
+    if let Some(pods) = clients.first().map(Objects::pods).filter(|_| args.workloads.contains(&ApiLoad::Pods)) {
+        progress.set_message(ApiLoad::Pods.name());
+        pods.begin().await?;
+        let measured = measure(ApiLoad::Pods, &clients, args).await;
+        pods.end().await?;
+        measurements.push(measured?);
     }
     Ok(ApiReport { measurements })
 }
@@ -132,7 +141,11 @@ async fn measure(load: ApiLoad, clients: &[Objects], args: &ApiArgs) -> Result<M
         Some(client) if load == ApiLoad::Update => client.look().await?,
         _ => Arc::default(),
     };
-    let (operations, at_once) = if load.lists() { (args.lists, LISTS_AT_ONCE.min(args.clients)) } else { (args.total, args.clients) };
+    let (operations, at_once) = match load {
+        ApiLoad::Pods => (args.total.div_ceil(pods::REQUESTS), args.clients),
+        _ if load.lists() => (args.lists, LISTS_AT_ONCE.min(args.clients)),
+        _ => (args.total, args.clients),
+    };
     let numbers = Arc::new(Numbers::up_to(operations));
     let run = Run::begin(&args.pids);
     let mut busy = JoinSet::new();

@@ -16,6 +16,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
+use super::pods::Pods;
 use super::{ApiArgs, ApiLoad};
 
 /// Objects a page.
@@ -23,7 +24,7 @@ const PAGE: u32 = 500;
 /// One of so many objects has the label that is selected.
 const PARTS: u64 = 10;
 /// All objects of a run have it; its value is the run's name.
-const RUN: &str = "tricorn-bench-run";
+pub(super) const RUN: &str = "tricorn-bench-run";
 const PART: &str = "tricorn-bench-part";
 
 /// The numbers of a load's operations, each given out once.
@@ -109,8 +110,14 @@ impl Objects {
                 }
             }
             ApiLoad::Delete => drop(self.api.delete(&name, &DeleteParams::default()).await?),
+            ApiLoad::Pods => self.pods().life(&name).await?,
         }
         Ok(())
+    }
+
+    /// The pods of the same run.
+    pub fn pods(&self) -> Pods<'_> {
+        Pods { client: &self.client, namespace: &self.namespace, run: &self.run }
     }
 
     fn name(&self, number: u64) -> String {

@@ -60,7 +60,7 @@ fn loads(objects: u64, kubeconfig: PathBuf, pids: Vec<u32>) -> ApiArgs {
         kubeconfig,
         server: None,
         namespace: "default".into(),
-        workloads: ApiLoad::ALL.to_vec(),
+        workloads: ApiLoad::ON_CONFIG_MAPS.to_vec(),
         clients: 32,
         total: objects,
         value_size: 1 << 10,
