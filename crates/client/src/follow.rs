@@ -24,7 +24,9 @@ const RETRY_MAX_MS: u64 = 5_000;
 /// Hands `take` all objects and then their changes, until `shutdown`; and all objects again whenever changes have been missed. It runs on the watching
 /// task, and must not wait. Who wants to look objects up takes a [`Shared`](crate::Shared).
 ///
-/// Objects come without their managed fields. One that is no `K` is left out with a warning: whoever may write one must not stop the work on all others.
+/// Whole objects come without their managed fields; a `K` that is metadata alone says itself what it reads.
+///
+/// An object that is no `K` is left out with a warning: whoever may write one must not stop the work on all others.
 pub async fn follow<K>(api: Api<K>, config: watcher::Config, shutdown: CancellationToken, mut take: impl FnMut(Event<K>))
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,

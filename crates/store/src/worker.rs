@@ -15,7 +15,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 /// How long workers are waited for: the longest write under way.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A running worker. To drop it leaves it alone, and it ends with its queue; one that has none ends then.
+/// A running worker. One with a queue ends with that, and to drop it leaves it alone; one that runs tasks ends when it is dropped.
 pub(crate) struct Worker {
     name: &'static str,
     stop: CancellationToken,

@@ -20,6 +20,7 @@ const ANSWER_BYTES: usize = crate::state::ANSWERS_BYTES + MESSAGE_BYTES;
 pub(crate) const SILENCE: Duration = Duration::from_secs(3);
 /// Each frame of HTTP/2 is a system call, and with its own 16 KiB a group of writes would take several.
 const FRAME_BYTES: u32 = 128 << 10;
+/// What one system call takes from a secured connection, at most.
 const READ_BYTES: usize = 64 << 10;
 pub(crate) const STREAM_WINDOW: u32 = 4 << 20;
 pub(crate) const CONNECTION_WINDOW: u32 = 16 << 20;
