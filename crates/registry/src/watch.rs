@@ -2,12 +2,13 @@
 
 pub use crate::cache::{Batch, WatchEvent};
 
-use crate::cache::{Alarm, Audience, Bell, Cache, Change, ChangeKind, GAP, Position, Told};
+use crate::cache::{Alarm, Audience, Bell, Cache, Change, ChangeKind, Position, Told};
 use crate::error::too_old;
 use crate::list::{Narrowing, Predicate};
 use crate::object::Object;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tricorn_meta::Status;
@@ -15,6 +16,8 @@ use tricorn_store::Pacing;
 
 /// A watcher takes at most this many changes from the ring at once.
 const BATCH: usize = 256;
+/// Between two batches of a busy watch, at least.
+const GAP: Duration = Duration::from_millis(8);
 
 /// A watch of one resource, or of a part of it. Dropping it ends it.
 pub struct Watch {
@@ -154,7 +157,7 @@ impl Watch {
         match &self.audience {
             // Who has seen nothing yet may know some of what others are told, and who is alone has nobody to share with.
             Some(audience) if self.seen > self.from && Arc::strong_count(audience) > 1 => {
-                audience.tell(self.position, self.mates(), || self.gather(reached))
+                audience.tell(self.position, self.pacing.next_tick(self.mates()), || self.gather(reached))
             }
             _ => self.gather(reached),
         }
@@ -219,7 +222,6 @@ mod tests {
     use crate::cache::State;
     use crate::keys::StoredResource;
     use std::sync::Weak;
-    use std::time::Duration;
 
     /// A cache of ConfigMaps at revision 1.
     fn cache() -> Arc<Cache> {

@@ -2,6 +2,7 @@
 
 use super::{Endpoint, Source};
 use serde_json::Value;
+use tricorn_meta::json::get;
 use tricorn_registry::Object;
 use tricorn_schema::fields;
 
@@ -36,7 +37,7 @@ impl Endpoint {
     }
 
     fn read_field(&self, object: &Object, field: &str) -> String {
-        let at = |tree: &Value, path: &str| path.split('.').try_fold(tree, |at, name| at.get(name)).cloned().unwrap_or_default();
+        let at = |tree: &Value, path: &str| get(tree, path).cloned().unwrap_or_default();
         let stored = |path: &str| at(&object.excerpt(&[path]), path);
         let builtin = |at: &dyn Fn(&str) -> Value| fields::value(&self.group, &self.kind, field, at).unwrap_or_default();
         match self.source {

@@ -4,13 +4,9 @@ use super::batch::Batch;
 use super::state::Position;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 use tricorn_meta::Status;
-use tricorn_store::Pacing;
 
-/// Between two batches of a busy watch, at least.
-pub(crate) const GAP: Duration = Duration::from_millis(8);
 /// At most so many batches are kept for those who come later.
 const KEPT_BATCHES: usize = 8;
 
@@ -45,9 +41,9 @@ impl Kept {
 pub(crate) struct Audience(Mutex<Vec<Kept>>);
 
 impl Audience {
-    /// What a watcher at `place`, one of about so many, is told: what another one has been told there since the last tick, or else what `gather` finds.
+    /// What a watcher at `place` is told: what another one has been told there since the last tick, or else what `gather` finds, which is kept `until` the next.
     /// More may have happened meanwhile: whoever comes late for a tick hears of that at the next one, and stands where all others stand until then.
-    pub fn tell(&self, place: Position, watches: usize, gather: impl FnOnce() -> Result<Told, Status>) -> Result<Told, Status> {
+    pub fn tell(&self, place: Position, until: Instant, gather: impl FnOnce() -> Result<Told, Status>) -> Result<Told, Status> {
         let mut batches = self.0.lock();
         if let Some(kept) = batches.iter().find(|kept| kept.place == place && kept.is_fresh()) {
             return Ok(kept.told.clone());
@@ -57,7 +53,7 @@ impl Audience {
             if batches.len() == KEPT_BATCHES {
                 batches.remove(0);
             }
-            batches.push(Kept { place, told: told.clone(), until: Pacing::new(GAP).next_tick(watches) });
+            batches.push(Kept { place, told: told.clone(), until });
         }
         Ok(told)
     }

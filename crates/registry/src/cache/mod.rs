@@ -8,7 +8,7 @@ mod feed;
 mod news;
 mod state;
 
-pub(crate) use audience::{Audience, GAP, Told};
+pub(crate) use audience::{Audience, Told};
 pub use batch::{Batch, WatchEvent};
 pub(crate) use bells::{Alarm, Bell};
 pub use change::{Change, ChangeKind};
