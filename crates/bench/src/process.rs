@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
+
 /// Processor time and memory of a group of processes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
@@ -22,28 +25,33 @@ pub(crate) fn usage(pids: &[u32]) -> Option<Usage> {
 
 /// The most memory that a process has had resident, in bytes; `None` when it cannot be read.
 pub fn peak_bytes(pid: u32) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let kibibytes: u64 = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok())?;
-    Some(kibibytes << 10)
+    bytes_of(pid, "VmHWM:")
 }
 
 fn usage_of(pid: u32) -> Option<Usage> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // Fields are counted from behind the command's name, which may hold anything.
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    let number = |at: usize| fields.get(at)?.parse::<u64>().ok();
-    let ticks = number(11)? + number(12)?;
-    let pages = number(21)?;
-    // SAFETY: sysconf takes a number and returns one.
-    let (per_second, page) = unsafe { (libc::sysconf(libc::_SC_CLK_TCK), libc::sysconf(libc::_SC_PAGESIZE)) };
-    let (per_second, page) = (u64::try_from(per_second).ok()?.max(1), u64::try_from(page).ok()?);
-    Some(Usage { cpu: Duration::from_millis(ticks * 1000 / per_second), rss_bytes: pages * page })
+    // /proc has the same time in hundredths of a second, and some loads take only a few of those.
+    let clock = clock_getcpuclockid(Pid::from_raw(pid.try_into().ok()?)).ok()?;
+    Some(Usage { cpu: clock.now().ok()?.into(), rss_bytes: bytes_of(pid, "VmRSS:")? })
+}
+
+/// A size in a process's status.
+fn bytes_of(pid: u32, label: &str) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let kibibytes: u64 = status.lines().find_map(|line| line.strip_prefix(label)?.trim().strip_suffix(" kB")?.parse().ok())?;
+    Some(kibibytes << 10)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn the_time_of_a_single_look_counts() {
+        let cpu = || usage(&[std::process::id()]).unwrap().cpu;
+        let looks = [cpu(), cpu(), cpu()];
+        assert!(looks.is_sorted_by(|before, after| before < after), "{looks:?}");
+    }
 
     #[test]
     fn this_process_can_be_read_and_a_missing_one_cannot() {
