@@ -146,6 +146,8 @@ impl RocksDisk {
         options.set_bytes_per_sync(BURST_BYTES);
         options.set_writable_file_max_buffer_size(BURST_BYTES);
         options.set_atomic_flush(true);
+        // Else the last one to read what has been merged meanwhile removes its files, milliseconds for each: a range, or apply in a compaction.
+        options.set_avoid_unnecessary_blocking_io(true);
         options.set_db_write_buffer_size(self.options.write_buffer_bytes);
         // One thread writes: it need not agree with others on where.
         options.set_allow_concurrent_memtable_write(false);

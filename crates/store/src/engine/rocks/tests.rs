@@ -287,6 +287,29 @@ fn an_engine_that_a_crash_has_left_half_removed_is_found_again() {
     assert!(!dir.path().join("state-1").exists());
 }
 
+#[tokio::test]
+async fn the_last_reader_of_a_merged_file_leaves_its_removal_to_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+    let state = dir.path().join("state");
+    let tables = || listed(&state).unwrap().into_iter().filter(|path| path.extension().is_some_and(|end| end == "sst")).count();
+    engine.write(past(0..100), true).unwrap();
+    let view = engine.view().unwrap();
+    let rows = view.scan(Table::OLD, b"", None).unwrap();
+    engine.write(past(0..100), true).unwrap();
+    engine.reclaim().unwrap();
+    until_merged(tables, |tables| *tables == 2).await;
+    drop(rows);
+    until_merged(tables, |tables| *tables == 1).await;
+    drop(view);
+    drop(engine);
+    // A line of RocksDB's log names its thread after the time.
+    let log = fs::read_to_string(state.join("LOG")).unwrap();
+    let last = log.lines().rfind(|line| line.contains("table_file_deletion")).unwrap();
+    let own = fs::read_link("/proc/thread-self").unwrap();
+    assert!(!own.ends_with(last.split(' ').nth(1).unwrap()), "{last}");
+}
+
 #[test]
 fn the_cache_keeps_nothing_of_files_that_are_gone() {
     let dir = tempfile::tempdir().unwrap();
