@@ -20,6 +20,11 @@ fn gone(rows: Range<u32>) -> Vec<Change> {
     rows.map(|n| Change { table: Table::OLD, key: n.to_be_bytes().to_vec().into(), value: None }).collect()
 }
 
+/// The state's files with this extension, on the disk in `root`.
+fn files_of(root: &Path, extension: &str) -> impl Iterator<Item = PathBuf> {
+    listed(&root.join("state")).unwrap().into_iter().filter(move |path| path.extension() == Some(extension.as_ref()))
+}
+
 /// Waits until merging has made some sizes what is wanted.
 async fn until_merged<T: std::fmt::Debug>(sizes: impl Fn() -> T, wanted: impl Fn(&T) -> bool) -> T {
     let begun = Instant::now();
@@ -199,10 +204,7 @@ async fn history_that_is_merged_makes_no_large_file() {
     let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
     let runs = PAST_RUNS.cast_unsigned();
     (0..runs).for_each(|run| engine.write(past(run * ROWS..(run + 1) * ROWS), true).unwrap());
-    let sizes = || -> Vec<u64> {
-        let tables = listed(&dir.path().join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("sst".as_ref()));
-        tables.filter_map(|path| Some(path.metadata().ok()?.len())).collect()
-    };
+    let sizes = || -> Vec<u64> { files_of(dir.path(), "sst").filter_map(|path| Some(path.metadata().ok()?.len())).collect() };
     let sizes = until_merged(sizes, |sizes| sizes.len() < runs as usize).await;
     assert!(sizes.iter().all(|size| *size < FILE_BYTES + (1 << 20)), "{sizes:?}");
 }
@@ -221,7 +223,7 @@ async fn many_large_values_lie_still_until_some_are_dead_and_give_their_room_bac
     let engine = opened(&RocksDisk::new(dir.path(), RocksOptions::default()));
     (0..ROWS).step_by(100).for_each(|n| engine.write(large(n..n + 100), false).unwrap());
     engine.reclaim().unwrap();
-    let files = || listed(&dir.path().join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("blob".as_ref()));
+    let files = || files_of(dir.path(), "blob");
     // What was moved on while there was little is removed some time after its merge has ended.
     let before: Vec<PathBuf> = until_merged(|| files().collect::<Vec<_>>(), |files| files.len() as u64 == engine.blobs().files).await;
     // Their keys lie among those of all files, and are merged with them.
@@ -241,7 +243,7 @@ fn keys_are_walked_without_their_large_values_and_a_damaged_value_is_an_error() 
     let dir = tempfile::tempdir().unwrap();
     let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
     engine.write(large(0..20), true).unwrap();
-    for file in listed(&dir.path().join("state")).unwrap().into_iter().filter(|path| path.extension() == Some("blob".as_ref())) {
+    for file in files_of(dir.path(), "blob") {
         let damaged: Vec<u8> = fs::read(&file).unwrap().into_iter().map(|byte| !byte).collect();
         fs::write(file, damaged).unwrap();
     }
@@ -291,8 +293,7 @@ fn an_engine_that_a_crash_has_left_half_removed_is_found_again() {
 async fn the_last_reader_of_a_merged_file_leaves_its_removal_to_others() {
     let dir = tempfile::tempdir().unwrap();
     let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
-    let state = dir.path().join("state");
-    let tables = || listed(&state).unwrap().into_iter().filter(|path| path.extension().is_some_and(|end| end == "sst")).count();
+    let tables = || files_of(dir.path(), "sst").count();
     engine.write(past(0..100), true).unwrap();
     let view = engine.view().unwrap();
     let rows = view.scan(Table::OLD, b"", None).unwrap();
@@ -304,7 +305,7 @@ async fn the_last_reader_of_a_merged_file_leaves_its_removal_to_others() {
     drop(view);
     drop(engine);
     // A line of RocksDB's log names its thread after the time.
-    let log = fs::read_to_string(state.join("LOG")).unwrap();
+    let log = fs::read_to_string(dir.path().join("state/LOG")).unwrap();
     let last = log.lines().rfind(|line| line.contains("table_file_deletion")).unwrap();
     let own = fs::read_link("/proc/thread-self").unwrap();
     assert!(!own.ends_with(last.split(' ').nth(1).unwrap()), "{last}");
