@@ -1,9 +1,11 @@
 //! The directory that holds RocksDB beside the log's own files, and how RocksDB is set up in it.
 
 use super::brake::MOST_FILES;
+use super::pace::{self, Pace};
 use super::{RocksEngine, failed};
 use crate::engine::wal::Wal;
 use crate::engine::{Disk, Engine, Purpose, private_dir, sync_dir};
+use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompactionStyle, DBCompressionType, Env, Options, UniversalCompactOptions,
 };
@@ -50,8 +52,7 @@ const MASS_DELETION: usize = 8192;
 const UNCACHE: &str = "uncache_aggressiveness=10000";
 
 /// Bytes of a table that go to the disk at once; the next wait until it has taken these. A sync of the log waits for all that the disk has been
-/// given. A limit on their rate would help it more, but a thread that gives way to others is late for each of its turns, and merging falls behind
-/// until writes stop.
+/// given. How soon they follow is for [`Pace`] to say.
 const BURST_BYTES: u64 = 256 << 10;
 
 /// Bytes of a file. A sync of the log also waits while a file is removed, where the file system tells the disk of it (`discard`): the longer the
@@ -72,6 +73,8 @@ pub struct RocksDisk {
     pub(super) root: PathBuf,
     pub(super) options: RocksOptions,
     pub(super) cache: Cache,
+    /// Of all its engines together.
+    pub(super) pace: Arc<Mutex<Pace>>,
     /// See [`PAST_SECONDS`].
     pub(super) past_seconds: u64,
 }
@@ -130,7 +133,8 @@ impl RocksDisk {
         // All members write the same. If they all went to disk with it at the same time, there would be no quorum of quick ones.
         let (mean, eighth) = (options.write_buffer_bytes, options.write_buffer_bytes / 8);
         let options = RocksOptions { write_buffer_bytes: rand::random_range(mean - eighth..=mean + eighth), ..options };
-        Self { root: root.into(), options, cache: Cache::new_lru_cache(options.at_first().cache_bytes), past_seconds: PAST_SECONDS }
+        let cache = Cache::new_lru_cache(options.at_first().cache_bytes);
+        Self { root: root.into(), options, cache, pace: Arc::default(), past_seconds: PAST_SECONDS }
     }
 
     pub(super) fn database(&self) -> io::Result<Options> {
@@ -145,6 +149,7 @@ impl RocksDisk {
         options.set_max_open_files(512);
         options.set_bytes_per_sync(BURST_BYTES);
         options.set_writable_file_max_buffer_size(BURST_BYTES);
+        pace::keep_to(&mut options, self.pace.clone());
         options.set_atomic_flush(true);
         // Else the last one to read what has been merged meanwhile removes its files, milliseconds for each: a range, or apply in a compaction.
         options.set_avoid_unnecessary_blocking_io(true);
@@ -177,6 +182,8 @@ impl RocksDisk {
         options.set_block_based_table_factory(&blocks);
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_write_buffer_size(self.options.at_first().table_buffer_bytes());
+        // With two, writes stop whenever the next is full a moment before the last is on the disk. The third takes no memory until then.
+        options.set_max_write_buffer_number(3);
         options.set_arena_block_size(BUFFER_STEP);
         options.set_target_file_size_base(FILE_BYTES);
         options.set_level_compaction_dynamic_level_bytes(true);

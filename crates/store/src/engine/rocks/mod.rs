@@ -5,6 +5,7 @@ mod brake;
 mod disk;
 mod litter;
 mod moment;
+mod pace;
 #[cfg(test)]
 mod tests;
 mod thrift;
@@ -17,6 +18,7 @@ use brake::Brake;
 use bytes::Bytes;
 use litter::Litter;
 use moment::{Moment, Walk};
+use pace::Pace;
 use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, FlushOptions, WriteBatch, WriteOptions};
 use std::cell::Cell;
@@ -46,6 +48,7 @@ fn failed(error: rocksdb::Error) -> io::Error {
 struct RocksEngine {
     db: Arc<DB>,
     brake: Brake,
+    pace: Arc<Mutex<Pace>>,
     thrift: Thrift,
     /// See [`Litter`]: both are of [`Table::CURRENT`].
     read: AtomicU64,
@@ -68,6 +71,7 @@ impl RocksEngine {
         Self {
             db: Arc::new(db),
             brake: Brake::default(),
+            pace: disk.pace.clone(),
             thrift: Thrift::new(disk.options, disk.cache.clone()),
             read: AtomicU64::new(0),
             // Nobody knows what the last run has left.
@@ -85,7 +89,13 @@ impl RocksEngine {
     fn commit(&self, batch: WriteBatch) -> io::Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        let pause = self.brake.after(batch.size_in_bytes() as u64, || self.waiting());
+        let bytes = batch.size_in_bytes() as u64;
+        self.pace.lock().written(Instant::now(), bytes);
+        let pause = self.brake.after(bytes, || {
+            let waiting = self.waiting();
+            self.pace.lock().waiting = waiting;
+            waiting
+        });
         #[allow(clippy::disallowed_methods)] // who writes here waits for the disk anyway, and is no thread of the runtime's
         std::thread::sleep(pause);
         if let Some(mut moving) = self.moving.try_lock()
@@ -143,6 +153,28 @@ impl RocksEngine {
             Ok(thread) => *last = Some((Instant::now(), thread)),
             Err(error) => tracing::warn!(%error, "ranges go on passing keys that are overwritten or deleted"),
         }
+    }
+
+    /// Merges every table into one run, and moves the large values on until few dead ones are left among them.
+    fn merge_all(&self, moving: &mut Moving) -> io::Result<()> {
+        // Only merging tells which large values are dead.
+        self.move_on(moving, 0.0)?;
+        for table in Table::ALL {
+            self.db.compact_range_cf(self.family(table)?, None::<&[u8]>, None::<&[u8]>);
+        }
+        let at_first = self.blobs();
+        let step = at_first.round(self.of_table(Table::CURRENT, "rocksdb.live-sst-files-size").unwrap_or(0));
+        let mut all = CompactOptions::default();
+        all.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        for _ in (0..at_first.files.div_ceil(step)).take_while(|_| self.blobs().are_worth_moving()) {
+            self.move_on(moving, self.blobs().share_of(step))?;
+            self.db.compact_range_cf_opt(self.family(Table::CURRENT)?, None::<&[u8]>, None::<&[u8]>, &all);
+        }
+        // RocksDB does not say that it has left off.
+        if self.has_ceased.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        self.move_on(moving, self.blobs().moved_on())
     }
 
     fn blobs(&self) -> Blobs {
@@ -238,24 +270,10 @@ impl Engine for RocksEngine {
 
     fn reclaim(&self) -> io::Result<()> {
         let mut moving = self.moving.lock();
-        // Only merging tells which large values are dead.
-        self.move_on(&mut moving, 0.0)?;
-        for table in Table::ALL {
-            self.db.compact_range_cf(self.family(table)?, None::<&[u8]>, None::<&[u8]>);
-        }
-        let at_first = self.blobs();
-        let step = at_first.round(self.of_table(Table::CURRENT, "rocksdb.live-sst-files-size").unwrap_or(0));
-        let mut all = CompactOptions::default();
-        all.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-        for _ in (0..at_first.files.div_ceil(step)).take_while(|_| self.blobs().are_worth_moving()) {
-            self.move_on(&mut moving, self.blobs().share_of(step))?;
-            self.db.compact_range_cf_opt(self.family(Table::CURRENT)?, None::<&[u8]>, None::<&[u8]>, &all);
-        }
-        // RocksDB does not say that it has left off.
-        if self.has_ceased.load(Ordering::Relaxed) {
-            return Err(io::ErrorKind::Interrupted.into());
-        }
-        self.move_on(&mut moving, self.blobs().moved_on())
+        self.pace.lock().defragmenting = Some(Instant::now());
+        let merged = self.merge_all(&mut moving);
+        self.pace.lock().defragmenting = None;
+        merged
     }
 
     fn is_thrifty(&self) -> bool {

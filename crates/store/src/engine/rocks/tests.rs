@@ -73,6 +73,21 @@ fn files_that_wait_to_be_merged_slow_writes_down() {
 }
 
 #[test]
+fn tables_keep_to_the_pace_for_as_long_as_their_engine_is_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let engine = opened(&disk);
+    engine.write(past(0..6000), false).unwrap();
+    // As if a little were written all the time.
+    disk.pace.lock().written(Instant::now() + Duration::from_secs(3600), 0);
+    let begun = Instant::now();
+    engine.flush().unwrap();
+    assert!(begun.elapsed() >= Duration::from_millis(200), "{:?}", begun.elapsed());
+    drop(engine);
+    assert_eq!(Arc::strong_count(&disk.pace), 1);
+}
+
+#[test]
 fn history_that_an_earlier_build_kept_in_levels_is_read_and_gives_its_room_back() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());

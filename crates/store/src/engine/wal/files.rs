@@ -2,7 +2,7 @@
 //!
 //! Files are filled with zeros when they are made. Whoever writes over what has been written changes no block map: such a sync waits for
 //! its own bytes alone, and not for the file system's journal with all that others write meanwhile, a flush of the state for one. The next
-//! file is made ready, on a thread of its own, while the current one fills.
+//! file is made ready, on a thread of its own, while the current one fills: in small steps with rests between them, as long as that keeps it ahead.
 
 use super::super::sync_dir;
 use std::fs::{self, File, TryLockError};
@@ -10,12 +10,19 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 /// Bytes of a file.
 pub(super) const SIZE: u32 = 8 << 20;
-/// Bytes that are written at once when a file is made.
-const STEP: u64 = 1 << 20;
+/// Bytes that are written at once when a file is made, and the rest before them. Whoever syncs meanwhile waits for all that the disk has been given.
+const STEP: u64 = 128 << 10;
+const REST: Duration = Duration::from_millis(25);
+/// The most at once, for a file that is late.
+const STRIDE: u64 = 1 << 20;
+/// What is due of a file that somebody waits for.
+const ALL: u64 = u64::MAX;
 /// Files that nobody needs, kept for later.
 const KEPT: usize = 8;
 /// Bytes before the first batch: what this is, its size, a number that nobody can guess, and the checksum of all that.
@@ -121,8 +128,13 @@ pub(super) fn open(dir: &Path, number: u32) -> io::Result<(Ready, Vec<u8>)> {
     Ok((ready, bytes))
 }
 
-/// Makes a file of at least `size` bytes, out of an old one if there is one.
-fn make(dir: &Path, number: u32, size: u32, old: Option<(PathBuf, Arc<File>)>) -> io::Result<Ready> {
+/// The rest, and the bytes to write after it, for a file of which so many are `made` and so many `due`.
+pub(super) fn next_step(made: u64, due: u64) -> (Duration, u64) {
+    if made < due { (Duration::ZERO, (due - made).clamp(STEP, STRIDE)) } else { (REST, STEP) }
+}
+
+/// Makes a file of at least `size` bytes, out of an old one if there is one. `due` says how many of them should be there by now.
+fn make(dir: &Path, number: u32, size: u32, old: Option<(PathBuf, Arc<File>)>, due: &AtomicU64) -> io::Result<Ready> {
     let path = path(dir, number);
     if let Some((old, file)) = old {
         fs::rename(old, &path)?;
@@ -132,10 +144,13 @@ fn make(dir: &Path, number: u32, size: u32, old: Option<(PathBuf, Arc<File>)>) -
     let fresh = path.with_extension(FRESH);
     let mut file = File::options().read(true).write(true).create(true).truncate(true).open(&fresh)?;
     file.write_all(&beginning(size, rand::random()))?;
-    let mut left = u64::from(size) - BEGIN as u64;
-    while left > 0 {
-        // Bit by bit: others who sync meanwhile wait for all that the disk has been given.
-        left -= io::copy(&mut io::repeat(0).take(left.min(STEP)), &mut file)?;
+    let (mut made, size) = (BEGIN as u64, u64::from(size));
+    while made < size {
+        let (rest, bytes) = next_step(made, due.load(Ordering::Relaxed));
+        if !rest.is_zero() {
+            std::thread::park_timeout(rest);
+        }
+        made += io::copy(&mut io::repeat(0).take(bytes.min(size - made)), &mut file)?;
         file.sync_data()?;
     }
     file.sync_all()?;
@@ -161,6 +176,8 @@ pub(super) struct Supply {
     ready: Option<Ready>,
     /// Who makes the next file.
     maker: Option<JoinHandle<io::Result<Ready>>>,
+    /// Bytes of it that should be there by now.
+    due: Arc<AtomicU64>,
     /// Files that nobody needs any more.
     old: Vec<(PathBuf, Arc<File>)>,
 }
@@ -168,17 +185,23 @@ pub(super) struct Supply {
 impl Supply {
     /// With the next file, when it is there already.
     pub fn new(dir: &Path, ready: Option<Ready>) -> Self {
-        Self { dir: dir.to_owned(), ready, maker: None, old: Vec::new() }
+        Self { dir: dir.to_owned(), ready, maker: None, due: Arc::default(), old: Vec::new() }
     }
 
     /// Has the file with this number made ready, unless the next one is.
     pub fn prepare(&mut self, number: u32) -> io::Result<()> {
         if self.ready.is_none() && self.maker.is_none() {
-            let (dir, old) = (self.dir.clone(), self.old.pop());
-            let work = move || make(&dir, number, SIZE, old);
+            self.due.store(0, Ordering::Relaxed);
+            let (dir, old, due) = (self.dir.clone(), self.old.pop(), self.due.clone());
+            let work = move || make(&dir, number, SIZE, old, &due);
             self.maker = Some(std::thread::Builder::new().name("raft-log-files".into()).spawn(work)?);
         }
         Ok(())
+    }
+
+    /// Hears how far the current file is full. The next one is to be ready when that is half way.
+    pub fn filled(&self, bytes: usize) {
+        self.due.store(bytes as u64 * 2, Ordering::Relaxed);
     }
 
     /// The file with this number, which is needed now and has to hold a batch of so many bytes.
@@ -190,7 +213,7 @@ impl Supply {
             // One that is too small is replaced where it is.
             _ => {
                 let old = if needed <= SIZE { self.old.pop() } else { None };
-                make(&self.dir, number, needed.max(SIZE), old)
+                make(&self.dir, number, needed.max(SIZE), old, &AtomicU64::new(ALL))
             }
         }
     }
@@ -215,6 +238,8 @@ impl Supply {
     /// Waits for the file that is being made, so that nobody works in the directory behind its owner's back.
     fn wait(&mut self) {
         let Some(maker) = self.maker.take() else { return };
+        self.due.store(ALL, Ordering::Relaxed);
+        maker.thread().unpark();
         match maker.join() {
             Ok(Ok(ready)) => self.ready = Some(ready),
             // It is tried again when the file is needed, and reported then.

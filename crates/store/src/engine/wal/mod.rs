@@ -72,6 +72,7 @@ impl Wal {
         let bytes = batch.finish(current.mark, files::offset(writer.synced)?)?;
         current.file.write_all_at(bytes, base as u64)?;
         writer.at += bytes.len();
+        writer.supply.filled(writer.at);
         Arc::make_mut(&mut self.rows.lock()).apply(current.number, base, bytes, &operations)
     }
 

@@ -1,0 +1,14 @@
+//! Compiles the one class that RocksDB wants in C++: see `src/engine/rocks/pace.rs`.
+
+use std::path::PathBuf;
+
+const SOURCE: &str = "src/engine/rocks/pace.cc";
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    println!("cargo::rerun-if-changed={SOURCE}");
+    let headers = PathBuf::from(std::env::var("DEP_ROCKSDB_CARGO_MANIFEST_DIR")?).join("rocksdb/include");
+    let mut build = cc::Build::new();
+    // As RocksDB itself is compiled, which also brings the standard library.
+    build.cpp(true).std("c++20").define("NDEBUG", "1").cpp_link_stdlib(None);
+    Ok(build.include(headers).file(SOURCE).try_compile("pace")?)
+}

@@ -1,0 +1,152 @@
+//! While clients write, tables go to the disk not much faster than they must.
+//!
+//! A sync of the log waits for all that the disk has been given, so a table that is written at full speed holds up every write of that time.
+//! But no one rate will do: one that is calm beside few writes lets merging fall behind many, until they stop. So the rate follows that of the
+//! writes, and there is none when nobody would be disturbed, or when merging is behind all the same (`docs/decisions/0022-tables-at-the-pace-of-writes.md`).
+
+use super::brake::FREE_FILES;
+use librocksdb_sys as ffi;
+use parking_lot::Mutex;
+use rocksdb::{AsRawPtr, Options};
+use std::ffi::c_void;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Bytes a second, however little is written.
+const SLOWEST: f64 = (24 << 20) as f64;
+/// Bytes of tables for each byte that is written: it is put into one, and then merged a few times.
+const AHEAD: f64 = 8.0;
+/// What was written so long ago counts for a third, and nobody is taken to be writing who has not since.
+const MEMORY: Duration = Duration::from_millis(250);
+/// Shorter rests are left to add up. A thread that gives way to others is late for its turn after each.
+const SHORTEST: Duration = Duration::from_millis(2);
+/// With so many files that wait to be merged there is no rest: writes would soon be slowed down.
+const BEHIND_FILES: u64 = FREE_FILES * 2 / 3;
+/// Nor for a defragmentation that has taken so long: tens of gigabytes would take hours.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// What decides how long the threads that write tables rest.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    /// The last write, and the bytes a second up to it.
+    writes: Option<(Instant, f64)>,
+    /// When the disk has had its time for all that it has been given.
+    free: Option<Instant>,
+    /// The most files of any table that wait to be merged.
+    pub waiting: u64,
+    /// Since when a defragmentation is under way.
+    pub defragmenting: Option<Instant>,
+}
+
+impl Pace {
+    /// Hears of a write.
+    pub fn written(&mut self, now: Instant, bytes: u64) {
+        self.writes = Some((now, self.rate(now) + bytes as f64 / MEMORY.as_secs_f64()));
+    }
+
+    /// Bytes a second that have lately been written.
+    fn rate(&self, now: Instant) -> f64 {
+        self.writes.map_or(0.0, |(last, rate)| rate * (-now.saturating_duration_since(last).div_duration_f64(MEMORY)).exp())
+    }
+
+    /// How long to rest before so many bytes of a table are written. Who is slower than the pace by itself never does.
+    pub fn rest(&mut self, now: Instant, bytes: u64) -> Duration {
+        let disturbs = self.writes.is_some_and(|(last, _)| now < last + MEMORY);
+        let is_urgent = self.waiting >= BEHIND_FILES || self.defragmenting.is_some_and(|begun| now >= begun + PATIENCE);
+        if !disturbs || is_urgent {
+            return Duration::ZERO;
+        }
+        let turn = self.free.map_or(now, |free| free.max(now));
+        self.free = Some(turn + Duration::from_secs_f64(bytes as f64 / SLOWEST.max(AHEAD * self.rate(now))));
+        if turn - now < SHORTEST { Duration::ZERO } else { turn - now }
+    }
+}
+
+unsafe extern "C" {
+    /// In `pace.cc`: gives the options a rate limiter that calls `wait` before each write to a table, on any thread, and `release` at its end.
+    fn tricorn_set_pace(
+        options: *mut ffi::rocksdb_options_t,
+        pace: *const c_void,
+        wait: unsafe extern "C" fn(*const c_void, i64),
+        release: unsafe extern "C" fn(*const c_void),
+    );
+}
+
+/// Has a database that is opened with these options keep to a pace.
+pub(super) fn keep_to(options: &mut Options, pace: Arc<Mutex<Pace>>) {
+    unsafe extern "C" fn wait(pace: *const c_void, bytes: i64) {
+        // SAFETY: it is what `Arc::into_raw` made below, and the limiter that calls has not released it.
+        let pace = unsafe { &*pace.cast::<Mutex<Pace>>() };
+        let rest = pace.lock().rest(Instant::now(), bytes.unsigned_abs());
+        #[allow(clippy::disallowed_methods)] // a thread of RocksDB's
+        std::thread::sleep(rest);
+    }
+    unsafe extern "C" fn release(pace: *const c_void) {
+        // SAFETY: the same, and the limiter calls this once, and nothing after it.
+        drop(unsafe { Arc::from_raw(pace.cast::<Mutex<Pace>>()) });
+    }
+    // SAFETY: nobody else looks at the options meanwhile, and a `Mutex<Pace>` may be used and dropped on any thread.
+    unsafe { tricorn_set_pace(options.as_raw_ptr(), Arc::into_raw(pace).cast(), wait, release) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const BURST: u64 = 256 << 10;
+    const MS: Duration = Duration::from_millis(1);
+
+    /// Writes a table of 24 MiB beside writes of so many bytes a second, which began a second earlier, and says how many milliseconds it has
+    /// rested. Each burst takes it `busy`.
+    fn rested(mut pace: Pace, begun: Instant, rate: u64, busy: Duration) -> u128 {
+        let (mut now, mut written, mut rests) = (begun + MS * 1000, begun, Duration::ZERO);
+        for _ in 0..24 * MIB / BURST {
+            while rate > 0 && written + MS <= now {
+                written += MS;
+                pace.written(written, rate / 1000);
+            }
+            let rest = pace.rest(now, BURST);
+            (now, rests) = (now + rest + busy, rests + rest);
+        }
+        rests.as_millis()
+    }
+
+    #[test]
+    fn the_more_is_written_the_less_a_table_rests_and_never_when_it_is_slow_by_itself() {
+        for (rate, busy, wanted) in [
+            (0, 0, 0..=0),
+            (1000, 0, 980..=1000),
+            (3 * MIB, 0, 980..=1000),
+            (6 * MIB, 0, 490..=510),
+            (60 * MIB, 0, 45..=55),
+            (1000, 5, 500..=520),
+            (1000, 11, 0..=0),
+            (60 * MIB, 1, 0..=0),
+        ] {
+            let millis = rested(Pace::default(), Instant::now(), rate, MS * busy);
+            assert!(wanted.contains(&millis), "{rate} bytes a second, {busy} ms a burst: {millis} ms");
+        }
+    }
+
+    #[test]
+    fn there_is_no_rest_when_merging_is_behind_or_a_defragmentation_has_taken_long() {
+        let now = Instant::now();
+        for (waiting, taken, rests) in
+            [(BEHIND_FILES - 1, None, true), (BEHIND_FILES, None, false), (0, Some(PATIENCE / 2), true), (0, Some(PATIENCE), false)]
+        {
+            let pace = Pace { waiting, defragmenting: taken.map(|_| now), ..Pace::default() };
+            assert_eq!(rested(pace, now + taken.unwrap_or_default(), 1000, Duration::ZERO) > 0, rests, "{waiting} files, {taken:?}");
+        }
+    }
+
+    /// Were it by the rate alone, writes that wait for a table would slow that table down.
+    #[test]
+    fn a_sudden_flood_is_followed_at_once_and_its_end_ends_the_rests() {
+        let (mut pace, now) = (Pace::default(), Instant::now());
+        pace.written(now, 8 * MIB);
+        let rests = |pace: &mut Pace, at| [(); 2].map(|()| pace.rest(at, 8 * MIB).as_millis());
+        assert_eq!(rests(&mut pace, now), [0, 31]);
+        assert_eq!(rests(&mut pace, now + MEMORY), [0, 0]);
+    }
+}
