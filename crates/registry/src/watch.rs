@@ -157,7 +157,7 @@ impl Watch {
         match &self.audience {
             // Who has seen nothing yet may know some of what others are told, and who is alone has nobody to share with.
             Some(audience) if self.seen > self.from && Arc::strong_count(audience) > 1 => {
-                audience.tell(self.position, self.pacing.next_tick(self.mates()), || self.gather(reached))
+                audience.tell(self.position, || self.pacing.next_tick(self.mates()), || self.gather(reached))
             }
             _ => self.gather(reached),
         }

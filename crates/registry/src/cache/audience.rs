@@ -43,7 +43,12 @@ pub(crate) struct Audience(Mutex<Vec<Kept>>);
 impl Audience {
     /// What a watcher at `place` is told: what another one has been told there since the last tick, or else what `gather` finds, which is kept `until` the next.
     /// More may have happened meanwhile: whoever comes late for a tick hears of that at the next one, and stands where all others stand until then.
-    pub fn tell(&self, place: Position, until: Instant, gather: impl FnOnce() -> Result<Told, Status>) -> Result<Told, Status> {
+    pub fn tell(
+        &self,
+        place: Position,
+        until: impl FnOnce() -> Instant,
+        gather: impl FnOnce() -> Result<Told, Status>,
+    ) -> Result<Told, Status> {
         let mut batches = self.0.lock();
         if let Some(kept) = batches.iter().find(|kept| kept.place == place && kept.is_fresh()) {
             return Ok(kept.told.clone());
@@ -53,7 +58,7 @@ impl Audience {
             if batches.len() == KEPT_BATCHES {
                 batches.remove(0);
             }
-            batches.push(Kept { place, told: told.clone(), until });
+            batches.push(Kept { place, told: told.clone(), until: until() });
         }
         Ok(told)
     }
