@@ -10,6 +10,8 @@ use tricorn_pki::{ServiceAccountKey, Verifier};
 
 /// What an API server is told at its start.
 pub struct ApiServerConfig {
+    /// What tells this server from the others of its cluster, in all its runs. Its Lease is named after it.
+    pub name: String,
     /// The address under which others reach this server; it becomes an endpoint of the Service `kubernetes`.
     pub advertise_address: IpAddr,
     /// The port that goes with it.
@@ -64,6 +66,7 @@ impl ApiServerConfig {
     pub fn new(advertise_address: IpAddr, advertise_port: u16, service_account_key: Arc<ServiceAccountKey>) -> Self {
         let issuer = "https://kubernetes.default.svc.cluster.local".to_owned();
         Self {
+            name: advertise_address.to_string(),
             advertise_address,
             advertise_port,
             service_network: Ipv4Addr::new(10, 43, 0, 0),

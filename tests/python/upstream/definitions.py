@@ -2,12 +2,12 @@
 
 import itertools
 import json
-import time
 
 from fields import TABLE
 from verbs import APPLY, DEFINITIONS, JSON_PATCH, MERGE, NUMBER, TEXT, named
 
 GROUP = "/apis/example.org/v1"
+REGISTRATION = "/apis/apiregistration.k8s.io/v1/apiservices/v1.example.org"
 
 
 def one(kind, /, **fields):
@@ -178,12 +178,6 @@ def ratchets():
 
 def prepare(server):
     """Makes the kinds, and waits until they are served."""
-    def until(*request, status=200):
-        deadline = time.monotonic() + 60
-        while (answer := server.send(*request))[0].status != status:
-            assert time.monotonic() < deadline, answer[1]
-            time.sleep(0.1)
-
     life = {"spec": ANY, "status": PAIR, "other": NUMBER}
     for definition in [
         plain("Word", {"metadata": NARROWED, "inner": INNER, "spec": {"type": "object", "properties": WORDS}}),
@@ -191,17 +185,19 @@ def prepare(server):
         plain("Life", life, {"required": ["spec"]}, subresources={"status": {}}, additionalPrinterColumns=COLUMNS),
         rules(strict=False),
     ]:
-        until("POST", DEFINITIONS, definition, status=201)
-        until("GET", f"{GROUP}/{definition['spec']['names']['plural']}")
-    until("POST", f"{GROUP}/rules", one("Rule", spec=LOOSE), status=201)
-    until("PATCH", f"{DEFINITIONS}/rules.example.org", rules(strict=True), MERGE)
-    until("POST", f"{GROUP}/rules?dryRun=All", one("Rule", metadata={"name": "b"}), status=422)
+        server.until("POST", DEFINITIONS, definition, status=201)
+        server.until("GET", f"{GROUP}/{definition['spec']['names']['plural']}")
+    server.until("POST", f"{GROUP}/rules", one("Rule", spec=LOOSE), status=201)
+    server.until("PATCH", f"{DEFINITIONS}/rules.example.org", rules(strict=True), MERGE)
+    server.until("POST", f"{GROUP}/rules?dryRun=All", one("Rule", metadata={"name": "b"}), status=422)
+    server.until("GET", REGISTRATION)
 
 
 def questions(servers):
     """Names, and how a server is asked."""
     for server in servers:
         prepare(server)
+    yield "registered", lambda server: server.ask("GET", REGISTRATION)
     for area in (schemas, words, shapes, lives, ratchets):
         for name, request, *headers in area():
             yield f"{area.__name__} {name}", lambda server, request=request, headers=dict(*headers): server.ask(*request, **headers)

@@ -1,7 +1,9 @@
-"""What a server tells those who look after it: its metrics, and which groups it answers for."""
+"""What a server tells those who look after it: its metrics, which groups it answers for, and that it is there."""
 
+import json
 import re
 
+from server import plain
 from verbs import APPLY, MERGE, named
 
 PATH = "/api/v1/namespaces/default/podtemplates"
@@ -37,6 +39,13 @@ def api_services(server):
     return {"code": 200, "body": {one["metadata"]["name"]: [one["metadata"]["labels"], one["spec"], one["status"]] for one in items}}
 
 
+def identity(server):
+    """The Lease of a server, without what comes of its name."""
+    lease = server.get("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases?labelSelector=apiserver.kubernetes.io/identity")["items"][0]
+    assert lease["metadata"]["labels"].pop("kubernetes.io/hostname")
+    return {"code": 200, "body": json.loads(re.sub(r"apiserver-[a-z2-7]{26}", "NAME", plain(json.dumps([lease["metadata"], lease["spec"]], separators=",:"))))}
+
+
 def questions(servers):
     """Names, and how a server is asked."""
     for server in servers:
@@ -48,3 +57,4 @@ def questions(servers):
     for which in wanted:
         yield f"metrics {which[1]}", lambda server, which=which: series(server, *which)
     yield "apiservices", api_services
+    yield "identity", identity

@@ -7,6 +7,7 @@ import pathlib
 import re
 import ssl
 import tempfile
+import time
 import urllib.parse
 
 import yaml
@@ -62,6 +63,13 @@ class Server:
         """The head of the answer, and its text."""
         head, body = self.exchange(*request, **headers)
         return head, body.decode(errors="replace")
+
+    def until(self, *request, status=200):
+        """Asks again and again, until the answer has this status."""
+        deadline = time.monotonic() + 60
+        while (answer := self.send(*request))[0].status != status:
+            assert time.monotonic() < deadline, answer[1]
+            time.sleep(0.1)
 
     def get(self, path, **headers):
         """What is at a path, as it is."""

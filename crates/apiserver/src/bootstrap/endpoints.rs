@@ -1,9 +1,6 @@
 //! The servers behind the Service `kubernetes`: each announces itself under a lease of the store, and all write down who has.
 
-use super::context;
-use crate::context::Context;
-use crate::options::WriteParameters;
-use crate::pipeline::{Target, Write};
+use super::{fields, make};
 use crate::server::Server;
 use serde_json::{Value, json};
 use std::net::IpAddr;
@@ -83,49 +80,18 @@ async fn write_down(server: &Server, announced: &[Arc<Object>]) -> Result<(), St
     let Some(&(first, port)) = servers.first() else { return Ok(()) };
     let family = if first.is_ipv6() { "IPv6" } else { "IPv4" };
     servers.retain(|(address, _)| address.is_ipv6() == first.is_ipv6());
-    let context = context();
     let labels = json!({"endpointslice.kubernetes.io/skip-mirror": "true"});
     let addresses: Vec<Value> = servers.iter().map(|(ip, _)| json!({"ip": ip})).collect();
     let endpoints = json!({
         "apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "kubernetes", "namespace": "default", "labels": labels},
         "subsets": [{"addresses": addresses, "ports": [{"name": "https", "port": port, "protocol": "TCP"}]}],
     });
-    bring_about(server, &context, "", "v1", "endpoints", &endpoints, &["subsets"]).await?;
+    make(server, &endpoints, fields(&["subsets"])).await?;
     let ready: Vec<Value> = servers.iter().map(|(ip, _)| json!({"addresses": [ip], "conditions": {"ready": true}})).collect();
     let slice = json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": {"name": "kubernetes", "namespace": "default", "labels": {"kubernetes.io/service-name": "kubernetes"}},
         "addressType": family, "endpoints": ready, "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
     });
-    bring_about(server, &context, "discovery.k8s.io", "v1", "endpointslices", &slice, &["endpoints", "ports"]).await
-}
-
-/// Makes the object, or sets the fields of the one that is there.
-async fn bring_about(
-    server: &Server,
-    context: &Context,
-    group: &str,
-    version: &str,
-    plural: &str,
-    wanted: &Value,
-    fields: &[&str],
-) -> Result<(), Status> {
-    let endpoint = server.endpoint(group, version, plural).ok_or_else(|| Status::internal(format_args!("{plural} are not served")))?;
-    let target = Target { endpoint: &endpoint, subresource: "", namespace: "default", name: "kubernetes" };
-    let parameters = WriteParameters::internal();
-    let write = Write::new(context, target, &parameters);
-    let make = |old: &Object| {
-        let mut next = old.value().clone();
-        for field in fields {
-            next[*field] = wanted[*field].clone();
-        }
-        Ok(Some(next))
-    };
-    match server.update_object(write, make).await {
-        Err(refusal) if refusal.is_not_found() => match server.create_object(write, wanted.clone()).await {
-            Err(refusal) if !refusal.is_already_exists() => Err(refusal),
-            _ => Ok(()),
-        },
-        other => other.map(|_| ()),
-    }
+    make(server, &slice, fields(&["endpoints", "ports"])).await
 }

@@ -1,7 +1,23 @@
-//! An APIService for each built-in version of a group, which says that the server itself answers for it.
+//! An APIService for each version of a group, which says that the server itself answers for it. Those of built-in groups are made at the start;
+//! those of custom groups come and go with their definitions.
 
+use super::{RETRY_PAUSE, fields, make, remove};
+use crate::custom::definitions;
 use crate::endpoint::Endpoints;
+use crate::server::Server;
+use crate::stamp;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tricorn_meta::Status;
+use tricorn_registry::{StoredResource, Version};
+
+/// Says that the server has made an APIService: [`AT_START`], or to be [`KEPT`] as it is for as long as it is wanted.
+const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
+const AT_START: &str = "onstart";
+const KEPT: &str = "true";
+/// `groupPriorityMinimum` and `versionPriority` of a custom group.
+const OF_CUSTOM: (u32, u32) = (1000, 100);
 
 /// `groupPriorityMinimum` by the first word of a group, as upstream has it.
 const PRIORITIES: [(&str, u32); 20] = [
@@ -27,14 +43,14 @@ const PRIORITIES: [(&str, u32); 20] = [
     ("flowcontrol", 16100),
 ];
 
-/// All of them. The group of APIServices has none.
+/// Those of built-in groups. The group of APIServices has none.
 pub(super) fn all(served: &Endpoints) -> Vec<Value> {
     let builtin = served.with_custom(Vec::new());
     let versions = builtin.groups().into_iter().flat_map(|(group, versions)| versions.into_iter().map(move |version| (group, version)));
-    versions.filter_map(|(group, version)| api_service(group, version)).collect()
+    versions.filter_map(|(group, version)| of_builtin(group, version)).collect()
 }
 
-fn api_service(group: &str, version: &str) -> Option<Value> {
+fn of_builtin(group: &str, version: &str) -> Option<Value> {
     let (word, of_group) = PRIORITIES.into_iter().find(|(word, _)| group.split('.').next() == Some(word))?;
     let of_version = match (word, version) {
         ("", _) => 1,
@@ -42,9 +58,111 @@ fn api_service(group: &str, version: &str) -> Option<Value> {
         ("flowcontrol" | "resource", _) => 21,
         _ => 15,
     };
-    Some(json!({
+    Some(api_service(group, version, AT_START, (of_group, of_version)))
+}
+
+fn api_service(group: &str, version: &str, managed: &str, (of_group, of_version): (u32, u32)) -> Value {
+    json!({
         "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
-        "metadata": {"name": format!("{version}.{group}"), "labels": {"kube-aggregator.kubernetes.io/automanaged": "onstart"}},
+        "metadata": {"name": format!("{version}.{group}"), "labels": {MANAGED: managed}},
         "spec": {"group": group, "version": version, "groupPriorityMinimum": of_group, "versionPriority": of_version},
-    }))
+    })
+}
+
+/// Those of the versions that a definition serves.
+fn of_definition(crd: &Value) -> impl Iterator<Item = Value> {
+    let served = crd["spec"]["versions"].as_array().into_iter().flatten().filter(|version| version["served"] == true);
+    served.filter_map(|version| Some(api_service(crd["spec"]["group"].as_str()?, version["name"].as_str()?, KEPT, OF_CUSTOM)))
+}
+
+/// One that is somebody else's stays as it is.
+fn updated(existing: &Value, wanted: &Value) -> Option<Value> {
+    fields(&["spec"])(existing, wanted).filter(|_| existing["metadata"]["labels"][MANAGED] == KEPT)
+}
+
+fn api_services() -> StoredResource {
+    StoredResource::builtin("apiregistration.k8s.io", "apiservices", false)
+}
+
+/// Looks after those of custom groups whenever this server leads: servers that have heard of different definitions would undo each other's work.
+pub(super) async fn follow(server: Arc<Server>) {
+    let mut leadership = server.registry.store().leadership();
+    while leadership.wait_for(|now| now.is_leader).await.is_ok() {
+        let [mut defined, mut registered] = [definitions(), api_services()].map(|stored| server.registry.cache(&stored).changes());
+        let done = register(&server, Version::Any).await;
+        // Definitions come by the hundred.
+        tokio::time::sleep(RETRY_PAUSE).await;
+        match done {
+            Err(error) => tracing::debug!(%error, "the APIServices of custom groups could not be looked after"),
+            Ok(()) => tokio::select! {
+                _ = defined.changed() => {}
+                _ = registered.changed() => {}
+                _ = leadership.changed() => {}
+            },
+        }
+    }
+}
+
+/// Makes, mends and removes them, by what is there as freshly as `version` asks. One that is refused keeps none of the others.
+async fn register(server: &Server, version: Version) -> Result<(), Status> {
+    let (defined, registered) = (server.all(&definitions(), version).await?, server.all(&api_services(), version).await?);
+    let wanted = defined.iter().flat_map(|crd| of_definition(crd.value()));
+    let mut missing: BTreeMap<String, Value> = wanted.map(|one| (stamp::text(&one, "name").to_owned(), one)).collect();
+    let mut done = Ok(());
+    for existing in registered {
+        done = done.and(match missing.remove(existing.name()) {
+            Some(wanted) if updated(existing.value(), &wanted).is_some() => make(server, &wanted, updated).await,
+            None if existing.label(MANAGED) == Some(KEPT) && !stamp::is_terminating(existing.value()) => remove(server, &existing).await,
+            _ => Ok(()),
+        });
+    }
+    for wanted in missing.values() {
+        done = done.and(make(server, wanted, updated).await);
+    }
+    done
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+
+    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+
+    fn versions(served: &[&str]) -> Value {
+        let schema = json!({"openAPIV3Schema": {"type": "object"}});
+        let version = |name| json!({"name": name, "served": served.contains(&name), "storage": name == "v1", "schema": schema});
+        json!(["v1", "v2", "v3", "v4"].map(version))
+    }
+
+    /// Their versions and the priorities of those, once they have been looked after.
+    async fn registered(world: &World) -> Value {
+        register(&world.server, Version::Latest).await.unwrap();
+        let all = world.get(SERVICES, "").await.1;
+        all["items"].as_array().unwrap().iter().map(|one| json!([one["spec"]["version"], one["spec"]["versionPriority"]])).collect()
+    }
+
+    #[tokio::test]
+    async fn those_of_custom_groups_follow_their_definitions_and_leave_other_peoples_alone() {
+        let world = World::start().await;
+        let spec = json!({"group": "sea.example", "version": "v3", "groupPriorityMinimum": 1, "versionPriority": 3});
+        world.create(SERVICES, &json!({"metadata": {"name": "v3.sea.example"}, "spec": spec})).await;
+        for (plural, kind, served) in [("crowns", "Crown", &["v1", "v2", "v3"][..]), ("hats", "Hat", &["v1"])] {
+            let names = json!({"plural": plural, "kind": kind});
+            let spec = json!({"group": "sea.example", "scope": "Cluster", "names": names, "versions": versions(served)});
+            world.create(DEFINITIONS, &json!({"metadata": {"name": format!("{plural}.sea.example")}, "spec": spec})).await;
+        }
+        let all = json!([["v1", 100], ["v2", 100], ["v3", 3]]);
+        assert_eq!(registered(&world).await, all);
+
+        assert_eq!(world.delete(&format!("{SERVICES}/v1.sea.example")).await.0, 200);
+        assert_eq!(world.patch(&format!("{SERVICES}/v2.sea.example"), &json!({"spec": {"versionPriority": 7}})).await.0, 200);
+        assert_eq!(registered(&world).await, all, "what was deleted or changed is put right");
+
+        let none = json!({"spec": {"versions": versions(&[])}});
+        assert_eq!(world.patch(&format!("{DEFINITIONS}/crowns.sea.example"), &none).await.0, 200);
+        assert_eq!(registered(&world).await, json!([["v1", 100], ["v3", 3]]), "hats are still served");
+        world.stop().await;
+    }
 }

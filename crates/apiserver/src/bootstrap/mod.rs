@@ -1,17 +1,20 @@
-//! What every cluster has from its start: namespaces, roles, priority classes, flow schemas, APIServices, the Service `kubernetes` with all servers behind it. Every server
-//! makes what is missing; making it twice does no harm.
+//! What every cluster has from its start: namespaces, roles, priority classes, flow schemas, APIServices, the Service `kubernetes` with all servers behind it, a Lease
+//! for each of them. Every server makes what is missing; making it twice does no harm.
 
 mod endpoints;
 pub(crate) mod flow;
 mod groups;
+mod identity;
 mod objects;
 mod obsolete;
 
 use crate::allocate;
 use crate::context::Context;
-use crate::options::WriteParameters;
+use crate::endpoint::Endpoint;
+use crate::options::{DeleteParameters, WriteParameters};
 use crate::pipeline::{Target, Write};
 use crate::server::Server;
+use crate::verbs::delete_object;
 use serde_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,18 +35,20 @@ pub(crate) fn spawn(server: &Arc<Server>, tasks: &mut JoinSet<()>) {
     tasks.spawn(make_all(server.clone()));
     tasks.spawn(keep_flow(server.clone()));
     tasks.spawn(endpoints::run(server.clone()));
+    tasks.spawn(groups::follow(server.clone()));
+    tasks.spawn(identity::renew(server.clone()));
+    tasks.spawn(identity::collect(server.clone()));
     tasks.spawn(allocate::repair(server.clone()));
 }
 
 async fn make_all(server: Arc<Server>) {
-    let context = context();
     let wanted = objects::all(&server);
     let mut left: Vec<&Value> = wanted.iter().collect();
     loop {
         let mut failed = Vec::new();
         let mut missing = false;
         for object in left {
-            if let Err(error) = make(&server, &context, object).await {
+            if let Err(error) = make(&server, object, updated).await {
                 tracing::debug!(kind = %object["kind"], name = %object["metadata"]["name"], %error, "a bootstrap object could not be made yet");
                 failed.push(object);
                 missing |= object["kind"] == "Namespace";
@@ -55,7 +60,7 @@ async fn make_all(server: Arc<Server>) {
         }
         if failed.is_empty() {
             tracing::info!(objects = wanted.len(), "all bootstrap objects are there");
-            if let Err(error) = obsolete::remove(&server, &context).await {
+            if let Err(error) = obsolete::remove_all(&server).await {
                 tracing::debug!(%error, "what an earlier release made stays for now");
             }
             return;
@@ -75,7 +80,7 @@ async fn keep_flow(server: Arc<Server>) {
 
 async fn mend_flow(server: &Server) {
     for object in flow::all() {
-        if let Err(error) = make(server, &context(), &object).await {
+        if let Err(error) = make(server, &object, flow::update).await {
             tracing::debug!(name = %object["metadata"]["name"], %error, "an object of flow control could not be looked after");
         }
     }
@@ -86,13 +91,16 @@ fn context() -> Context {
     Context::internal(UserInfo::new("system:apiserver", ["system:masters", "system:authenticated"]))
 }
 
-/// Makes an object, or brings the one that is there up to date.
-async fn make(server: &Server, context: &Context, wanted: &Value) -> Result<(), Status> {
-    let kind = GroupVersionKind::of(wanted);
-    let resource = catalog().kind(&kind).ok_or_else(|| Status::internal(format_args!("{kind} is not served")))?;
-    let endpoint = server
-        .endpoint(&resource.group, &resource.version, &resource.plural)
-        .ok_or_else(|| Status::internal(format_args!("{kind} is not served")))?;
+/// Where objects of the same built-in kind are served.
+fn endpoint_of(server: &Server, object: &Value) -> Result<Arc<Endpoint>, Status> {
+    let kind = GroupVersionKind::of(object);
+    let endpoint = catalog().kind(&kind).and_then(|resource| server.endpoint(&resource.group, &resource.version, &resource.plural));
+    endpoint.ok_or_else(|| Status::internal(format_args!("{kind} is not served")))
+}
+
+/// Makes an object, or brings the one that is there up to date. `updated` is shown both, and says what that is to be unless it stays as it is.
+async fn make(server: &Server, wanted: &Value, updated: impl Fn(&Value, &Value) -> Option<Value> + Send + Sync) -> Result<(), Status> {
+    let (endpoint, context) = (endpoint_of(server, wanted)?, &context());
     let text = |field: &str| crate::stamp::text(wanted, field).to_owned();
     let (namespace, name) = (text("namespace"), text("name"));
     let target = Target { endpoint: &endpoint, subresource: "", namespace: &namespace, name: &name };
@@ -110,6 +118,26 @@ async fn make(server: &Server, context: &Context, wanted: &Value) -> Result<(), 
             _ => Ok(()),
         },
         Err(refusal) => Err(refusal),
+    }
+}
+
+/// For [`make`]: these fields are as they are wanted, and all others stay.
+fn fields(names: &[&str]) -> impl Fn(&Value, &Value) -> Option<Value> {
+    |existing, wanted| {
+        let mut next = existing.clone();
+        names.iter().for_each(|name| next[*name] = wanted[*name].clone());
+        (next != *existing).then_some(next)
+    }
+}
+
+/// Deletes an object, unless it has changed since it was read.
+async fn remove(server: &Server, object: &Object) -> Result<(), Status> {
+    let endpoint = endpoint_of(server, object.value())?;
+    let target = Target { endpoint: &endpoint, subresource: "", namespace: object.namespace(), name: object.name() };
+    let parameters = DeleteParameters { resource_version: Some(object.revision().to_string()), ..DeleteParameters::default() };
+    match delete_object(server, &context(), target, &parameters).await {
+        Err(refusal) if !matches!(refusal.code(), 404 | 409) => Err(refusal),
+        _ => Ok(()),
     }
 }
 

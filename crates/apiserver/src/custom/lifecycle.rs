@@ -30,7 +30,8 @@ pub(crate) const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 const CLEANUP_BATCH: usize = 1024;
 const CLEANUP_PARALLEL: usize = 16;
 
-fn definitions() -> StoredResource {
+/// Where the definitions lie.
+pub(crate) fn definitions() -> StoredResource {
     StoredResource::builtin("apiextensions.k8s.io", "customresourcedefinitions", false)
 }
 

@@ -8,4 +8,4 @@ mod names;
 mod schemas;
 
 pub(crate) use kind::{CustomKind, VERBS};
-pub(crate) use lifecycle::{CLEANUP, begin_to_end, run};
+pub(crate) use lifecycle::{CLEANUP, begin_to_end, definitions, run};

@@ -179,6 +179,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
         api_port: config.api_port,
     };
     let mut api_config = config.api.over(ApiServerConfig::new(config.advertise_address, config.api_port, trust.service_account.clone()));
+    api_config.name.clone_from(&config.name);
     api_config.service_network = service_network;
     api_config.service_prefix_bits = service_prefix_bits;
     api_config.token_authenticator = Some(Arc::new(tokens));
