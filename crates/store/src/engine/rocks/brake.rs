@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Files of one table that may wait to be merged before anybody is slowed down.
-pub(super) const FREE_FILES: u64 = 30;
+const FREE_FILES: u64 = 30;
 /// Bytes a second from there on.
 const FASTEST: u64 = 32 << 20;
 /// So many files more halve that.

@@ -116,6 +116,16 @@ fn merging_gives_way() -> io::Result<Env> {
     std::thread::Builder::new().spawn(start)?.join().map_err(|_| io::Error::other("the thread that merges tables could not be started"))?
 }
 
+/// So many new files of a table are due to be merged. That is done less often, and with more at a time, than RocksDB would: a read that has to look
+/// into a few more of them asks their filters first.
+pub(super) fn merged_together(table: Table) -> i32 {
+    match table {
+        Table::CURRENT => 4,
+        Table::OLD | Table::LOG => PAST_RUNS,
+        _ => 8,
+    }
+}
+
 /// Files are merged with others that are at most twice as large as all before them.
 fn like_with_like() -> UniversalCompactOptions {
     let mut options = UniversalCompactOptions::default();
@@ -187,8 +197,7 @@ impl RocksDisk {
         options.set_arena_block_size(BUFFER_STEP);
         options.set_target_file_size_base(FILE_BYTES);
         options.set_level_compaction_dynamic_level_bytes(true);
-        // Files are merged less often, and more at a time: a read that has to look into a few more of them asks their filters first.
-        options.set_level_zero_file_num_compaction_trigger(if table == Table::CURRENT { 4 } else { 8 });
+        options.set_level_zero_file_num_compaction_trigger(merged_together(table));
         options.set_level_zero_slowdown_writes_trigger(MOST_FILES);
         options.set_level_zero_stop_writes_trigger(MOST_FILES * 2);
         if table == Table::OLD || table == Table::LOG {
@@ -198,7 +207,6 @@ impl RocksDisk {
             // What is merged is cut into files only if there is a level for it.
             options.set_num_levels(PAST_RUNS * 2);
             options.set_periodic_compaction_seconds(self.past_seconds);
-            options.set_level_zero_file_num_compaction_trigger(PAST_RUNS);
         }
         if table == Table::CURRENT || table == Table::OLD {
             options.set_enable_blob_files(true);

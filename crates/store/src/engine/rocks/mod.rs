@@ -16,6 +16,7 @@ use super::Engine;
 use blobs::Blobs;
 use brake::Brake;
 use bytes::Bytes;
+use disk::merged_together;
 use litter::Litter;
 use moment::{Moment, Walk};
 use pace::Pace;
@@ -91,11 +92,7 @@ impl RocksEngine {
         options.disable_wal(true);
         let bytes = batch.size_in_bytes() as u64;
         self.pace.lock().written(Instant::now(), bytes);
-        let pause = self.brake.after(bytes, || {
-            let waiting = self.waiting();
-            self.pace.lock().waiting = waiting;
-            waiting
-        });
+        let pause = self.brake.after(bytes, || self.waiting());
         #[allow(clippy::disallowed_methods)] // who writes here waits for the disk anyway, and is no thread of the runtime's
         std::thread::sleep(pause);
         if let Some(mut moving) = self.moving.try_lock()
@@ -115,9 +112,12 @@ impl RocksEngine {
         [Table::CURRENT, Table::OLD].into_iter().try_for_each(widen)
     }
 
-    /// The most files of any table that wait to be merged.
+    /// The most files of any table that wait to be merged. The pace hears how many of them should not have had to.
     fn waiting(&self) -> u64 {
-        self.of_tables("rocksdb.num-files-at-level0").max().unwrap_or(0)
+        let files = Table::ALL.map(|table| (table, self.of_table(table, "rocksdb.num-files-at-level0").unwrap_or(0)));
+        let overdue = files.map(|(table, files)| files.saturating_sub(merged_together(table).unsigned_abs().into()));
+        self.pace.lock().overdue = overdue.into_iter().max().unwrap_or(0);
+        files.into_iter().map(|(_, files)| files).max().unwrap_or(0)
     }
 
     /// Hears that a reader has gone through so many rows, and begins a merge if that is worth it. Does not wait for it.

@@ -4,7 +4,6 @@
 //! But no one rate will do: one that is calm beside few writes lets merging fall behind many, until they stop. So the rate follows that of the
 //! writes, and there is none when nobody would be disturbed, or when merging is behind all the same (`docs/decisions/0022-tables-at-the-pace-of-writes.md`).
 
-use super::brake::FREE_FILES;
 use librocksdb_sys as ffi;
 use parking_lot::Mutex;
 use rocksdb::{AsRawPtr, Options};
@@ -20,8 +19,8 @@ const AHEAD: f64 = 8.0;
 const MEMORY: Duration = Duration::from_millis(250);
 /// Shorter rests are left to add up. A thread that gives way to others is late for its turn after each.
 const SHORTEST: Duration = Duration::from_millis(2);
-/// With so many files that wait to be merged there is no rest: writes would soon be slowed down.
-const BEHIND_FILES: u64 = FREE_FILES * 2 / 3;
+/// There is no rest once so many more files of a table have come since a merge was due: ranges go through all of them.
+const BEHIND_FILES: u64 = 4;
 /// Nor for a defragmentation that has taken so long: tens of gigabytes would take hours.
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -32,8 +31,8 @@ pub(super) struct Pace {
     writes: Option<(Instant, f64)>,
     /// When the disk has had its time for all that it has been given.
     free: Option<Instant>,
-    /// The most files of any table that wait to be merged.
-    pub waiting: u64,
+    /// The most files that any table has beyond those with which a merge is due.
+    pub overdue: u64,
     /// Since when a defragmentation is under way.
     pub defragmenting: Option<Instant>,
 }
@@ -52,7 +51,7 @@ impl Pace {
     /// How long to rest before so many bytes of a table are written. Who is slower than the pace by itself never does.
     pub fn rest(&mut self, now: Instant, bytes: u64) -> Duration {
         let disturbs = self.writes.is_some_and(|(last, _)| now < last + MEMORY);
-        let is_urgent = self.waiting >= BEHIND_FILES || self.defragmenting.is_some_and(|begun| now >= begun + PATIENCE);
+        let is_urgent = self.overdue >= BEHIND_FILES || self.defragmenting.is_some_and(|begun| now >= begun + PATIENCE);
         if !disturbs || is_urgent {
             return Duration::ZERO;
         }
@@ -132,11 +131,11 @@ mod tests {
     #[test]
     fn there_is_no_rest_when_merging_is_behind_or_a_defragmentation_has_taken_long() {
         let now = Instant::now();
-        for (waiting, taken, rests) in
+        for (overdue, taken, rests) in
             [(BEHIND_FILES - 1, None, true), (BEHIND_FILES, None, false), (0, Some(PATIENCE / 2), true), (0, Some(PATIENCE), false)]
         {
-            let pace = Pace { waiting, defragmenting: taken.map(|_| now), ..Pace::default() };
-            assert_eq!(rested(pace, now + taken.unwrap_or_default(), 1000, Duration::ZERO) > 0, rests, "{waiting} files, {taken:?}");
+            let pace = Pace { overdue, defragmenting: taken.map(|_| now), ..Pace::default() };
+            assert_eq!(rested(pace, now + taken.unwrap_or_default(), 1000, Duration::ZERO) > 0, rests, "{overdue} files, {taken:?}");
         }
     }
 

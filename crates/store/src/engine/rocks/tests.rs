@@ -70,6 +70,7 @@ fn files_that_wait_to_be_merged_slow_writes_down() {
     let (megabyte, begun) = (past(0..1000), Instant::now());
     engine.write(megabyte, false).unwrap();
     assert!(begun.elapsed() >= Duration::from_millis(200), "{:?}", begun.elapsed());
+    assert_eq!(disk.pace.lock().overdue, 60 - u64::from(PAST_RUNS.unsigned_abs()));
 }
 
 #[test]
