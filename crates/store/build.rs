@@ -1,8 +1,8 @@
-//! Compiles the one class that RocksDB wants in C++: see `src/engine/rocks/pace.rs`.
+//! Compiles the classes that RocksDB wants in C++: see `src/engine/rocks/hooks.rs`.
 
 use std::path::PathBuf;
 
-const SOURCE: &str = "src/engine/rocks/pace.cc";
+const SOURCE: &str = "src/engine/rocks/hooks.cc";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed={SOURCE}");
@@ -10,5 +10,5 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut build = cc::Build::new();
     // As RocksDB itself is compiled, which also brings the standard library.
     build.cpp(true).std("c++20").define("NDEBUG", "1").cpp_link_stdlib(None);
-    Ok(build.include(headers).file(SOURCE).try_compile("pace")?)
+    Ok(build.include(headers).file(SOURCE).try_compile("hooks")?)
 }

@@ -3,6 +3,7 @@
 
 mod memory;
 mod rocks;
+mod trash;
 mod wal;
 
 pub use memory::MemoryDisk;

@@ -1,8 +1,9 @@
 //! The directory that holds RocksDB beside the log's own files, and how RocksDB is set up in it.
 
 use super::brake::MOST_FILES;
-use super::pace::{self, Pace};
+use super::hooks::Hooks;
 use super::{RocksEngine, failed};
+use crate::engine::trash::Trash;
 use crate::engine::wal::Wal;
 use crate::engine::{Disk, Engine, Purpose, private_dir, sync_dir};
 use parking_lot::Mutex;
@@ -52,11 +53,10 @@ const MASS_DELETION: usize = 8192;
 const UNCACHE: &str = "uncache_aggressiveness=10000";
 
 /// Bytes of a table that go to the disk at once; the next wait until it has taken these. A sync of the log waits for all that the disk has been
-/// given. How soon they follow is for [`Pace`] to say.
+/// given. How soon they follow is for [`super::pace`] to say.
 const BURST_BYTES: u64 = 256 << 10;
 
-/// Bytes of a file. A sync of the log also waits while a file is removed, where the file system tells the disk of it (`discard`): the longer the
-/// larger the file is.
+/// Bytes of a file. Where [`Trash`] has no time for steps, a sync of the log waits while one is removed: the longer the larger it is.
 pub(super) const FILE_BYTES: u64 = 8 << 20;
 /// Steps in which memory is taken for what is not on disk yet: small, so that buffers of nearly the same size are full at different times.
 const BUFFER_STEP: usize = 256 << 10;
@@ -73,8 +73,7 @@ pub struct RocksDisk {
     pub(super) root: PathBuf,
     pub(super) options: RocksOptions,
     pub(super) cache: Cache,
-    /// Of all its engines together.
-    pub(super) pace: Arc<Mutex<Pace>>,
+    pub(super) hooks: Arc<Hooks>,
     /// See [`PAST_SECONDS`].
     pub(super) past_seconds: u64,
 }
@@ -144,7 +143,8 @@ impl RocksDisk {
         let (mean, eighth) = (options.write_buffer_bytes, options.write_buffer_bytes / 8);
         let options = RocksOptions { write_buffer_bytes: rand::random_range(mean - eighth..=mean + eighth), ..options };
         let cache = Cache::new_lru_cache(options.at_first().cache_bytes);
-        Self { root: root.into(), options, cache, pace: Arc::default(), past_seconds: PAST_SECONDS }
+        let hooks = Arc::new(Hooks { pace: Mutex::default(), trash: Arc::new(Trash::new()) });
+        Self { root: root.into(), options, cache, hooks, past_seconds: PAST_SECONDS }
     }
 
     pub(super) fn database(&self) -> io::Result<Options> {
@@ -159,7 +159,7 @@ impl RocksDisk {
         options.set_max_open_files(512);
         options.set_bytes_per_sync(BURST_BYTES);
         options.set_writable_file_max_buffer_size(BURST_BYTES);
-        pace::keep_to(&mut options, self.pace.clone());
+        self.hooks.clone().set(&mut options);
         options.set_atomic_flush(true);
         // Else the last one to read what has been merged meanwhile removes its files, milliseconds for each: a range, or apply in a compaction.
         options.set_avoid_unnecessary_blocking_io(true);
@@ -228,7 +228,8 @@ impl Disk for RocksDisk {
         let path = self.root.join(name);
         let what = |reason: &dyn std::fmt::Display| format!("open {}: {reason}", path.display());
         if purpose == Purpose::Log {
-            return Ok(Arc::new(Wal::open(&path).map_err(|error| io::Error::new(error.kind(), what(&error)))?));
+            let log = Wal::open(&path, self.hooks.trash.clone());
+            return Ok(Arc::new(log.map_err(|error| io::Error::new(error.kind(), what(&error)))?));
         }
         private_dir(&path)?;
         let family = |table: Table| Ok(ColumnFamilyDescriptor::new(table.name(), self.family(table)?));
@@ -240,7 +241,7 @@ impl Disk for RocksDisk {
     fn remove(&self, name: &str) -> io::Result<()> {
         let path = self.root.join(name);
         for inside in removable(&path)? {
-            removed(if inside.is_dir() { fs::remove_dir_all(inside) } else { fs::remove_file(inside) })?;
+            removed(if inside.is_dir() { fs::remove_dir_all(inside) } else { self.hooks.trash.remove(&inside) })?;
         }
         removed(fs::remove_dir_all(path))
     }

@@ -3,6 +3,7 @@
 mod blobs;
 mod brake;
 mod disk;
+mod hooks;
 mod litter;
 mod moment;
 mod pace;
@@ -17,9 +18,9 @@ use blobs::Blobs;
 use brake::Brake;
 use bytes::Bytes;
 use disk::merged_together;
+use hooks::Hooks;
 use litter::Litter;
 use moment::{Moment, Walk};
-use pace::Pace;
 use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, FlushOptions, WriteBatch, WriteOptions};
 use std::cell::Cell;
@@ -49,7 +50,7 @@ fn failed(error: rocksdb::Error) -> io::Error {
 struct RocksEngine {
     db: Arc<DB>,
     brake: Brake,
-    pace: Arc<Mutex<Pace>>,
+    hooks: Arc<Hooks>,
     thrift: Thrift,
     /// See [`Litter`]: both are of [`Table::CURRENT`].
     read: AtomicU64,
@@ -67,12 +68,19 @@ struct Moving {
     looked: Option<Instant>,
 }
 
+/// The most files of any table that wait to be merged, and the most that should not have had to.
+#[derive(Default)]
+struct Backlog {
+    files: u64,
+    overdue: u64,
+}
+
 impl RocksEngine {
     fn new(db: DB, disk: &RocksDisk) -> Self {
         Self {
             db: Arc::new(db),
             brake: Brake::default(),
-            pace: disk.pace.clone(),
+            hooks: disk.hooks.clone(),
             thrift: Thrift::new(disk.options, disk.cache.clone()),
             read: AtomicU64::new(0),
             // Nobody knows what the last run has left.
@@ -91,8 +99,12 @@ impl RocksEngine {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         let bytes = batch.size_in_bytes() as u64;
-        self.pace.lock().written(Instant::now(), bytes);
-        let pause = self.brake.after(bytes, || self.waiting());
+        self.hooks.pace.lock().written(Instant::now(), bytes);
+        let pause = self.brake.after(bytes, || {
+            let backlog = self.backlog();
+            self.hooks.pace.lock().overdue = backlog.overdue;
+            backlog.files
+        });
         #[allow(clippy::disallowed_methods)] // who writes here waits for the disk anyway, and is no thread of the runtime's
         std::thread::sleep(pause);
         if let Some(mut moving) = self.moving.try_lock()
@@ -112,12 +124,12 @@ impl RocksEngine {
         [Table::CURRENT, Table::OLD].into_iter().try_for_each(widen)
     }
 
-    /// The most files of any table that wait to be merged. The pace hears how many of them should not have had to.
-    fn waiting(&self) -> u64 {
-        let files = Table::ALL.map(|table| (table, self.of_table(table, "rocksdb.num-files-at-level0").unwrap_or(0)));
-        let overdue = files.map(|(table, files)| files.saturating_sub(merged_together(table).unsigned_abs().into()));
-        self.pace.lock().overdue = overdue.into_iter().max().unwrap_or(0);
-        files.into_iter().map(|(_, files)| files).max().unwrap_or(0)
+    fn backlog(&self) -> Backlog {
+        Table::ALL.into_iter().fold(Backlog::default(), |most, table| {
+            let files = self.of_table(table, "rocksdb.num-files-at-level0").unwrap_or(0);
+            let overdue = files.saturating_sub(merged_together(table).unsigned_abs().into());
+            Backlog { files: most.files.max(files), overdue: most.overdue.max(overdue) }
+        })
     }
 
     /// Hears that a reader has gone through so many rows, and begins a merge if that is worth it. Does not wait for it.
@@ -136,7 +148,7 @@ impl RocksEngine {
             since: last.as_ref().map(|(begun, _)| begun.elapsed()),
             rows: of_current("rocksdb.estimate-num-keys"),
             bytes: SIZES.into_iter().map(of_current).sum(),
-            waiting: self.waiting(),
+            waiting: self.backlog().files,
         };
         if !litter.is_worth_merging() {
             return;
@@ -201,11 +213,6 @@ impl RocksEngine {
         // Some it only tells as text.
         self.db.property_value_cf(self.family(table).ok()?, property).ok()??.parse().ok()
     }
-
-    /// The same of each.
-    fn of_tables<'a>(&'a self, property: &'a str) -> impl Iterator<Item = u64> + 'a {
-        Table::ALL.into_iter().filter_map(move |table| self.of_table(table, property))
-    }
 }
 
 impl Drop for RocksEngine {
@@ -265,14 +272,14 @@ impl Engine for RocksEngine {
     }
 
     fn size(&self) -> u64 {
-        SIZES.into_iter().flat_map(|kind| self.of_tables(kind)).sum()
+        SIZES.into_iter().flat_map(|kind| Table::ALL.map(|table| self.of_table(table, kind))).flatten().sum()
     }
 
     fn reclaim(&self) -> io::Result<()> {
         let mut moving = self.moving.lock();
-        self.pace.lock().defragmenting = Some(Instant::now());
+        self.hooks.pace.lock().defragmenting = Some(Instant::now());
         let merged = self.merge_all(&mut moving);
-        self.pace.lock().defragmenting = None;
+        self.hooks.pace.lock().defragmenting = None;
         merged
     }
 

@@ -4,11 +4,6 @@
 //! But no one rate will do: one that is calm beside few writes lets merging fall behind many, until they stop. So the rate follows that of the
 //! writes, and there is none when nobody would be disturbed, or when merging is behind all the same (`docs/decisions/0022-tables-at-the-pace-of-writes.md`).
 
-use librocksdb_sys as ffi;
-use parking_lot::Mutex;
-use rocksdb::{AsRawPtr, Options};
-use std::ffi::c_void;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Bytes a second, however little is written.
@@ -59,33 +54,6 @@ impl Pace {
         self.free = Some(turn + Duration::from_secs_f64(bytes as f64 / SLOWEST.max(AHEAD * self.rate(now))));
         if turn - now < SHORTEST { Duration::ZERO } else { turn - now }
     }
-}
-
-unsafe extern "C" {
-    /// In `pace.cc`: gives the options a rate limiter that calls `wait` before each write to a table, on any thread, and `release` at its end.
-    fn tricorn_set_pace(
-        options: *mut ffi::rocksdb_options_t,
-        pace: *const c_void,
-        wait: unsafe extern "C" fn(*const c_void, i64),
-        release: unsafe extern "C" fn(*const c_void),
-    );
-}
-
-/// Has a database that is opened with these options keep to a pace.
-pub(super) fn keep_to(options: &mut Options, pace: Arc<Mutex<Pace>>) {
-    unsafe extern "C" fn wait(pace: *const c_void, bytes: i64) {
-        // SAFETY: it is what `Arc::into_raw` made below, and the limiter that calls has not released it.
-        let pace = unsafe { &*pace.cast::<Mutex<Pace>>() };
-        let rest = pace.lock().rest(Instant::now(), bytes.unsigned_abs());
-        #[allow(clippy::disallowed_methods)] // a thread of RocksDB's
-        std::thread::sleep(rest);
-    }
-    unsafe extern "C" fn release(pace: *const c_void) {
-        // SAFETY: the same, and the limiter calls this once, and nothing after it.
-        drop(unsafe { Arc::from_raw(pace.cast::<Mutex<Pace>>()) });
-    }
-    // SAFETY: nobody else looks at the options meanwhile, and a `Mutex<Pace>` may be used and dropped on any thread.
-    unsafe { tricorn_set_pace(options.as_raw_ptr(), Arc::into_raw(pace).cast(), wait, release) }
 }
 
 #[cfg(test)]

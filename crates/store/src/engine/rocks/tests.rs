@@ -3,7 +3,7 @@
 
 use super::disk::{FILE_BYTES, MERGING_NICE, PAST_RUNS, listed, removable};
 use super::*;
-use crate::engine::{Disk, Purpose};
+use crate::engine::{Disk, Purpose, trash};
 use rocksdb::{ColumnFamilyDescriptor, DBCompactionStyle};
 use std::fs;
 use std::ops::Range;
@@ -70,7 +70,7 @@ fn files_that_wait_to_be_merged_slow_writes_down() {
     let (megabyte, begun) = (past(0..1000), Instant::now());
     engine.write(megabyte, false).unwrap();
     assert!(begun.elapsed() >= Duration::from_millis(200), "{:?}", begun.elapsed());
-    assert_eq!(disk.pace.lock().overdue, 60 - u64::from(PAST_RUNS.unsigned_abs()));
+    assert_eq!(disk.hooks.pace.lock().overdue, 60 - u64::from(PAST_RUNS.unsigned_abs()));
 }
 
 #[test]
@@ -80,12 +80,24 @@ fn tables_keep_to_the_pace_for_as_long_as_their_engine_is_open() {
     let engine = opened(&disk);
     engine.write(past(0..6000), false).unwrap();
     // As if a little were written all the time.
-    disk.pace.lock().written(Instant::now() + Duration::from_secs(3600), 0);
+    disk.hooks.pace.lock().written(Instant::now() + Duration::from_secs(3600), 0);
     let begun = Instant::now();
     engine.flush().unwrap();
     assert!(begun.elapsed() >= Duration::from_millis(200), "{:?}", begun.elapsed());
     drop(engine);
-    assert_eq!(Arc::strong_count(&disk.pace), 1);
+    assert_eq!(Arc::strong_count(&disk.hooks), 1);
+}
+
+#[test]
+fn tables_that_have_been_merged_go_to_the_trash() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let engine = opened(&disk);
+    engine.write(past(0..3000), true).unwrap();
+    let table = fs::File::open(files_of(dir.path(), "sst").next().unwrap()).unwrap();
+    engine.write(past(0..3000), true).unwrap();
+    engine.reclaim().unwrap();
+    trash::cut_to_nothing(&table);
 }
 
 #[test]

@@ -4,7 +4,8 @@
 //! its own bytes alone, and not for the file system's journal with all that others write meanwhile, a flush of the state for one. The next
 //! file is made ready, on a thread of its own, while the current one fills: in small steps with rests between them, as long as that keeps it ahead.
 
-use super::super::sync_dir;
+use crate::engine::sync_dir;
+use crate::engine::trash::Trash;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
@@ -23,8 +24,8 @@ const REST: Duration = Duration::from_millis(25);
 const STRIDE: u64 = 1 << 20;
 /// What is due of a file that somebody waits for.
 const ALL: u64 = u64::MAX;
-/// Files that nobody needs, kept for later.
-const KEPT: usize = 8;
+/// Files that nobody needs, kept for later: a busy log lets go of eight to twelve at a time.
+pub(super) const KEPT: usize = 16;
 /// Bytes before the first batch: what this is, its size, a number that nobody can guess, and the checksum of all that.
 pub(super) const BEGIN: usize = 24;
 const MAGIC: &[u8; 8] = b"TRILOG01";
@@ -180,12 +181,13 @@ pub(super) struct Supply {
     due: Arc<AtomicU64>,
     /// Files that nobody needs any more.
     old: Vec<(PathBuf, Arc<File>)>,
+    trash: Arc<Trash>,
 }
 
 impl Supply {
     /// With the next file, when it is there already.
-    pub fn new(dir: &Path, ready: Option<Ready>) -> Self {
-        Self { dir: dir.to_owned(), ready, maker: None, due: Arc::default(), old: Vec::new() }
+    pub fn new(dir: &Path, ready: Option<Ready>, trash: Arc<Trash>) -> Self {
+        Self { dir: dir.to_owned(), ready, maker: None, due: Arc::default(), old: Vec::new(), trash }
     }
 
     /// Has the file with this number made ready, unless the next one is.
@@ -222,14 +224,18 @@ impl Supply {
     pub fn give_back(&mut self, files: Vec<(u32, Arc<File>)>) -> io::Result<()> {
         for (number, file) in files {
             let path = path(&self.dir, number);
-            let usable = Arc::strong_count(&file) == 1 && file.metadata()?.len() == u64::from(SIZE);
-            if self.old.len() < KEPT && usable {
+            if Arc::strong_count(&file) > 1 {
+                // It has to stay as it is, and its room comes back when its last reader has done.
+                fs::remove_file(&path)?;
+            } else if self.old.len() < KEPT && file.metadata()?.len() == u64::from(SIZE) {
                 // Out of the way: it is no part of the log any more.
                 let aside = path.with_extension(FRESH);
                 fs::rename(&path, &aside)?;
                 self.old.push((aside, file));
             } else {
-                fs::remove_file(&path)?;
+                // The last to close it gives its room back.
+                drop(file);
+                self.trash.remove(&path)?;
             }
         }
         Ok(())

@@ -10,6 +10,7 @@ mod rows;
 mod tests;
 
 use super::Engine;
+use super::trash::Trash;
 use bytes::Bytes;
 use files::{BEGIN, Ready, Supply};
 use parking_lot::Mutex;
@@ -45,10 +46,10 @@ const FIRST: u32 = 1;
 
 impl Wal {
     /// Opens the log in a directory, made if it is not there. What a crash cut off is taken away; what is damaged is an error.
-    pub fn open(dir: &Path) -> io::Result<Self> {
+    pub fn open(dir: &Path, trash: Arc<Trash>) -> io::Result<Self> {
         super::private_dir(dir)?;
         let lock = files::lock(dir)?;
-        let (rows, writer) = recover(dir)?;
+        let (rows, writer) = recover(dir, trash)?;
         Ok(Self { writer: Mutex::new(writer), rows: Mutex::new(Arc::new(rows)), _lock: lock })
     }
 
@@ -148,7 +149,7 @@ pub fn inspect_log(number: u32, bytes: &[u8]) -> io::Result<usize> {
 }
 
 /// Reads all files in their order.
-fn recover(dir: &Path) -> io::Result<(Rows, Writer)> {
+fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
     let numbers = files::list(dir)?;
     let mut rows = Rows::default();
     let mut current: Option<(Ready, usize)> = None;
@@ -175,7 +176,7 @@ fn recover(dir: &Path) -> io::Result<(Rows, Writer)> {
             _ => current = Some((ready, at)),
         }
     }
-    let mut supply = Supply::new(dir, spare);
+    let mut supply = Supply::new(dir, spare, trash);
     let (current, at) = match current {
         Some(current) => current,
         None => {

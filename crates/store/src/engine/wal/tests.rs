@@ -9,6 +9,10 @@ use std::path::PathBuf;
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
+fn open(dir: &Path) -> io::Result<Wal> {
+    Wal::open(dir, Arc::new(Trash::new()))
+}
+
 fn put(table: Table, key: &[u8], value: &[u8]) -> Change {
     Change { table, key: Bytes::copy_from_slice(key), value: Some(Bytes::copy_from_slice(value)) }
 }
@@ -41,12 +45,12 @@ fn numbers(dir: &Path) -> Vec<u32> {
 }
 
 fn refused(dir: &Path) -> String {
-    Wal::open(dir).err().expect("damage is refused").to_string()
+    open(dir).err().expect("damage is refused").to_string()
 }
 
 /// A log that has gone through several files, the first of which hold nothing any more.
 fn long(dir: &Path) -> (Model, Model) {
-    let wal = Wal::open(dir).unwrap();
+    let wal = open(dir).unwrap();
     wal.write(vec![put(Table::META, b"vote", b"once")], true).unwrap();
     for index in 0..100 {
         wal.write(vec![entry(index, 1 << 20)], index % 3 == 0).unwrap();
@@ -65,7 +69,7 @@ fn files_are_left_behind_and_the_rest_is_still_there() {
     assert_eq!((log.len(), meta.len()), (10, 2));
     let left = numbers(dir.path());
     assert!(left.len() <= 4 && left[0] > 3, "{left:?}");
-    let wal = Wal::open(dir.path()).unwrap();
+    let wal = open(dir.path()).unwrap();
     assert_eq!((rows(&wal, Table::LOG), rows(&wal, Table::META)), (log, meta));
     assert_eq!(wal.size(), 10 * (1 << 20) + 4 + 8);
 }
@@ -73,7 +77,7 @@ fn files_are_left_behind_and_the_rest_is_still_there() {
 #[test]
 fn a_view_outlives_the_files_it_looks_at() {
     let dir = tempfile::tempdir().unwrap();
-    let wal = Wal::open(dir.path()).unwrap();
+    let wal = open(dir.path()).unwrap();
     wal.write(vec![entry(0, 1 << 20)], true).unwrap();
     let view = wal.view().unwrap();
     for index in 1..60 {
@@ -84,16 +88,32 @@ fn a_view_outlives_the_files_it_looks_at() {
     assert_eq!(view.get(Table::LOG, &0_u64.to_be_bytes()).unwrap().unwrap(), vec![0; 1 << 20]);
 }
 
+/// To remove them itself, the writer would hold up every write for as long as the disk takes for all of them.
+#[test]
+fn files_that_are_too_many_to_keep_go_to_the_trash() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = open(dir.path()).unwrap();
+    let fill = |index| wal.write(vec![entry(index, 5 << 20)], false).unwrap();
+    let last = files::KEPT as u64;
+    (0..=last).for_each(fill);
+    let one_too_many = File::open(files::path(dir.path(), FIRST + u32::try_from(last).unwrap())).unwrap();
+    fill(last + 1);
+    wal.delete_range(Table::LOG, b"", &(last + 1).to_be_bytes()).unwrap();
+    fill(last + 2);
+    crate::engine::trash::cut_to_nothing(&one_too_many);
+    assert_eq!(rows(&wal, Table::LOG).len(), 2);
+}
+
 #[test]
 fn a_batch_may_be_larger_than_a_file() {
     let dir = tempfile::tempdir().unwrap();
-    let wal = Wal::open(dir.path()).unwrap();
+    let wal = open(dir.path()).unwrap();
     wal.write(vec![entry(1, 100)], true).unwrap();
     wal.write(vec![entry(2, 40 << 20)], true).unwrap();
     wal.write(vec![entry(3, 100)], true).unwrap();
     let before = rows(&wal, Table::LOG);
     drop(wal);
-    assert_eq!(rows(&Wal::open(dir.path()).unwrap(), Table::LOG), before);
+    assert_eq!(rows(&open(dir.path()).unwrap(), Table::LOG), before);
 }
 
 #[test]
@@ -110,7 +130,7 @@ fn the_next_file_is_made_in_small_steps_with_rests_unless_it_is_late() {
 #[test]
 fn one_process_at_a_time() {
     let dir = tempfile::tempdir().unwrap();
-    let _first = Wal::open(dir.path()).unwrap();
+    let _first = open(dir.path()).unwrap();
     assert!(refused(dir.path()).contains("in use"));
 }
 
@@ -157,7 +177,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// Plays the steps, and tells after each how far the file goes, how far it is synced, and what the rows are.
 fn play(dir: &Path, steps: &[Step]) -> Vec<(usize, usize, Model)> {
-    let mut wal = Wal::open(dir).unwrap();
+    let mut wal = open(dir).unwrap();
     let mut model = Model::new();
     let mut past = vec![(BEGIN, BEGIN, model.clone())];
     for step in steps {
@@ -182,7 +202,7 @@ fn play(dir: &Path, steps: &[Step]) -> Vec<(usize, usize, Model)> {
             }
             Step::Reopen => {
                 drop(wal);
-                wal = Wal::open(dir).unwrap();
+                wal = open(dir).unwrap();
             }
         }
         assert_eq!(rows(&wal, Table::LOG), model);
@@ -216,13 +236,13 @@ proptest! {
             }
         }
         fs::write(&path, &bytes).unwrap();
-        let wal = Wal::open(dir.path()).unwrap();
+        let wal = open(dir.path()).unwrap();
         let found = rows(&wal, Table::LOG);
         prop_assert!(past.iter().any(|(at, _, model)| *at >= synced && *model == found), "{found:?}");
         // It goes on from there.
         wal.write(vec![put(Table::LOG, b"new", b"row")], true).unwrap();
         drop(wal);
-        let again = rows(&Wal::open(dir.path()).unwrap(), Table::LOG);
+        let again = rows(&open(dir.path()).unwrap(), Table::LOG);
         prop_assert_eq!(again.get(&b"new"[..]).map(Vec::as_slice), Some(&b"row"[..]));
         prop_assert_eq!(again.len(), found.len() + 1);
     }
@@ -246,7 +266,7 @@ proptest! {
         let mut bytes = fs::read(&path).unwrap();
         bytes[place] ^= 1 << bit;
         fs::write(&path, &bytes).unwrap();
-        let found = Wal::open(dir.path()).map(|wal| rows(&wal, Table::LOG));
+        let found = open(dir.path()).map(|wal| rows(&wal, Table::LOG));
         match found {
             Err(error) => prop_assert!(error.to_string().contains("Corruption")),
             Ok(found) => prop_assert!(past.iter().any(|(end, _, model)| *end >= safe && *model == found)),

@@ -1,0 +1,56 @@
+//! Where RocksDB asks us: before it writes to a table, and to remove one. It does so through classes that only C++ can make, in `hooks.cc`.
+
+use super::pace::Pace;
+use crate::engine::trash::Trash;
+use librocksdb_sys as ffi;
+use parking_lot::Mutex;
+use rocksdb::{AsRawPtr, Options};
+use std::ffi::{CStr, OsStr, c_char, c_void};
+use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// What all engines of one disk ask.
+pub(super) struct Hooks {
+    pub pace: Mutex<Pace>,
+    pub trash: Arc<Trash>,
+}
+
+unsafe extern "C" {
+    /// Has a database with these options call `wait` and `remove` with `hooks`, on any thread, and `release` once, after the last of those.
+    fn tricorn_set_hooks(
+        options: *mut ffi::rocksdb_options_t,
+        hooks: *const c_void,
+        wait: unsafe extern "C" fn(*const c_void, i64),
+        remove: unsafe extern "C" fn(*const c_void, *const c_char) -> bool,
+        release: unsafe extern "C" fn(*const c_void),
+    );
+}
+
+impl Hooks {
+    /// Has a database that is opened with these options ask here.
+    pub fn set(self: Arc<Self>, options: &mut Options) {
+        // SAFETY: nobody else looks at the options meanwhile, and hooks may be used and dropped on any thread.
+        unsafe { tricorn_set_hooks(options.as_raw_ptr(), Arc::into_raw(self).cast(), wait, remove, release) }
+    }
+}
+
+unsafe extern "C" fn wait(hooks: *const c_void, bytes: i64) {
+    // SAFETY: it is what `Arc::into_raw` has made, and has not been released.
+    let hooks = unsafe { &*hooks.cast::<Hooks>() };
+    let rest = hooks.pace.lock().rest(Instant::now(), bytes.unsigned_abs());
+    #[allow(clippy::disallowed_methods)] // a thread of RocksDB's
+    std::thread::sleep(rest);
+}
+
+/// Whether the file is gone.
+unsafe extern "C" fn remove(hooks: *const c_void, path: *const c_char) -> bool {
+    // SAFETY: the same, and the path ends with a zero and outlives the call.
+    let (hooks, path) = unsafe { (&*hooks.cast::<Hooks>(), CStr::from_ptr(path)) };
+    hooks.trash.remove(OsStr::from_bytes(path.to_bytes()).as_ref()).is_ok()
+}
+
+unsafe extern "C" fn release(hooks: *const c_void) {
+    // SAFETY: it is what `Arc::into_raw` has made, and nobody uses it after this.
+    drop(unsafe { Arc::from_raw(hooks.cast::<Hooks>()) });
+}
