@@ -69,14 +69,14 @@ pub(super) fn lock(dir: &Path) -> io::Result<File> {
     }
 }
 
-/// The numbers of a directory's files in order; what a crash left half made is removed.
-pub(super) fn list(dir: &Path) -> io::Result<Vec<u32>> {
+/// The numbers of a directory's files in order; what was half made or kept for later is removed.
+pub(super) fn list(dir: &Path, trash: &Trash) -> io::Result<Vec<u32>> {
     let mut numbers = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let extension = path.extension().and_then(|extension| extension.to_str());
         match extension {
-            Some(FRESH) => fs::remove_file(&path)?,
+            Some(FRESH) => trash.remove(&path)?,
             Some(EXTENSION) => {
                 let number = path.file_stem().and_then(|stem| u32::from_str_radix(stem.to_str()?, 16).ok());
                 numbers.push(number.ok_or_else(|| damaged(&path, "not the name of a log file"))?);

@@ -150,7 +150,7 @@ pub fn inspect_log(number: u32, bytes: &[u8]) -> io::Result<usize> {
 
 /// Reads all files in their order.
 fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
-    let numbers = files::list(dir)?;
+    let numbers = files::list(dir, &trash)?;
     let mut rows = Rows::default();
     let mut current: Option<(Ready, usize)> = None;
     let mut spare = None;

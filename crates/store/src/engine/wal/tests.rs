@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use super::*;
+use crate::engine::trash::cut_to_nothing;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::fs;
@@ -90,7 +91,7 @@ fn a_view_outlives_the_files_it_looks_at() {
 
 /// To remove them itself, the writer would hold up every write for as long as the disk takes for all of them.
 #[test]
-fn files_that_are_too_many_to_keep_go_to_the_trash() {
+fn files_that_are_too_many_to_keep_go_to_the_trash_and_so_do_the_kept_ones_at_a_start() {
     let dir = tempfile::tempdir().unwrap();
     let wal = open(dir.path()).unwrap();
     let fill = |index| wal.write(vec![entry(index, 5 << 20)], false).unwrap();
@@ -100,7 +101,11 @@ fn files_that_are_too_many_to_keep_go_to_the_trash() {
     fill(last + 1);
     wal.delete_range(Table::LOG, b"", &(last + 1).to_be_bytes()).unwrap();
     fill(last + 2);
-    crate::engine::trash::cut_to_nothing(&one_too_many);
+    cut_to_nothing(&one_too_many);
+    let kept = File::open(files::path(dir.path(), FIRST).with_extension("new")).unwrap();
+    drop(wal);
+    let wal = open(dir.path()).unwrap();
+    cut_to_nothing(&kept);
     assert_eq!(rows(&wal, Table::LOG).len(), 2);
 }
 
