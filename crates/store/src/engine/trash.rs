@@ -11,10 +11,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use tokio::sync::mpsc;
 
 /// Bytes that are given back at once, and the rest before them.
 const STEP: u64 = 1 << 20;
@@ -31,7 +31,7 @@ pub(super) struct Trash {
     // Dropped in this order: the thread hurries without the first, and ends without the second.
     /// Bytes that have not been given back yet.
     waiting: Arc<AtomicU64>,
-    files: SyncSender<Nameless>,
+    files: mpsc::Sender<Nameless>,
     _thread: Joined,
 }
 
@@ -55,9 +55,10 @@ struct Nameless {
 impl Trash {
     /// An empty one. If there is no thread to be had for it, it takes nothing, and files go as they would without it.
     pub fn new() -> Self {
-        let (waiting, (files, taken)) = (Arc::<AtomicU64>::default(), sync_channel(MOST_FILES));
+        let (waiting, (files, mut taken)) = (Arc::<AtomicU64>::default(), mpsc::channel(MOST_FILES));
         let of_all = Arc::downgrade(&waiting);
-        let thread = std::thread::Builder::new().name("trash".into()).spawn(move || taken.iter().for_each(|file| give_back(file, &of_all)));
+        let work = move || std::iter::from_fn(|| taken.blocking_recv()).for_each(|file| give_back(file, &of_all));
+        let thread = std::thread::Builder::new().name("trash".into()).spawn(work);
         Self { waiting, files, _thread: Joined(thread.ok()) }
     }
 
