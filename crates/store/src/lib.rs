@@ -46,6 +46,7 @@ mod reads;
 mod recent;
 mod removal;
 mod restore;
+mod retired;
 mod snapshot;
 mod space;
 mod start;

@@ -17,6 +17,7 @@ use crate::machine::StateMachine;
 use crate::network::Networks;
 use crate::node::{Node, Raft};
 use crate::passwords::Passwords;
+use crate::retired::{self, Remover};
 use crate::state::State;
 use crate::store::Store;
 use crate::tokens::Tokens;
@@ -276,10 +277,11 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     let (identity, founders) = identify(&config, disk.as_ref(), transport.as_ref()).await?;
     transport.belongs_to(identity.cluster_id);
     let counters = Arc::new(Counters::default());
+    let (remover, to_remove) = Remover::new();
     let opened = {
         let (disk, counters, token_ttl) = (disk.clone(), counters.clone(), config.auth.token_ttl);
         host::blocking(move || {
-            let state = State::open(disk.clone(), counters.clone(), Arc::new(Lessor::default()), Tokens::new(token_ttl))?;
+            let state = State::open(disk.clone(), counters.clone(), Arc::new(Lessor::default()), Tokens::new(token_ttl), remover)?;
             Ok::<_, std::io::Error>((Arc::new(state), disk.open("raft", Purpose::Log)?))
         })
     };
@@ -305,6 +307,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         }
         let (machine, apply_worker) = StateMachine::start(state.clone(), identity.cluster_id, log.last(), failure.clone())?;
         workers.push(apply_worker);
+        workers.push(retired::start(to_remove)?);
         Raft::new(identity.member_id, raft_config, networks, log.clone(), machine).await.map_err(std::io::Error::other)
     };
     let raft = match run.await {

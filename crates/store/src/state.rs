@@ -8,6 +8,7 @@ use crate::hub::{Hub, Published};
 use crate::lessor::Lessor;
 use crate::mutation::{Mutation, active};
 use crate::recent::{Recent, Remembered};
+use crate::retired::{Remover, Retired};
 use crate::tokens::Tokens;
 use crate::types::{
     EntryOf, LogId, Outcome, Proposal, SnapshotMeta, StoredMembers, Types, decode_command, from_wire, members_from_wire, members_to_wire,
@@ -21,9 +22,9 @@ use parking_lot::Mutex;
 use prost::Message;
 use std::cell::RefCell;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tricorn_mvcc::{
     Access, Answers, AuthState, Counts, LeaseChange, Machine, Pending, Place, Reader, RightsCache, Table, TokenChange, View,
 };
@@ -61,6 +62,7 @@ pub(crate) struct State {
     disk: Arc<dyn Disk>,
     /// Taken for as long as a snapshot comes in or waits to be put in use: another one would lie in the same place.
     staging: Arc<Semaphore>,
+    remover: Remover,
     current: ArcSwap<Current>,
     compacted: AtomicI64,
     pub applied: watch::Sender<AppliedAt>,
@@ -130,7 +132,7 @@ impl Position {
 
 impl State {
     /// Opens the engine in use and removes what an interrupted snapshot left behind.
-    pub fn open(disk: Arc<dyn Disk>, counters: Arc<Counters>, lessor: Arc<Lessor>, tokens: Tokens) -> io::Result<Self> {
+    pub fn open(disk: Arc<dyn Disk>, counters: Arc<Counters>, lessor: Arc<Lessor>, tokens: Tokens, remover: Remover) -> io::Result<Self> {
         let name = match current::read(disk.as_ref())? {
             Some(name) => name,
             None => {
@@ -161,6 +163,7 @@ impl State {
             current: ArcSwap::from_pointee(Current { name, engine }),
             disk,
             staging: Arc::new(Semaphore::new(1)),
+            remover,
             lessor,
             tokens,
             auth: AtomicU64::new(packed(machine.auth())),
@@ -265,7 +268,8 @@ impl State {
         let name = format!("state-{}", number + 1);
         self.disk.remove(&name)?;
         let engine = self.disk.open(&name, Purpose::State)?;
-        Ok(Staged { name, engine: Some(engine), disk: self.disk.clone(), kept: false, _place: place })
+        let unless_kept = Retired { name, engine: Some(engine), disk: self.disk.clone(), _place: Some(place) };
+        Ok(Staged { unless_kept: Some(unless_kept), remover: self.remover.clone() })
     }
 }
 
@@ -287,29 +291,33 @@ fn at(applied: Option<LogId>, revision: i64) -> AppliedAt {
     applied.map_or(AppliedAt { revision, ..AppliedAt::default() }, |id| AppliedAt { index: id.index, term: id.leader_id.term, revision })
 }
 
-/// A snapshot that has arrived and is not in use yet; dropping it removes it.
+/// A snapshot that has arrived and is not in use yet; dropping it has it removed.
 pub(crate) struct Staged {
-    name: String,
-    engine: Option<Arc<dyn Engine>>,
-    disk: Arc<dyn Disk>,
-    kept: bool,
-    _place: OwnedSemaphorePermit,
+    unless_kept: Option<Retired>,
+    remover: Remover,
 }
 
 impl Staged {
     pub fn engine(&self) -> io::Result<&Arc<dyn Engine>> {
-        self.engine.as_ref().ok_or_else(|| io::Error::other("the staged snapshot is gone"))
+        self.unless_kept.as_ref().and_then(|staged| staged.engine.as_ref()).ok_or_else(staged_is_gone)
     }
+
+    /// Lets its files stay, and says what they are named.
+    fn keep(&mut self) -> io::Result<String> {
+        let staged = self.unless_kept.as_mut().ok_or_else(staged_is_gone)?;
+        staged.engine = None;
+        Ok(staged.name.clone())
+    }
+}
+
+fn staged_is_gone() -> io::Error {
+    io::Error::other("the staged snapshot is gone")
 }
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        if self.kept {
-            return;
-        }
-        self.engine = None;
-        if let Err(error) = self.disk.remove(&self.name) {
-            tracing::warn!(engine = %self.name, %error, "could not remove an unused snapshot");
+        if let Some(unused) = self.unless_kept.take().filter(|staged| staged.engine.is_some()) {
+            self.remover.remove(unused);
         }
     }
 }
@@ -326,8 +334,8 @@ pub(crate) struct Applier {
     pub logged_before: Option<LogId>,
     sweeping: bool,
     recent: RefCell<Recent>,
-    /// Engines that snapshots have replaced while somebody was reading them, with their names.
-    replaced: Vec<(String, Weak<dyn Engine>)>,
+    /// Engines that snapshots have replaced while somebody was reading them.
+    replaced: Vec<Retired>,
 }
 
 /// What commands bring about beside rows.
@@ -520,10 +528,10 @@ impl Applier {
             (machine, Position::read(view.as_ref())?, leases)
         };
         let state = &self.state;
-        // Even if this fails, the next start may find it named.
-        staged.kept = true;
-        current::write(state.disk.as_ref(), &staged.name)?;
-        let old = state.current.swap(Arc::new(Current { name: staged.name.clone(), engine }));
+        // Even if this fails, the next start may find it named: so it stays, and no other snapshot may take its place.
+        let name = staged.keep()?;
+        current::write(state.disk.as_ref(), &name).inspect_err(|_| state.staging.close())?;
+        let old = state.current.swap(Arc::new(Current { name, engine }));
         state.compacted.store(machine.compacted(), Ordering::Release);
         state.size.store(u64::MAX, Ordering::Relaxed);
         state.lessor.replace(leases);
@@ -536,19 +544,24 @@ impl Applier {
         self.position = position;
         self.recent.borrow_mut().clear();
         self.sweeping = true;
-        self.replaced.push((old.name.clone(), Arc::downgrade(&old.engine)));
+        self.replaced.push(Retired { name: old.name.clone(), engine: Some(old.engine.clone()), disk: state.disk.clone(), _place: None });
         drop(old);
         self.remove_replaced();
         Ok(())
     }
 
-    /// Removes what snapshots have replaced, once nobody reads it. A directory that cannot go now goes at the next start.
+    /// Has what snapshots have replaced removed, once nobody reads it.
     fn remove_replaced(&mut self) {
-        for (name, _) in self.replaced.extract_if(.., |(_, engine)| engine.strong_count() == 0) {
-            if let Err(error) = self.state.disk.remove(&name) {
-                tracing::warn!(engine = %name, %error, "could not remove the replaced state");
-            }
+        for retired in self.replaced.extract_if(.., |retired| !retired.is_read()) {
+            self.state.remover.remove(retired);
         }
+    }
+}
+
+impl Drop for Applier {
+    /// What is still being read stays until the next start.
+    fn drop(&mut self) {
+        self.replaced.iter_mut().filter(|retired| retired.is_read()).for_each(|retired| retired.engine = None);
     }
 }
 
@@ -560,6 +573,7 @@ mod tests {
     use crate::types::log_id;
     use std::sync::atomic::AtomicBool;
     use std::time::Duration;
+    use tokio::sync::mpsc;
 
     /// Replaces small files, and may say that it could not.
     #[derive(Clone, Default)]
@@ -595,9 +609,15 @@ mod tests {
         }
     }
 
-    fn open(disk: &Doubtful) -> State {
-        let tokens = Tokens::new(Duration::from_secs(1));
-        State::open(Arc::new(disk.clone()), Arc::default(), Arc::default(), tokens).unwrap()
+    /// With what it gives to be removed.
+    fn open_on(disk: Arc<dyn Disk>) -> (Arc<State>, mpsc::Receiver<Retired>) {
+        let (remover, to_remove) = Remover::new();
+        (Arc::new(State::open(disk, Arc::default(), Arc::default(), Tokens::new(Duration::from_secs(1)), remover).unwrap()), to_remove)
+    }
+
+    /// One that has nobody to remove things for it.
+    fn open(disk: &Doubtful) -> Arc<State> {
+        open_on(Arc::new(disk.clone())).0
     }
 
     #[test]
@@ -607,20 +627,32 @@ mod tests {
         let waiting = state.stage().unwrap();
         // Whoever sent it has not heard that it arrived, and sends it again.
         assert!(state.stage().is_err());
-        assert!(disk.engines().unwrap().contains(&waiting.name));
+        assert!(disk.engines().unwrap().contains(&"state-2".to_owned()));
         drop(waiting);
         assert!(state.stage().is_ok());
     }
 
     #[test]
+    fn a_snapshot_that_broke_off_is_removed_by_another_and_keeps_its_place_until_then() {
+        let disk = Doubtful::default();
+        let (state, mut to_remove) = open_on(Arc::new(disk.clone()));
+        drop(state.stage().unwrap());
+        assert_eq!((disk.engines().unwrap().len(), state.stage().is_ok()), (2, false));
+        drop(to_remove.try_recv().unwrap());
+        assert_eq!((disk.engines().unwrap().len(), state.stage().is_ok()), (1, true));
+    }
+
+    #[test]
     fn a_snapshot_that_may_be_named_as_the_state_in_use_is_not_removed() {
         let disk = Doubtful::default();
-        let state = Arc::new(open(&disk));
+        let state = open(&disk);
         let mut applier = Applier::new(state.clone()).unwrap();
         let staged = state.stage().unwrap();
         disk.fails.store(true, Ordering::Relaxed);
         assert!(applier.install(staged).is_err());
         disk.fails.store(false, Ordering::Relaxed);
+        // Its leader sends it again before the member has ended.
+        assert!(state.stage().is_err());
         assert_eq!(open(&disk).current.load().name, "state-2");
     }
 
@@ -628,18 +660,20 @@ mod tests {
     fn a_replaced_state_goes_when_its_last_reader_has() {
         let dir = tempfile::tempdir().unwrap();
         let disk = Arc::new(crate::engine::RocksDisk::new(dir.path(), crate::engine::RocksOptions::default()));
-        let state = Arc::new(State::open(disk.clone(), Arc::default(), Arc::default(), Tokens::new(Duration::from_secs(1))).unwrap());
+        let (state, mut to_remove) = open_on(disk.clone());
         let (mut applier, read) = (Applier::new(state.clone()).unwrap(), state.engine());
         applier.install(state.stage().unwrap()).unwrap();
-        assert_eq!(disk.engines().unwrap().len(), 2);
+        assert!(to_remove.is_empty());
         drop(read);
         applier.apply(Vec::new()).unwrap();
+        assert_eq!(disk.engines().unwrap().len(), 2, "apply does not wait for the files to go");
+        drop(to_remove.try_recv().unwrap());
         assert_eq!(disk.engines().unwrap(), ["state-2"]);
     }
 
     #[test]
     fn what_does_not_follow_is_not_applied() {
-        let state = Arc::new(open(&Doubtful::default()));
+        let state = open(&Doubtful::default());
         let mut applier = Applier::new(state.clone()).unwrap();
         for (given, is_next, applied) in [
             (vec![1], false, 0),

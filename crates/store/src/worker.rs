@@ -1,4 +1,4 @@
-//! Threads of a member's own: one writes its log, one applies, one may run its tasks. Each has an owner, and is waited for when the member stops, so
+//! Threads of a member's own: one writes its log, one applies, one removes states, one may run its tasks. Each has an owner, and is waited for when the member stops, so
 //! that nothing uses the disk any more once the member says that it has stopped.
 
 use crate::host::{self, Host};

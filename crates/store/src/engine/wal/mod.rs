@@ -185,8 +185,9 @@ fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
             (first, BEGIN)
         }
     };
-    // What the process before this one wrote may not have been synced.
+    // What the process before this one wrote may not have been synced, nor the name that it gave a file.
     current.file.sync_data()?;
+    super::sync_dir(dir)?;
     supply.prepare(current.number + 1)?;
     Ok((rows, Writer { current, at, synced: at, supply }))
 }
