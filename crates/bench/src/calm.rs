@@ -15,7 +15,7 @@ use tricorn_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, PutReque
 
 use crate::etcd::EtcdCluster;
 use crate::measure::at_share;
-use crate::process::usage;
+use crate::process::at_rest;
 use crate::workload::{Pace, Shape, Until, fill, key, value};
 
 /// One window.
@@ -23,14 +23,13 @@ const WINDOW: Duration = Duration::from_secs(1);
 /// Writes for so long before anything is disturbed, and at least for so long in each phase.
 const QUIET: Duration = Duration::from_secs(8);
 const PHASE: Duration = Duration::from_secs(5);
-/// A cluster that takes less than this share of a core has done with what was asked of it before; it is waited for so long.
-const AT_REST: f64 = 0.2;
-const SETTLE: Duration = Duration::from_secs(60);
 /// The first seconds of a load are no measure of anything.
 const WARM_UP: Duration = Duration::from_secs(2);
 /// An operation that takes longer has failed, and counts as so long.
 const REQUEST: Duration = Duration::from_secs(10);
 const CLIENTS: usize = 32;
+/// Clients that write the history.
+const FILLERS: usize = 128;
 
 /// What is written meanwhile.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +38,8 @@ pub struct EvenLoad {
     pub rate: u64,
     /// Different keys; all of them are there before it begins.
     pub keys: u64,
+    /// How often each has been written by then: all versions but the last are there to be compacted.
+    pub versions: u64,
     /// Bytes of a value.
     pub value_bytes: usize,
 }
@@ -70,7 +71,7 @@ pub struct Calm {
 /// A write that has ended: when, and after how long; none for one that failed.
 type Write = (Instant, Option<Duration>);
 
-/// Writes evenly, and keeps house meanwhile. The cluster must be whole, and is again at the end.
+/// Writes evenly, and keeps house meanwhile. The cluster should be new; it must be whole, and is again at the end.
 pub async fn run(cluster: &mut EtcdCluster, load: EvenLoad) -> Result<Calm> {
     cluster.ready().await?;
     let leader = cluster.leader().await?;
@@ -78,8 +79,14 @@ pub async fn run(cluster: &mut EtcdCluster, load: EvenLoad) -> Result<Calm> {
     let members = cluster.target().connect(cluster.size()).await?;
     let shape =
         Shape { clients: CLIENTS, keys: load.keys, value_bytes: load.value_bytes, until: Until::Elapsed(REQUEST), rate: Some(load.rate) };
-    fill(&cluster.target().connect(CLIENTS).await?, shape).await?;
-    settle(&cluster.target().pids).await;
+    let fillers = cluster.target().connect(FILLERS).await?;
+    for _ in 0..load.versions {
+        fill(&fillers, shape).await?;
+    }
+    drop(fillers);
+    at_rest(&cluster.target().pids).await;
+    // What the system still has to write, or to give back, is not the store's.
+    tokio::task::spawn_blocking(nix::unistd::sync).await.context("sync the disks")?;
     // Nobody writes through the member that will be away.
     let stop = Arc::new(AtomicBool::new(false));
     let mut writers = JoinSet::new();
@@ -93,19 +100,6 @@ pub async fn run(cluster: &mut EtcdCluster, load: EvenLoad) -> Result<Calm> {
         writes.extend(done.context("a writer ended early")?);
     }
     Ok(judge(&phases?, &writes))
-}
-
-/// Waits until the members are at rest: the loads before leave each store something else to clear up.
-async fn settle(pids: &[u32]) {
-    let deadline = Instant::now() + SETTLE;
-    while Instant::now() < deadline {
-        let before = usage(pids).unwrap_or_default();
-        tokio::time::sleep(WINDOW).await;
-        let taken = usage(pids).unwrap_or_default().cpu.saturating_sub(before.cpu);
-        if taken.as_secs_f64() < AT_REST * WINDOW.as_secs_f64() {
-            return;
-        }
-    }
 }
 
 /// A phase that is over: its name, its beginning, the end of its disturbance, its own end.

@@ -32,12 +32,12 @@ pub struct CompareArgs {
     /// Where that etcd keeps its data: best on the disk that our servers use
     #[arg(long)]
     pub etcd_dir: PathBuf,
-    /// Turns; of each number the median counts
+    /// Turns; of each number the median counts, and the CPU of all
     #[arg(long, default_value_t = 3)]
     pub rounds: usize,
 }
 
-/// One load on both sides: medians over all rounds.
+/// One load on both sides: medians over all rounds, but for the CPU, which is that of all together.
 #[derive(Clone, Debug, Serialize)]
 pub struct Pair {
     /// Our servers.
@@ -75,28 +75,41 @@ pub async fn run(args: &CompareArgs, progress: &ProgressBar) -> Result<Compariso
 /// Runs the loads against both, in turns.
 pub async fn between(load: &Load, ours: &Target, etcd: &Target, rounds: usize, progress: &ProgressBar) -> Result<Comparison> {
     let rounds = rounds.max(1);
+    let [ours, etcd] = [ours, etcd].map(from_each_member);
     let mut pairs = Vec::new();
     for workload in &load.workloads {
         progress.set_message(load.title(*workload));
-        pairs.extend(in_turns([ours, etcd], rounds, async |target| Ok(vec![load.run(*workload, target).await?])).await?);
+        pairs.extend(in_turns([&ours, &etcd], rounds, async |target| Ok(vec![load.run(*workload, target).await?])).await?);
     }
     Ok(Comparison { peer: "etcd", pairs, rounds })
 }
 
-/// Runs the loads on two Kubernetes APIs, in turns.
-pub async fn between_apis(ours: &ApiArgs, upstream: &ApiArgs, rounds: usize, progress: &ProgressBar) -> Result<Comparison> {
+/// The same members with each of them as the first: that one has a lone client, who fares better at the leader.
+fn from_each_member(target: &Target) -> Vec<Target> {
+    let from = |first| {
+        let mut target = target.clone();
+        target.endpoints.rotate_left(first);
+        target
+    };
+    (0..target.endpoints.len()).map(from).collect()
+}
+
+/// Runs the loads on two Kubernetes APIs, in turns. Each of our servers takes them in one round.
+pub async fn between_apis(ours: &[ApiArgs], upstream: &ApiArgs, rounds: usize, progress: &ProgressBar) -> Result<Comparison> {
     let rounds = rounds.max(1);
-    let pairs = in_turns([ours, upstream], rounds, async |args| Ok(api::run(args, progress).await?.measurements)).await?;
+    let pairs =
+        in_turns([ours, std::slice::from_ref(upstream)], rounds, async |args| Ok(api::run(args, progress).await?.measurements)).await?;
     Ok(Comparison { peer: "k8s", pairs, rounds })
 }
 
-/// Has `measure` run its loads on our side and on the peer's, so many times each.
-async fn in_turns<S>(sides: [&S; 2], rounds: usize, measure: impl AsyncFn(&S) -> Result<Vec<Measurement>>) -> Result<Vec<Pair>> {
+/// Has `measure` run its loads on our side and on the peer's, so many times each. Each round takes the next way to a side.
+async fn in_turns<S>(sides: [&[S]; 2], rounds: usize, measure: impl AsyncFn(&S) -> Result<Vec<Measurement>>) -> Result<Vec<Pair>> {
     let mut loads: Vec<[Vec<Measurement>; 2]> = Vec::new();
     for round in 0..rounds {
         // Whoever goes first differs from round to round.
         for side in [round % 2, 1 - round % 2] {
-            let measured = measure(sides[side]).await.context(["our servers", "the peer"][side])?;
+            let way = sides[side].iter().cycle().nth(round).context("no endpoints given")?;
+            let measured = measure(way).await.context(["our servers", "the peer"][side])?;
             loads.resize_with(measured.len(), Default::default);
             loads.iter_mut().zip(measured).for_each(|(runs, run)| runs[side].push(run));
         }
@@ -104,15 +117,22 @@ async fn in_turns<S>(sides: [&S; 2], rounds: usize, measure: impl AsyncFn(&S) ->
     Ok(loads.iter().map(|[ours, peer]| Pair { ours: summary(ours, peer), peer: summary(peer, ours) }).collect())
 }
 
-/// The medians of one side's runs. That of the CPU is of the rounds in which neither side had errors, if there are any: a server that drops watches
+/// The medians of one side's runs, and their CPU. That is of the rounds in which neither side had errors, if there are any: a server that drops watches
 /// has worked for events which never arrive, and would seem dearer than it is.
 fn summary(runs: &[Measurement], others: &[Measurement]) -> Measurement {
     let whole: Vec<_> = runs.iter().zip(others).filter(|(run, other)| run.errors + other.errors == 0).map(|(run, _)| run.clone()).collect();
-    let all = median(runs);
-    Measurement { cpu_us_per_operation: median(&whole).cpu_us_per_operation.or(all.cpu_us_per_operation), ..all }
+    Measurement { cpu_us_per_operation: cpu_of_all(&whole).or(cpu_of_all(runs)), ..median(runs) }
 }
 
-/// The median of each number by itself.
+/// A median would leave out what is done once in some rounds for the writes of all, as merging tables and collecting garbage are.
+#[allow(clippy::cast_precision_loss)] // counts fit into the 53 bits
+fn cpu_of_all(runs: &[Measurement]) -> Option<f64> {
+    let cpu = runs.iter().map(|run| Some(run.cpu_us_per_operation? * run.operations as f64)).sum::<Option<f64>>()?;
+    let operations: u64 = runs.iter().map(|run| run.operations).sum();
+    (operations > 0).then(|| cpu / operations as f64)
+}
+
+/// The median of each number by itself; no CPU.
 fn median(runs: &[Measurement]) -> Measurement {
     let of = |pick: &dyn Fn(&Measurement) -> f64| {
         let mut values: Vec<f64> = runs.iter().map(pick).collect();
@@ -133,9 +153,7 @@ fn median(runs: &[Measurement]) -> Measurement {
         p50_ms: of(&|run| run.p50_ms),
         p99_ms: of(&|run| run.p99_ms),
         max_ms: of(&|run| run.max_ms),
-        cpu_us_per_operation: first
-            .and_then(|run| run.cpu_us_per_operation)
-            .map(|_| of(&|run| run.cpu_us_per_operation.unwrap_or_default())),
+        cpu_us_per_operation: None,
         rss_bytes: first.and_then(|run| run.rss_bytes).map(|_| rss),
     }
 }
@@ -143,24 +161,20 @@ fn median(runs: &[Measurement]) -> Measurement {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::{Run, Tally};
-    use std::time::Duration;
+    use std::cell::RefCell;
 
     #[test]
-    fn medians_are_taken_of_each_number() {
-        let run = |millis: u64, cpu| {
-            let mut tally = Tally::default();
-            tally.success(Duration::from_millis(millis));
-            Measurement { cpu_us_per_operation: Some(cpu), ..Run::begin(&[]).end("put", tally) }
-        };
-        let found = median(&[run(9, 1.0), run(1, 2.0), run(5, 30.0)]);
-        assert_eq!((found.p50_ms, found.cpu_us_per_operation, found.operations), (5.0, Some(2.0), 3));
+    fn medians_are_taken_of_each_number_and_the_cpu_of_all_operations() {
+        let run = |(p50_ms, operations, cpu)| Measurement { p50_ms, operations, cpu_us_per_operation: Some(cpu), ..Measurement::default() };
+        let runs = [(9.0, 4, 1.0), (1.0, 3, 2.0), (5.0, 1, 30.0)].map(run);
+        let found = summary(&runs, &runs);
+        assert_eq!((found.p50_ms, found.cpu_us_per_operation, found.operations), (5.0, Some(5.0), 8));
         assert_eq!(found.rss_bytes, None);
     }
 
     #[test]
     fn cpu_is_compared_in_the_rounds_that_both_sides_got_through() {
-        let run = |(cpu, errors)| Measurement { cpu_us_per_operation: Some(cpu), errors, ..Run::begin(&[]).end("watch", Tally::default()) };
+        let run = |(cpu, errors)| Measurement { cpu_us_per_operation: Some(cpu), operations: 1, errors, ..Measurement::default() };
         let ours = [(1.0, 0), (2.0, 0), (3.0, 0)].map(run);
         for (errors, expected) in [([0, 0, 0], (2.0, 20.0)), ([0, 5, 5], (1.0, 10.0)), ([5, 5, 5], (2.0, 20.0))] {
             let peer = [(10.0, errors[0]), (20.0, errors[1]), (30.0, errors[2])].map(run);
@@ -168,5 +182,17 @@ mod tests {
             assert_eq!(ours.cpu_us_per_operation.zip(peer.cpu_us_per_operation), Some(expected));
             assert_eq!((ours.errors, peer.errors), (0, errors.iter().sum()));
         }
+    }
+
+    #[tokio::test]
+    async fn each_member_is_the_first_in_one_round_and_each_side_in_every_other() {
+        let members = |names: &str| from_each_member(&Target::plain(names.chars().map(String::from).collect(), Vec::new()));
+        let firsts = RefCell::new(String::new());
+        let measure = async |target: &Target| {
+            firsts.borrow_mut().push_str(&target.endpoints[0]);
+            Ok(Vec::new())
+        };
+        assert!(in_turns([&members("abc"), &members("x")], 4, measure).await.is_ok());
+        assert_eq!(firsts.take(), "axxbcxxa");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
@@ -11,10 +11,8 @@ use tricorn_proto::etcdserverpb::kv_client::KvClient;
 
 use crate::etcd::EtcdCluster;
 
-/// One try of a write; a member that waits for its own time-out must not hide one that could take it.
-const TRY: Duration = Duration::from_secs(1);
-/// Between a refusal and the next try.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Between two writes to a member. None waits for the one before: that may have been passed on to the dead leader, and is never answered then.
+const PAUSE: Duration = Duration::from_millis(10);
 /// A cluster that takes nothing for this long has failed.
 const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -27,34 +25,30 @@ pub async fn first_writes(cluster: &mut EtcdCluster, rounds: usize) -> Result<Ve
         let leader = cluster.leader().await?;
         let left = cluster.without(leader);
         let channels = left.connect(left.endpoints.len()).await?;
+        let begun = Instant::now();
         cluster.kill(leader)?;
-        times.push(first_write(channels).await?.as_secs_f64() * 1000.0);
+        let written = tokio::time::timeout(DEADLINE, first_write(&channels)).await;
+        written.with_context(|| format!("no write went through within {DEADLINE:?} after the leader was killed"))?;
+        times.push(begun.elapsed().as_secs_f64() * 1000.0);
         cluster.restart(leader)?;
     }
     cluster.ready().await?;
     Ok(times)
 }
 
-async fn first_write(channels: Vec<Channel>) -> Result<Duration> {
-    let begun = Instant::now();
-    let mut writers = JoinSet::new();
-    for channel in channels {
-        writers.spawn(write(KvClient::new(channel)));
-    }
-    match tokio::time::timeout(DEADLINE, writers.join_next()).await {
-        Ok(Some(done)) => done.context("a writer ended early").map(|()| begun.elapsed()),
-        Ok(None) => bail!("there is nobody left to write to"),
-        Err(_) => bail!("no write went through within {DEADLINE:?} after the leader was killed"),
-    }
-}
-
-/// Tries until a write goes through.
-async fn write(mut kv: KvClient<Channel>) {
-    loop {
+/// Writes again and again, until one goes through.
+async fn first_write(channels: &[Channel]) {
+    let (mut ticks, mut writes) = (tokio::time::interval(PAUSE), JoinSet::new());
+    let write = async |mut kv: KvClient<Channel>| {
         let request = PutRequest { key: Bytes::from_static(b"bench-failover"), value: Bytes::from_static(b"x"), ..PutRequest::default() };
-        if matches!(tokio::time::timeout(TRY, kv.put(request)).await, Ok(Ok(_))) {
-            return;
+        kv.put(request).await.is_ok()
+    };
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => writes.extend(channels.iter().cloned().map(KvClient::new).map(write)),
+            Some(ended) = writes.join_next() => if ended.unwrap_or(false) {
+                return;
+            },
         }
-        tokio::time::sleep(PAUSE).await;
     }
 }

@@ -37,7 +37,7 @@ where
         tally.merge(own);
         open.push(watch);
     }
-    Ok(run.end("watch", tally))
+    Ok(run.end("watch", tally).await)
 }
 
 /// Takes events until there were as many as were written.

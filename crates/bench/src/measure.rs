@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use crate::process::{Usage, usage};
+use crate::process::{Usage, at_rest, usage};
 
 /// What one run of one load came to.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Measurement {
     /// Name of the load.
     pub workload: String,
@@ -27,9 +27,9 @@ pub struct Measurement {
     pub p99_ms: f64,
     /// The longest, in milliseconds.
     pub max_ms: f64,
-    /// Processor time of all given servers an operation, in microseconds.
+    /// Processor time of all given servers an operation, in microseconds, with what they went on doing after the last answer.
     pub cpu_us_per_operation: Option<f64>,
-    /// Memory of all given servers after the run, in bytes.
+    /// Resident memory of all given servers at the last answer, in bytes.
     pub rss_bytes: Option<u64>,
 }
 
@@ -71,15 +71,16 @@ impl Run {
         Self { before: usage(pids), pids: pids.to_vec(), begun: Instant::now() }
     }
 
-    pub fn end(self, workload: &str, mut tally: Tally) -> Measurement {
+    /// Returns when the servers are at rest.
+    pub async fn end(self, workload: &str, mut tally: Tally) -> Measurement {
         let seconds = self.begun.elapsed().as_secs_f64();
-        let after = usage(&self.pids);
+        let (after, rested) = (usage(&self.pids), at_rest(&self.pids).await);
         tally.times.sort_unstable();
         let operations = tally.times.len();
         // Counts and times of a run fit into the 53 bits many times over.
         #[allow(clippy::cast_precision_loss)]
         let count = operations as f64;
-        let cpu = self.before.zip(after).map(|(before, after)| after.cpu.saturating_sub(before.cpu));
+        let cpu = self.before.zip(rested).map(|(before, rested)| rested.cpu.saturating_sub(before.cpu));
         let millis = |share| at_share(&tally.times, share).map_or(0.0, |micros| f64::from(micros) / 1000.0);
         Measurement {
             workload: workload.to_owned(),
@@ -106,18 +107,32 @@ pub fn at_share<T: Copy>(sorted: &[T], share: f64) -> Option<T> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
+    use std::process::{Command, Stdio};
 
-    #[test]
-    fn shares_are_of_all_operations() {
+    #[tokio::test]
+    async fn shares_are_of_all_operations() {
         let mut tally = Tally::default();
         (1..=100u64).rev().for_each(|n| tally.success(Duration::from_millis(n)));
         tally.failure("first");
         tally.failure("second");
-        let measured = Run::begin(&[]).end("w", tally);
+        let measured = Run::begin(&[]).end("w", tally).await;
         assert_eq!((measured.p50_ms, measured.p99_ms, measured.max_ms), (50.0, 99.0, 100.0));
         assert_eq!((measured.operations, measured.errors, measured.first_error.as_deref()), (100, 2, Some("first")));
-        let nothing = Run::begin(&[]).end("w", Tally::default());
+        let nothing = Run::begin(&[]).end("w", Tally::default()).await;
         assert_eq!((nothing.p99_ms, nothing.cpu_us_per_operation), (0.0, None));
+    }
+
+    #[tokio::test]
+    async fn what_a_server_does_after_its_last_answer_is_counted_but_not_timed() {
+        let work = "i=0; while [ $i -lt 200000 ]; do i=$((i + 1)); done; read until_waited_for";
+        let mut server = Command::new("sh").args(["-c", work]).stdin(Stdio::piped()).spawn().unwrap();
+        let mut tally = Tally::default();
+        tally.success(Duration::ZERO);
+        let (pids, begun) = ([server.id()], Instant::now());
+        let measured = Run::begin(&pids).end("w", tally).await;
+        server.wait().unwrap();
+        assert!(measured.seconds * 2.0 < begun.elapsed().as_secs_f64() && measured.cpu_us_per_operation > Some(10_000.0), "{measured:?}");
     }
 }

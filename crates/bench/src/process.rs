@@ -1,9 +1,14 @@
 //! What the kernel says of the servers' processes.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
+
+/// Servers that take less than this share of a core for so long have done with what was asked of them; they are waited for so long.
+const AT_REST: f64 = 0.15;
+const LOOK: Duration = Duration::from_millis(300);
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Processor time and memory of a group of processes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,6 +26,19 @@ pub(crate) fn usage(pids: &[u32]) -> Option<Usage> {
         let one = usage_of(*pid)?;
         Some(Usage { cpu: sum.cpu + one.cpu, rss_bytes: sum.rss_bytes + one.rss_bytes })
     })
+}
+
+/// Waits until they are at rest, and sums them up then: a store goes on working on what it has answered already.
+pub(crate) async fn at_rest(pids: &[u32]) -> Option<Usage> {
+    let (deadline, mut before) = (Instant::now() + PATIENCE, usage(pids)?);
+    loop {
+        tokio::time::sleep(LOOK).await;
+        let now = usage(pids)?;
+        if now.cpu.saturating_sub(before.cpu) < LOOK.mul_f64(AT_REST) || Instant::now() >= deadline {
+            return Some(now);
+        }
+        before = now;
+    }
 }
 
 /// The most memory that a process has had resident, in bytes; `None` when it cannot be read.

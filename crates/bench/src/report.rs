@@ -37,7 +37,8 @@ pub fn comparison(comparison: &Comparison) -> String {
             ratio(optional(|m| m.rss_bytes.map(mebibytes))),
         );
     }
-    let _ = writeln!(text, "medians of {} rounds, taken in turns; ratio = ours / {}", comparison.rounds, comparison.peer);
+    let _ =
+        writeln!(text, "medians of {} rounds, taken in turns; CPU of all of them; ratio = ours / {}", comparison.rounds, comparison.peer);
     text
 }
 
@@ -76,10 +77,9 @@ fn mebibytes(bytes: u64) -> f64 {
 mod tests {
     use super::*;
     use crate::compare::Pair;
-    use crate::measure::{Run, Tally};
 
     fn measured(per_second: f64, cpu: Option<f64>) -> Measurement {
-        Measurement { per_second, cpu_us_per_operation: cpu, p50_ms: 2.0, ..Run::begin(&[]).end("put", Tally::default()) }
+        Measurement { per_second, cpu_us_per_operation: cpu, p50_ms: 2.0, workload: "put".into(), ..Measurement::default() }
     }
 
     #[test]

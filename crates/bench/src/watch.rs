@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::{Stream, StreamExt};
+use tokio::sync::oneshot;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Status, Streaming};
 use tricorn_proto::etcdserverpb::kv_client::KvClient;
 use tricorn_proto::etcdserverpb::watch_client::WatchClient;
 use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
@@ -27,7 +28,7 @@ pub(crate) async fn run(channels: &[Channel], pids: &[u32], watchers: usize, sha
     for channel in channels.iter().cycle().take(watchers) {
         watches.push(moments(open(channel.clone()).await?).boxed());
     }
-    // Values carry the time of their writing, measured from here.
+    // Values carry the time at which they were due, measured from here.
     let epoch = Instant::now();
     let budget = Arc::new(Budget::new(shape.until));
     let writers = channels.iter().cycle().take(WRITERS).enumerate();
@@ -35,23 +36,27 @@ pub(crate) async fn run(channels: &[Channel], pids: &[u32], watchers: usize, sha
     fan_out::run(pids, epoch, watches, writers).await
 }
 
-async fn open(channel: Channel) -> Result<Streaming<WatchResponse>> {
+async fn open(channel: Channel) -> Result<impl Stream<Item = Result<WatchResponse, Status>>> {
     let request =
         WatchCreateRequest { key: format!("{PREFIX}/").into(), range_end: format!("{PREFIX}0").into(), ..WatchCreateRequest::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
-    let asks = futures::stream::iter([create]).chain(futures::stream::pending());
+    // A call lasts for as long as it may ask more, whether its answers are wanted or not: so that has to end when they are dropped.
+    let (wanted, unwanted) = oneshot::channel::<()>();
+    let asks = futures::stream::iter([create]).chain(futures::stream::pending()).take_until(unwanted);
     let client = WatchClient::new(channel).max_decoding_message_size(usize::MAX).watch(asks).await;
     let mut stream = client.context("open a watch")?.into_inner();
     let first = stream.message().await.context("open a watch")?.context("the watch stream ended")?;
     if !first.created || first.canceled {
         bail!("the watch was refused: {}", first.cancel_reason);
     }
-    Ok(stream)
+    Ok(stream.inspect(move |_| {
+        let _held = &wanted;
+    }))
 }
 
 /// When that was written which a watch tells of.
-fn moments(stream: Streaming<WatchResponse>) -> impl Stream<Item = Result<Duration>> {
-    stream.flat_map(|response: Result<_, Status>| {
+fn moments(stream: impl Stream<Item = Result<WatchResponse, Status>>) -> impl Stream<Item = Result<Duration>> {
+    stream.flat_map(|response| {
         let moments: Vec<_> = match response {
             Ok(response) => response.events.into_iter().map(|event| Ok(moment(event.kv.unwrap_or_default().value))).collect(),
             Err(status) => vec![Err(status.into())],
@@ -69,16 +74,16 @@ async fn write(mut kv: KvClient<Channel>, number: usize, epoch: Instant, budget:
     let mut written = 0;
     let mut pace = Pace::new(shape.rate, number, WRITERS);
     while budget.take() {
-        pace.due().await;
-        kv.put(PutRequest { key: key.clone(), value: stamped(epoch, &padding), ..PutRequest::default() }).await?;
+        let due = pace.due().await.duration_since(epoch);
+        kv.put(PutRequest { key: key.clone(), value: stamped(due, &padding), ..PutRequest::default() }).await?;
         written += 1;
     }
     Ok(written)
 }
 
-fn stamped(epoch: Instant, padding: &Bytes) -> Bytes {
+fn stamped(moment: Duration, padding: &Bytes) -> Bytes {
     let mut value = BytesMut::with_capacity(8 + padding.len());
-    value.put_u64(u64::try_from(epoch.elapsed().as_micros()).unwrap_or(u64::MAX));
+    value.put_u64(u64::try_from(moment.as_micros()).unwrap_or(u64::MAX));
     value.put_slice(padding);
     value.freeze()
 }

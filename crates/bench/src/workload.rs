@@ -20,6 +20,7 @@ use tricorn_proto::etcdserverpb::{
 };
 
 use crate::measure::{Measurement, Run, Tally};
+use crate::process::at_rest;
 
 /// A kind of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -176,6 +177,7 @@ pub(crate) fn value(bytes: usize) -> Bytes {
 pub(crate) async fn run(workload: Workload, channels: &[Channel], pids: &[u32], shape: Shape) -> Result<Measurement> {
     if matches!(workload, Workload::Range | Workload::RangeSerializable | Workload::Mixed) || workload.is_large() {
         fill(channels, shape).await?;
+        at_rest(pids).await;
     }
     let budget = Arc::new(Budget::new(shape.until));
     let run = Run::begin(pids);
@@ -193,7 +195,7 @@ pub(crate) async fn run(workload: Workload, channels: &[Channel], pids: &[u32], 
     while let Some(done) = clients.join_next().await {
         tally.merge(done.context("a client of the load ended early")?);
     }
-    Ok(run.end(workload.name(), tally))
+    Ok(run.end(workload.name(), tally).await)
 }
 
 /// Writes every key once, so that reads find something.

@@ -1,8 +1,10 @@
 //! The loads against the machine's etcd: they must find a working server working.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 use tricorn_bench::compare::{CompareArgs, run};
@@ -17,6 +19,14 @@ fn etcd() -> Option<&'static Path> {
     }
     println!("skipped: there is no etcd on this machine (package etcd-server)");
     None
+}
+
+/// The watches that are open at a member, as its metrics have it.
+fn watches(endpoint: &str) -> u64 {
+    let (mut member, mut metrics) = (TcpStream::connect(endpoint.trim_start_matches("http://")).unwrap(), String::new());
+    member.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    member.read_to_string(&mut metrics).unwrap();
+    metrics.lines().find_map(|line| line.strip_prefix("etcd_debugging_mvcc_watcher_total ")).unwrap().parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -47,6 +57,12 @@ async fn every_load_runs_and_counts_what_it_did() {
         }
     }
     assert!(found.to_text().contains("range-serializable"));
+    // Those that stayed would be served in the next round, and nobody would count their events.
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while watches(&args.target.endpoints[0]) > 0 {
+        assert!(Instant::now() < deadline, "the load has left its watches open");
+        tokio::task::yield_now().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

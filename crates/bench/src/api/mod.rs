@@ -156,7 +156,7 @@ async fn measure(load: ApiLoad, clients: &[Objects], args: &ApiArgs) -> Result<M
     while let Some(done) = busy.join_next().await {
         tally.merge(done.context("a client of the load ended early")?);
     }
-    Ok(run.end(load.name(), tally))
+    Ok(run.end(load.name(), tally).await)
 }
 
 /// One client's part of a load.

@@ -1,5 +1,5 @@
 //! The Kubernetes API beside upstream's: three of our servers, and one kube-apiserver over three members of etcd. On both sides one server takes
-//! the load, and the processor time of all counts.
+//! the load, of ours another in each round, and the processor time of all counts.
 
 use std::path::{Path, PathBuf};
 
@@ -24,7 +24,7 @@ pub enum Apis {
     /// Of both.
     Beside {
         loads: Comparison,
-        /// The most that the server under load had resident: ours with its store, scheduler and controllers, and kube-apiserver alone.
+        /// The most that any server had resident: ours with its store, scheduler and controllers, and kube-apiserver alone.
         peak_bytes: [u64; 2],
     },
 }
@@ -41,20 +41,23 @@ pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Apis
 
 async fn measure(args: &Args, cluster: &Cluster, dir: &Path, progress: &ProgressBar) -> Result<Apis> {
     let hosts = status(cluster.file()).await?.hosts;
-    let pids = hosts.iter().filter_map(|host| u32::try_from(host.pid?).ok()).collect();
-    let server = hosts.first().map(|host| format!("https://{}:6443", host.address));
-    let ours = ApiArgs { server, ..loads(args.objects, cluster.kubeconfig(), pids) };
-    let Some(program) = &args.kube_apiserver else { return api::run(&ours, progress).await.map(Apis::Alone) };
+    let pids: Vec<u32> = hosts.iter().filter_map(|host| u32::try_from(host.pid?).ok()).collect();
+    let at =
+        |address| ApiArgs { server: Some(format!("https://{address}:6443")), ..loads(args.objects, cluster.kubeconfig(), pids.clone()) };
+    let ours: Vec<ApiArgs> = hosts.iter().map(|host| at(&host.address)).collect();
+    let Some(program) = &args.kube_apiserver else {
+        return api::run(ours.first().context("there is no server")?, progress).await.map(Apis::Alone);
+    };
     let etcd = EtcdCluster::start(&args.etcd, &[], &dir.join("upstream-etcd"), MEMBERS).await?;
     let store = etcd.target();
     let upstream = KubeApiserver::start(program, &store.endpoints, &[], &dir.join("upstream")).await?;
     let theirs = loads(args.objects, upstream.kubeconfig(), upstream.pid().into_iter().chain(store.pids).collect());
     let loads = compare::between_apis(&ours, &theirs, args.rounds, progress).await?;
-    let peak = |side: &ApiArgs| side.pids.first().copied().and_then(peak_bytes).context("a server has ended");
-    Ok(Apis::Beside { loads, peak_bytes: [peak(&ours)?, peak(&theirs)?] })
+    let most = |pids: &[u32]| pids.iter().copied().filter_map(peak_bytes).max().context("the servers have ended");
+    Ok(Apis::Beside { loads, peak_bytes: [most(&pids)?, most(upstream.pid().as_slice())?] })
 }
 
-/// All loads on so many ConfigMaps. The server under load is the first of `pids`.
+/// All loads on so many ConfigMaps.
 fn loads(objects: u64, kubeconfig: PathBuf, pids: Vec<u32>) -> ApiArgs {
     ApiArgs {
         kubeconfig,

@@ -149,8 +149,8 @@ async fn failover(cluster: &Cluster, round: usize) -> Result<f64> {
     let text = std::fs::read_to_string(cluster.kubeconfig()).context("read the kubeconfig")?;
     let objects: Api<ConfigMap> = Api::namespaced(tricorn_client::from_kubeconfig(&text).await?, "default");
     objects.list(&ListParams::default().limit(1)).await.context("read before the kill")?;
-    kill(cluster.file(), &leader).await?;
     let begun = Instant::now();
+    kill(cluster.file(), &leader).await?;
     for attempt in 0.. {
         let name = format!("failover-{round}-{attempt}");
         let object = ConfigMap { metadata: ObjectMeta { name: Some(name.clone()), ..ObjectMeta::default() }, ..ConfigMap::default() };

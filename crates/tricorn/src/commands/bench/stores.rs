@@ -20,7 +20,7 @@ const SAME_RATE: u64 = 500;
 /// The same for puts and gets, of which etcd takes about twice as many: here the processors count for more, and the disk for less.
 const BUSY_RATE: u64 = 2000;
 /// While a store keeps house: so much is there, and so much is written.
-const EVEN: EvenLoad = EvenLoad { rate: 300, keys: 50_000, value_bytes: 512 };
+const EVEN: EvenLoad = EvenLoad { rate: 300, keys: 50_000, versions: 5, value_bytes: 512 };
 
 /// The figures of both.
 #[derive(Serialize)]
@@ -35,22 +35,25 @@ pub struct Stores {
 
 /// Measures both.
 pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Stores> {
-    progress.set_message("starting the members of both stores");
     let binary = super::own_file()?;
-    let mut ours = EtcdCluster::start(&binary, &["etcd"], &dir.join("ours"), MEMBERS).await?;
-    let mut etcd = EtcdCluster::start(&args.etcd, &[], &dir.join("etcd"), MEMBERS).await?;
-    let mut compared = Vec::new();
-    let loads = if args.rounds > 0 { loads(args.duration) } else { Vec::new() };
-    for load in loads {
-        compared.push(compare::between(&load, &ours.target(), &etcd.target(), args.rounds, progress).await?);
-    }
-    let mut calms = Vec::new();
-    let mut first_writes = Vec::new();
-    for (name, cluster) in [("ours", &mut ours), ("etcd", &mut etcd)] {
+    let sides = [("ours", binary.as_path(), ["etcd"].as_slice()), ("etcd", &args.etcd, &[])];
+    let start = async |(name, program, verb): (&'static str, &Path, &[&str]), purpose: &str| {
+        progress.set_message(format!("{name}: starting"));
+        EtcdCluster::start(program, verb, &dir.join(format!("{name}-{purpose}")), MEMBERS).await.with_context(|| name)
+    };
+    // Each alone and new: after the loads the faster one would have more history, and the other's work would be felt.
+    let (mut calms, mut first_writes) = (Vec::new(), Vec::new());
+    for side @ (name, ..) in sides {
+        let mut cluster = start(side, "calm").await?;
         progress.set_message(format!("{name}: keeping house under an even load"));
-        calms.push(calm::run(cluster, EVEN).await.with_context(|| name)?);
+        calms.push(calm::run(&mut cluster, EVEN).await.with_context(|| name)?);
         progress.set_message(format!("{name}: killing the leader {} times", args.store_kills));
-        first_writes.push(failover::first_writes(cluster, args.store_kills).await.with_context(|| name)?);
+        first_writes.push(failover::first_writes(&mut cluster, args.store_kills).await.with_context(|| name)?);
+    }
+    let (ours, etcd) = (start(sides[0], "loads").await?, start(sides[1], "loads").await?);
+    let mut compared = Vec::new();
+    for load in loads(args.duration).into_iter().filter(|_| args.rounds > 0) {
+        compared.push(compare::between(&load, &ours.target(), &etcd.target(), args.rounds, progress).await?);
     }
     let both = "both stores were measured";
     Ok(Stores { loads: compared, first_write_ms: first_writes.try_into().ok().context(both)?, calm: calms.try_into().ok().context(both)? })
@@ -98,7 +101,8 @@ impl Stores {
             let [median, p99, worst] = [0.5, 0.99, 1.0].map(|share| share_of(times, share));
             let _ = writeln!(text, "{:<42} {side:>5} {median:>10.0} {p99:>10.0} {worst:>10.0}   of {}", "", times.len());
         }
-        let _ = writeln!(text, "\n{} puts a second of {} bytes, {} keys; p99 of each second, ms", EVEN.rate, EVEN.value_bytes, EVEN.keys);
+        let EvenLoad { rate, keys, versions, value_bytes } = EVEN;
+        let _ = writeln!(text, "\n{rate} puts a second of {value_bytes} bytes, {keys} keys of {versions} versions; p99 of each second, ms");
         let _ = writeln!(text, "phase                 side    worst p99   times the usual   took s   errors");
         for (side, calm) in ["ours", "etcd"].iter().zip(&self.calm) {
             for phase in &calm.phases {
