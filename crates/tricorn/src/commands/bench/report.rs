@@ -33,7 +33,7 @@ pub struct Args {
     /// Seconds that each load of the comparison runs
     #[arg(long, default_value_t = 5)]
     pub duration: u64,
-    /// Turns of the comparison; of each number the median counts, and 0 leaves the comparison out
+    /// Turns of the comparison; of each number the median counts, and the CPU of all. 0 leaves the comparison out
     #[arg(long, default_value_t = 3)]
     pub rounds: usize,
     /// How often the leader of the cluster is killed
