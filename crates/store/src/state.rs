@@ -663,6 +663,7 @@ mod tests {
         let (state, mut to_remove) = open_on(disk.clone());
         let (mut applier, read) = (Applier::new(state.clone()).unwrap(), state.engine());
         applier.install(state.stage().unwrap()).unwrap();
+        assert_eq!(disk.engines().unwrap().len(), 2);
         assert!(to_remove.is_empty());
         drop(read);
         applier.apply(Vec::new()).unwrap();

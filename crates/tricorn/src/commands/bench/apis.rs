@@ -53,7 +53,10 @@ async fn measure(args: &Args, cluster: &Cluster, dir: &Path, progress: &Progress
     let upstream = KubeApiserver::start(program, &store.endpoints, &[], &dir.join("upstream")).await?;
     let theirs = loads(args.objects, upstream.kubeconfig(), upstream.pid().into_iter().chain(store.pids).collect());
     let loads = compare::between_apis(&ours, &theirs, args.rounds, progress).await?;
-    let most = |pids: &[u32]| pids.iter().copied().filter_map(peak_bytes).max().context("the servers have ended");
+    let most = |pids: &[u32]| {
+        let peaks: Option<Vec<u64>> = pids.iter().copied().map(peak_bytes).collect();
+        peaks.and_then(|peaks| peaks.into_iter().max()).context("a server has ended")
+    };
     Ok(Apis::Beside { loads, peak_bytes: [most(&pids)?, most(upstream.pid().as_slice())?] })
 }
 
