@@ -7,23 +7,27 @@
 use crate::engine::sync_dir;
 use crate::engine::trash::Trash;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Bytes of a file.
 pub(super) const SIZE: u32 = 8 << 20;
 /// Bytes that are written at once when a file is made, and the rest before them. Whoever syncs meanwhile waits for all that the disk has been given.
-const STEP: u64 = 128 << 10;
+const STEP: usize = 128 << 10;
 const REST: Duration = Duration::from_millis(25);
 /// The most at once, for a file that is late.
-const STRIDE: u64 = 1 << 20;
+const STRIDE: usize = 1 << 20;
+/// Bytes of one system call in that. The kernel caches a file in pieces as large as it was first written in, and works by the piece: small ones
+/// make a file four times as dear, and large ones every short batch that is written later.
+const PIECE: usize = 32 << 10;
 /// What is due of a file that somebody waits for.
-const ALL: u64 = u64::MAX;
+const ALL: usize = usize::MAX;
 /// Files that nobody needs, kept for later: a busy log lets go of eight to twelve at a time.
 pub(super) const KEPT: usize = 16;
 /// Bytes before the first batch: what this is, its size, a number that nobody can guess, and the checksum of all that.
@@ -130,12 +134,12 @@ pub(super) fn open(dir: &Path, number: u32) -> io::Result<(Ready, Vec<u8>)> {
 }
 
 /// The rest, and the bytes to write after it, for a file of which so many are `made` and so many `due`.
-pub(super) fn next_step(made: u64, due: u64) -> (Duration, u64) {
-    if made < due { (Duration::ZERO, (due - made).clamp(STEP, STRIDE)) } else { (REST, STEP) }
+pub(super) fn next_step(made: usize, due: usize) -> (Duration, usize) {
+    if made < due { (Duration::ZERO, (due - made).clamp(STEP, STRIDE).next_multiple_of(PIECE)) } else { (REST, STEP) }
 }
 
 /// Makes a file of at least `size` bytes, out of an old one if there is one. `due` says how many of them should be there by now.
-fn make(dir: &Path, number: u32, size: u32, old: Option<(PathBuf, Arc<File>)>, due: &AtomicU64) -> io::Result<Ready> {
+fn make(dir: &Path, number: u32, size: u32, old: Option<(PathBuf, Arc<File>)>, due: &AtomicUsize) -> io::Result<Ready> {
     let path = path(dir, number);
     if let Some((old, file)) = old {
         fs::rename(old, &path)?;
@@ -143,30 +147,34 @@ fn make(dir: &Path, number: u32, size: u32, old: Option<(PathBuf, Arc<File>)>, d
         return opened(dir, number, file);
     }
     let fresh = path.with_extension(FRESH);
-    let mut file = File::options().read(true).write(true).create(true).truncate(true).open(&fresh)?;
-    file.write_all(&beginning(size, rand::random()))?;
-    let (mut made, size) = (BEGIN as u64, u64::from(size));
-    while made < size {
+    let file = File::options().read(true).write(true).create(true).truncate(true).open(&fresh)?;
+    let (mut made, end) = (0, size as usize);
+    while made < end {
         let (rest, bytes) = next_step(made, due.load(Ordering::Relaxed));
         if !rest.is_zero() {
             std::thread::park_timeout(rest);
         }
-        made += io::copy(&mut io::repeat(0).take(bytes.min(size - made)), &mut file)?;
-        file.sync_data()?;
+        let to = end.min(made + bytes);
+        wipe(&file, made..to)?;
+        made = to;
     }
+    file.write_all_at(&beginning(size, rand::random()), 0)?;
     file.sync_all()?;
     fs::rename(&fresh, &path)?;
     sync_dir(dir)?;
     opened(dir, number, Arc::new(file))
 }
 
-/// Writes zeros over a part of a file that must not be taken for batches.
-pub(super) fn wipe(file: &File, from: usize, end: usize) -> io::Result<()> {
-    if from < end {
-        file.write_all_at(&vec![0; end - from], from as u64)?;
-        file.sync_data()?;
+/// Writes zeros over a part of a file, and waits until they are on the disk.
+pub(super) fn wipe(file: &File, part: Range<usize>) -> io::Result<()> {
+    if part.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    let zeros = vec![0; PIECE];
+    for at in part.clone().step_by(PIECE) {
+        file.write_all_at(&zeros[..PIECE.min(part.end - at)], at as u64)?;
+    }
+    file.sync_data()
 }
 
 /// Makes the next file ready before it is needed.
@@ -178,7 +186,7 @@ pub(super) struct Supply {
     /// Who makes the next file.
     maker: Option<JoinHandle<io::Result<Ready>>>,
     /// Bytes of it that should be there by now.
-    due: Arc<AtomicU64>,
+    due: Arc<AtomicUsize>,
     /// Files that nobody needs any more.
     old: Vec<(PathBuf, Arc<File>)>,
     trash: Arc<Trash>,
@@ -203,7 +211,7 @@ impl Supply {
 
     /// Hears how far the current file is full. The next one is to be ready when that is half way.
     pub fn filled(&self, bytes: usize) {
-        self.due.store(bytes as u64 * 2, Ordering::Relaxed);
+        self.due.store(bytes * 2, Ordering::Relaxed);
     }
 
     /// The file with this number, which is needed now and has to hold a batch of so many bytes.
@@ -215,7 +223,7 @@ impl Supply {
             // One that is too small is replaced where it is.
             _ => {
                 let old = if needed <= SIZE { self.old.pop() } else { None };
-                make(&self.dir, number, needed.max(SIZE), old, &AtomicU64::new(ALL))
+                make(&self.dir, number, needed.max(SIZE), old, &AtomicUsize::new(ALL))
             }
         }
     }

@@ -160,7 +160,7 @@ fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
         rows.open(number, ready.file.clone());
         let apply = |operations: &[Operation]| rows.apply(number, 0, &bytes, operations);
         let Walked { before, end: at, looks_to } = walk(&bytes, ready.mark, apply).map_err(|error| damaged(&error.to_string()))?;
-        files::wipe(&ready.file, at, looks_to)?;
+        files::wipe(&ready.file, at..looks_to)?;
         match (&current, before) {
             (Some((last, _)), _) if last.number + 1 != number => {
                 return Err(damaged(&format!("it follows {:08x}, so that one between them is missing", last.number)));

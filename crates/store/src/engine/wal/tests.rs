@@ -123,9 +123,9 @@ fn a_batch_may_be_larger_than_a_file() {
 
 #[test]
 fn the_next_file_is_made_in_small_steps_with_rests_unless_it_is_late() {
-    const KIB: u64 = 1 << 10;
+    const KIB: usize = 1 << 10;
     for (made, due, rests, step) in
-        [(0, 0, true, 128), (512, 500, true, 128), (512, 513, false, 128), (512, 1024, false, 512), (512, 1 << 40, false, 1024)]
+        [(0, 0, true, 128), (512, 500, true, 128), (512, 513, false, 128), (512, 1000, false, 512), (512, 1 << 20, false, 1024)]
     {
         let (rest, bytes) = files::next_step(made * KIB, due * KIB);
         assert_eq!((!rest.is_zero(), bytes / KIB), (rests, step), "{made} KiB made, {due} due");
@@ -160,7 +160,7 @@ fn files_that_are_missing_cut_or_foreign_are_told() {
 
 fn wipe_whole(path: &Path) {
     let file = File::options().write(true).open(path).unwrap();
-    files::wipe(&file, BEGIN, usize::try_from(file.metadata().unwrap().len()).unwrap()).unwrap();
+    files::wipe(&file, BEGIN..usize::try_from(file.metadata().unwrap().len()).unwrap()).unwrap();
 }
 
 /// What may happen to a log.
