@@ -188,10 +188,10 @@ impl Node {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::fixtures::group;
     use crate::link::LinkError;
-    use crate::{Bootstrap, CorruptionChecks, Disk, InitialMember, MemoryDisk, PeerListen, Purpose, Storage, Store, StoreConfig, current};
+    use crate::{CorruptionChecks, Disk, InitialMember, MemoryDisk, Purpose, Storage, Store, StoreConfig, current};
     use bytes::Bytes;
-    use tokio::net::TcpSocket;
     use tricorn_mvcc::{Change, Table};
     use tricorn_proto::etcdserverpb::{AlarmMember, PutRequest};
 
@@ -249,31 +249,6 @@ mod tests {
         ] {
             assert_eq!(moment.due(at, compacted, checked), expected, "{moment:?} {compacted} {checked}");
         }
-    }
-
-    /// Three members that begin a group, with their disks.
-    async fn group(checks: CorruptionChecks) -> Vec<(Store, MemoryDisk, InitialMember)> {
-        // Taken, and not listened on yet: who asks there is told at once that nobody is at home.
-        let sockets = [(); 3].map(|()| {
-            let socket = TcpSocket::new_v4().unwrap();
-            socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-            socket
-        });
-        let url = |socket: &TcpSocket| format!("http://{}", socket.local_addr().unwrap());
-        let named = |socket: &TcpSocket| InitialMember { name: url(socket), peer_urls: vec![url(socket)] };
-        let members: Vec<InitialMember> = sockets.iter().map(named).collect();
-        let mut group = Vec::new();
-        for (socket, member) in sockets.into_iter().zip(&members) {
-            let disk = MemoryDisk::default();
-            let mut config = StoreConfig::new(member.name.clone(), "");
-            config.storage = Storage::Disk(Arc::new(disk.clone()));
-            config.peer_urls.clone_from(&member.peer_urls);
-            config.bootstrap = Bootstrap::Group { members: members.clone(), token: "test".into() };
-            config.peer_listen = PeerListen::Listener(socket.listen(128).unwrap().into_std().unwrap());
-            config.corruption_checks = checks;
-            group.push((Store::start(config).await.unwrap(), disk, member.clone()));
-        }
-        group
     }
 
     async fn all_apply(group: &[(Store, MemoryDisk, InitialMember)], index: u64) {

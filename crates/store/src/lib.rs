@@ -17,6 +17,8 @@ mod error;
 mod events;
 mod export;
 mod failure;
+#[cfg(test)]
+mod fixtures;
 mod force;
 mod foreign;
 mod gathering;
@@ -54,6 +56,7 @@ mod state;
 mod store;
 mod succession;
 mod ticks;
+mod timers;
 mod tokens;
 mod trim;
 mod types;

@@ -23,7 +23,7 @@ use crate::store::Store;
 use crate::tokens::Tokens;
 use crate::types::Member;
 use crate::worker::Worker;
-use crate::{compactor, corruption, force, host, leases, members, proposer, reads, removal, succession, trim, watchdog};
+use crate::{compactor, corruption, force, host, leases, members, proposer, reads, removal, succession, timers, trim, watchdog};
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
 use sha2::{Digest, Sha256};
@@ -368,6 +368,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     let mine = Member { name: config.name, client_urls: config.client_urls, ..Member::default() };
     let mut tasks: Vec<JoinHandle<()>> = served.tasks;
     tasks.push(host::spawn(leadership::follow(node.clone())));
+    tasks.push(host::spawn(timers::drive(node.clone(), config.timing)));
     tasks.push(host::spawn(succession::drive(node.clone())));
     tasks.push(host::spawn(reads::serve_barriers(node.clone(), readers)));
     tasks.push(host::spawn(reads::serve_indices(node.clone(), questions)));

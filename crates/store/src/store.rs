@@ -371,15 +371,9 @@ impl Store {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::{MemoryDisk, Storage, StoreConfig};
+    use crate::fixtures::alone;
     use tokio::sync::oneshot;
     use tricorn_proto::etcdserverpb::Compare;
-
-    async fn alone() -> Store {
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
-        Store::start(config).await.unwrap()
-    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_read_ends_when_nobody_waits_for_it() {

@@ -282,15 +282,9 @@ async fn read_again(state: Arc<State>, feed: Arc<Feed>, revision: i64, bare: Eve
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::{MemoryDisk, Storage, Store, StoreConfig};
+    use crate::fixtures::alone;
     use tricorn_mvcc::{Change, Table};
     use tricorn_proto::etcdserverpb::PutRequest;
-
-    async fn alone() -> Store {
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
-        Store::start(config).await.unwrap()
-    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn whoever_wants_what_is_being_compacted_is_told_what_is_left() {

@@ -217,6 +217,9 @@ impl Args {
     fn timing(&self) -> Result<Timing> {
         let usual = Timing::default();
         let heartbeat = self.heartbeat_interval.map_or(usual.heartbeat, Duration::from_millis);
+        if heartbeat.is_zero() {
+            bail!("--heartbeat-interval must be >0 (set to 0ms)");
+        }
         let election = match self.election_timeout.map(Duration::from_millis) {
             // Members should not all stand at once.
             Some(longest) => (longest.mul_f64(0.6), longest),
@@ -384,6 +387,23 @@ mod tests {
         };
         assert!(text.ends_with("\r\n\r\nok\n"), "{text}");
         store.shutdown().await.unwrap();
+    }
+
+    #[test]
+    fn timings_that_cannot_work_are_refused() {
+        use clap::{Args as _, FromArgMatches as _};
+        for (line, refusal) in [
+            ("etcd --heartbeat-interval 1", None),
+            ("etcd --heartbeat-interval 0", Some("must be >0")),
+            ("etcd --heartbeat-interval 100 --election-timeout 499", Some("at least five times")),
+        ] {
+            let matches = Args::augment_args(clap::Command::new("etcd")).try_get_matches_from(line.split(' ')).unwrap();
+            match (Args::from_arg_matches(&matches).unwrap().timing(), refusal) {
+                (Ok(_), None) => {}
+                (Err(error), Some(refusal)) if error.to_string().contains(refusal) => {}
+                (other, _) => panic!("{line}: {other:?}"),
+            }
+        }
     }
 
     #[test]

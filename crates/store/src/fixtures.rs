@@ -1,0 +1,38 @@
+//! Members in memory, for tests that look inside of them.
+#![allow(clippy::unwrap_used)]
+
+use crate::{Bootstrap, CorruptionChecks, InitialMember, MemoryDisk, PeerListen, Storage, Store, StoreConfig};
+use std::sync::Arc;
+use tokio::net::TcpSocket;
+
+/// A group of one.
+pub async fn alone() -> Store {
+    let mut config = StoreConfig::new("a", "");
+    config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+    Store::start(config).await.unwrap()
+}
+
+/// Three members that begin a group, with their disks.
+pub async fn group(checks: CorruptionChecks) -> Vec<(Store, MemoryDisk, InitialMember)> {
+    // Taken, and not listened on yet: who asks there is told at once that nobody is at home.
+    let sockets = [(); 3].map(|()| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        socket
+    });
+    let url = |socket: &TcpSocket| format!("http://{}", socket.local_addr().unwrap());
+    let named = |socket: &TcpSocket| InitialMember { name: url(socket), peer_urls: vec![url(socket)] };
+    let members: Vec<InitialMember> = sockets.iter().map(named).collect();
+    let mut group = Vec::new();
+    for (socket, member) in sockets.into_iter().zip(&members) {
+        let disk = MemoryDisk::default();
+        let mut config = StoreConfig::new(member.name.clone(), "");
+        config.storage = Storage::Disk(Arc::new(disk.clone()));
+        config.peer_urls.clone_from(&member.peer_urls);
+        config.bootstrap = Bootstrap::Group { members: members.clone(), token: "test".into() };
+        config.peer_listen = PeerListen::Listener(socket.listen(128).unwrap().into_std().unwrap());
+        config.corruption_checks = checks;
+        group.push((Store::start(config).await.unwrap(), disk, member.clone()));
+    }
+    group
+}
