@@ -37,13 +37,15 @@ pub struct CompareArgs {
     pub rounds: usize,
 }
 
-/// One load on both sides: medians over all rounds, but for the CPU, which is that of all together.
+/// One load on both sides: medians over all rounds, but for the CPU, which is that of the whole rounds together, or of all if there is none.
 #[derive(Clone, Debug, Serialize)]
 pub struct Pair {
     /// Our servers.
     pub ours: Measurement,
     /// What they are compared with.
     pub peer: Measurement,
+    /// Rounds in which neither side had errors.
+    pub whole_rounds: usize,
 }
 
 /// The whole comparison.
@@ -114,14 +116,16 @@ async fn in_turns<S>(sides: [&[S]; 2], rounds: usize, measure: impl AsyncFn(&S) 
             loads.iter_mut().zip(measured).for_each(|(runs, run)| runs[side].push(run));
         }
     }
-    Ok(loads.iter().map(|[ours, peer]| Pair { ours: summary(ours, peer), peer: summary(peer, ours) }).collect())
+    Ok(loads.iter().map(|[ours, peer]| pair(ours, peer)).collect())
 }
 
-/// The medians of one side's runs, and their CPU. That is of the rounds in which neither side had errors, if there are any: a server that drops watches
+/// The medians of each side's runs, and their CPU. That is of the rounds in which neither side had errors, if there are any: a server that drops watches
 /// has worked for events which never arrive, and would seem dearer than it is.
-fn summary(runs: &[Measurement], others: &[Measurement]) -> Measurement {
-    let whole: Vec<_> = runs.iter().zip(others).filter(|(run, other)| run.errors + other.errors == 0).map(|(run, _)| run.clone()).collect();
-    Measurement { cpu_us_per_operation: cpu_of_all(&whole).or(cpu_of_all(runs)), ..median(runs) }
+fn pair(ours: &[Measurement], peer: &[Measurement]) -> Pair {
+    let whole = ours.iter().cloned().zip(peer.iter().cloned()).filter(|(ours, peer)| ours.errors + peer.errors == 0);
+    let (our_whole, peer_whole): (Vec<_>, Vec<_>) = whole.unzip();
+    let summary = |runs, whole| Measurement { cpu_us_per_operation: cpu_of_all(whole).or(cpu_of_all(runs)), ..median(runs) };
+    Pair { ours: summary(ours, &our_whole), peer: summary(peer, &peer_whole), whole_rounds: our_whole.len() }
 }
 
 /// A median would leave out what is done once in some rounds for the writes of all, as merging tables and collecting garbage are.
@@ -154,6 +158,7 @@ fn median(runs: &[Measurement]) -> Measurement {
         p99_ms: of(&|run| run.p99_ms),
         max_ms: of(&|run| run.max_ms),
         cpu_us_per_operation: None,
+        stayed_busy: runs.iter().any(|run| run.stayed_busy),
         rss_bytes: first.and_then(|run| run.rss_bytes).map(|_| rss),
     }
 }
@@ -167,7 +172,7 @@ mod tests {
     fn medians_are_taken_of_each_number_and_the_cpu_of_all_operations() {
         let run = |(p50_ms, operations, cpu)| Measurement { p50_ms, operations, cpu_us_per_operation: Some(cpu), ..Measurement::default() };
         let runs = [(9.0, 4, 1.0), (1.0, 3, 2.0), (5.0, 1, 30.0)].map(run);
-        let found = summary(&runs, &runs);
+        let found = pair(&runs, &runs).ours;
         assert_eq!((found.p50_ms, found.cpu_us_per_operation, found.operations), (5.0, Some(5.0), 8));
         assert_eq!(found.rss_bytes, None);
     }
@@ -176,9 +181,10 @@ mod tests {
     fn cpu_is_compared_in_the_rounds_that_both_sides_got_through() {
         let run = |(cpu, errors)| Measurement { cpu_us_per_operation: Some(cpu), operations: 1, errors, ..Measurement::default() };
         let ours = [(1.0, 0), (2.0, 0), (3.0, 0)].map(run);
-        for (errors, expected) in [([0, 0, 0], (2.0, 20.0)), ([0, 5, 5], (1.0, 10.0)), ([5, 5, 5], (2.0, 20.0))] {
+        for (errors, whole, expected) in [([0, 0, 0], 3, (2.0, 20.0)), ([0, 5, 5], 1, (1.0, 10.0)), ([5, 5, 5], 0, (2.0, 20.0))] {
             let peer = [(10.0, errors[0]), (20.0, errors[1]), (30.0, errors[2])].map(run);
-            let (ours, peer) = (summary(&ours, &peer), summary(&peer, &ours));
+            let Pair { ours, peer, whole_rounds } = pair(&ours, &peer);
+            assert_eq!(whole_rounds, whole);
             assert_eq!(ours.cpu_us_per_operation.zip(peer.cpu_us_per_operation), Some(expected));
             assert_eq!((ours.errors, peer.errors), (0, errors.iter().sum()));
         }

@@ -6,6 +6,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use nix::sys::signal::{self, Signal};
+use nix::unistd::Pid;
 use tricorn_proto::etcdserverpb::StatusRequest;
 use tricorn_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
@@ -85,8 +87,15 @@ impl EtcdCluster {
         Ok(())
     }
 
-    /// Starts a member that was killed, on what it has.
+    /// Has a member stand still, with its connections open.
+    pub fn freeze(&self, n: usize) -> Result<()> {
+        let member = self.members.get(n).with_context(|| format!("there is no member {n}"))?;
+        signal::kill(Pid::from_raw(member.process.id().try_into()?), Signal::SIGSTOP).context("stop a member")
+    }
+
+    /// Starts a member anew, on what it has. If it is still there it is killed first.
     pub fn restart(&mut self, n: usize) -> Result<()> {
+        self.kill(n)?;
         let member = self.members.get_mut(n).with_context(|| format!("there is no member {n}"))?;
         member.process = spawn(&self.program, &member.arguments)?;
         Ok(())

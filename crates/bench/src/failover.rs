@@ -1,24 +1,31 @@
-//! How long nobody can write after the leader has been killed.
+//! How long nobody can write after the leader is lost.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use tokio::task::JoinSet;
-use tonic::transport::Channel;
 use tricorn_proto::etcdserverpb::PutRequest;
 use tricorn_proto::etcdserverpb::kv_client::KvClient;
 
 use crate::etcd::EtcdCluster;
 
-/// Between two writes to a member. None waits for the one before: that may have been passed on to the dead leader, and is never answered then.
+/// Between two tries. None waits for the one before: that may have been passed on to the dead leader, and is never answered then.
 const PAUSE: Duration = Duration::from_millis(10);
 /// A cluster that takes nothing for this long has failed.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Kills the leader `rounds` times with SIGKILL, and brings it back each time. Milliseconds from each kill until one of the others has
-/// acknowledged a write.
-pub async fn first_writes(cluster: &mut EtcdCluster, rounds: usize) -> Result<Vec<f64>> {
+/// How a leader is lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// SIGKILL: its connections end, and new ones are refused.
+    Process,
+    /// SIGSTOP: it only says nothing any more, as when its machine is gone.
+    Silence,
+}
+
+/// Loses the leader `rounds` times, and brings it back each time. Milliseconds from each loss until one of the others has acknowledged a write.
+pub async fn first_writes(cluster: &mut EtcdCluster, loss: Loss, rounds: usize) -> Result<Vec<f64>> {
     let mut times = Vec::with_capacity(rounds);
     for _ in 0..rounds {
         cluster.ready().await?;
@@ -26,28 +33,36 @@ pub async fn first_writes(cluster: &mut EtcdCluster, rounds: usize) -> Result<Ve
         let left = cluster.without(leader);
         let channels = left.connect(left.endpoints.len()).await?;
         let begun = Instant::now();
-        cluster.kill(leader)?;
-        let written = tokio::time::timeout(DEADLINE, first_write(&channels)).await;
-        written.with_context(|| format!("no write went through within {DEADLINE:?} after the leader was killed"))?;
-        times.push(begun.elapsed().as_secs_f64() * 1000.0);
+        match loss {
+            Loss::Process => cluster.kill(leader)?,
+            Loss::Silence => cluster.freeze(leader)?,
+        }
+        let write = async |mut kv: KvClient<_>| {
+            let request =
+                PutRequest { key: Bytes::from_static(b"bench-failover"), value: Bytes::from_static(b"x"), ..PutRequest::default() };
+            kv.put(request).await.is_ok()
+        };
+        times.push(first_write(begun, || channels.iter().cloned().map(KvClient::new).map(write)).await?);
         cluster.restart(leader)?;
     }
     cluster.ready().await?;
     Ok(times)
 }
 
-/// Writes again and again, until one goes through.
-async fn first_write(channels: &[Channel]) {
-    let (mut ticks, mut writes) = (tokio::time::interval(PAUSE), JoinSet::new());
-    let write = async |mut kv: KvClient<Channel>| {
-        let request = PutRequest { key: Bytes::from_static(b"bench-failover"), value: Bytes::from_static(b"x"), ..PutRequest::default() };
-        kv.put(request).await.is_ok()
-    };
+/// Begins `writes` again and again, until one says that it has gone through. Milliseconds from `begun` until then.
+pub async fn first_write<W>(begun: Instant, mut writes: impl FnMut() -> W) -> Result<f64>
+where
+    W: IntoIterator<Item: Future<Output = bool> + Send + 'static>,
+{
+    let (mut ticks, mut under_way) = (tokio::time::interval(PAUSE), JoinSet::new());
     loop {
         tokio::select! {
-            _ = ticks.tick() => writes.extend(channels.iter().cloned().map(KvClient::new).map(write)),
-            Some(ended) = writes.join_next() => if ended.unwrap_or(false) {
-                return;
+            _ = ticks.tick() => {
+                ensure!(begun.elapsed() < DEADLINE, "no write went through within {DEADLINE:?} after the leader was lost");
+                under_way.extend(writes());
+            }
+            Some(ended) = under_way.join_next() => if ended.unwrap_or(false) {
+                return Ok(begun.elapsed().as_secs_f64() * 1000.0);
             },
         }
     }

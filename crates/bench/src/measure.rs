@@ -29,6 +29,8 @@ pub struct Measurement {
     pub max_ms: f64,
     /// Processor time of all given servers an operation, in microseconds, with what they went on doing after the last answer.
     pub cpu_us_per_operation: Option<f64>,
+    /// They were still at work when the wait for that ran out.
+    pub stayed_busy: bool,
     /// Resident memory of all given servers at the last answer, in bytes.
     pub rss_bytes: Option<u64>,
 }
@@ -80,7 +82,7 @@ impl Run {
         // Counts and times of a run fit into the 53 bits many times over.
         #[allow(clippy::cast_precision_loss)]
         let count = operations as f64;
-        let cpu = self.before.zip(rested).map(|(before, rested)| rested.cpu.saturating_sub(before.cpu));
+        let cpu = self.before.zip(rested).map(|(before, (rested, _))| rested.cpu.saturating_sub(before.cpu));
         let millis = |share| at_share(&tally.times, share).map_or(0.0, |micros| f64::from(micros) / 1000.0);
         Measurement {
             workload: workload.to_owned(),
@@ -93,6 +95,7 @@ impl Run {
             p99_ms: millis(0.99),
             max_ms: millis(1.0),
             cpu_us_per_operation: cpu.filter(|_| operations > 0).map(|cpu| cpu.as_secs_f64() * 1e6 / count),
+            stayed_busy: rested.is_some_and(|(_, rests)| !rests),
             rss_bytes: after.map(|usage| usage.rss_bytes),
         }
     }

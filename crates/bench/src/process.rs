@@ -28,14 +28,16 @@ pub(crate) fn usage(pids: &[u32]) -> Option<Usage> {
     })
 }
 
-/// Waits until they are at rest, and sums them up then: a store goes on working on what it has answered already.
-pub(crate) async fn at_rest(pids: &[u32]) -> Option<Usage> {
+/// Waits until they are at rest, and sums them up then: a store goes on working on what it has answered already. With false where
+/// patience has run out first.
+pub(crate) async fn at_rest(pids: &[u32]) -> Option<(Usage, bool)> {
     let (deadline, mut before) = (Instant::now() + PATIENCE, usage(pids)?);
     loop {
         tokio::time::sleep(LOOK).await;
         let now = usage(pids)?;
-        if now.cpu.saturating_sub(before.cpu) < LOOK.mul_f64(AT_REST) || Instant::now() >= deadline {
-            return Some(now);
+        let rests = now.cpu.saturating_sub(before.cpu) < LOOK.mul_f64(AT_REST);
+        if rests || Instant::now() >= deadline {
+            return Some((now, rests));
         }
         before = now;
     }

@@ -36,6 +36,11 @@ pub fn comparison(comparison: &Comparison) -> String {
             ratio(optional(|m| m.cpu_us_per_operation)),
             ratio(optional(|m| m.rss_bytes.map(mebibytes))),
         );
+        match pair.whole_rounds {
+            0 => remark(&mut text, "errors in every round: the CPU includes work for what has failed, and does not compare"),
+            whole if whole < comparison.rounds => remark(&mut text, &format!("the CPU is of the rounds without errors: {whole}")),
+            _ => {}
+        }
     }
     let _ =
         writeln!(text, "medians of {} rounds, taken in turns; CPU of all of them; ratio = ours / {}", comparison.rounds, comparison.peer);
@@ -56,8 +61,15 @@ fn line(text: &mut String, workload: &str, side: &str, measured: &Measurement) {
         measured.errors,
     );
     if let Some(error) = &measured.first_error {
-        let _ = writeln!(text, "{:<24} first error: {error}", "");
+        remark(text, &format!("first error: {error}"));
     }
+    if measured.stayed_busy {
+        remark(text, "the servers did not come to rest after the load: the CPU may be of other work too, or lack some of its own");
+    }
+}
+
+fn remark(text: &mut String, remark: &str) {
+    let _ = writeln!(text, "{:<24} {remark}", "");
 }
 
 fn ratio(values: Option<(f64, f64)>) -> String {
@@ -84,11 +96,23 @@ mod tests {
 
     #[test]
     fn ratios_are_ours_over_the_peers() {
-        let pairs = vec![Pair { ours: measured(300.0, Some(50.0)), peer: measured(100.0, Some(100.0)) }];
+        let pairs = vec![Pair { ours: measured(300.0, Some(50.0)), peer: measured(100.0, Some(100.0)), whole_rounds: 3 }];
         let text = comparison(&Comparison { peer: "etcd", pairs, rounds: 3 });
         for part in ["3.00x", "0.50x", "1.00x", "medians of 3 rounds"] {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }
         assert!(table(&[measured(1.0, None)]).contains(" - "));
+    }
+
+    #[test]
+    fn a_figure_of_the_cpu_that_is_in_doubt_says_so() {
+        for (whole_rounds, stayed_busy, remark) in
+            [(3, false, None), (1, false, Some("without errors: 1")), (0, false, Some("every round")), (3, true, Some("not come to rest"))]
+        {
+            let pair = Pair { ours: Measurement { stayed_busy, ..measured(1.0, None) }, peer: measured(1.0, None), whole_rounds };
+            let text = comparison(&Comparison { peer: "etcd", pairs: vec![pair], rounds: 3 });
+            assert_eq!(text.lines().count(), 5 + usize::from(remark.is_some()), "{text}");
+            assert!(text.contains(remark.unwrap_or_default()), "{text}");
+        }
     }
 }

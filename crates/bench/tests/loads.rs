@@ -89,6 +89,9 @@ async fn a_rate_is_kept_and_a_killed_leader_is_replaced() {
         let found = Load { clients: 64, total: Some(20), rate: Some(10), ..load.clone() }.run(workload, &cluster.target()).await.unwrap();
         assert!(found.operations == 20 && (1.5..10.0).contains(&found.seconds), "{found:?}");
     }
-    let times = tokio::time::timeout(Duration::from_secs(60), failover::first_writes(&mut cluster, 1)).await.unwrap().unwrap();
-    assert!(times.len() == 1 && times[0] > 0.0, "{times:?}");
+    for loss in [failover::Loss::Process, failover::Loss::Silence] {
+        let times = tokio::time::timeout(Duration::from_secs(60), failover::first_writes(&mut cluster, loss, 1)).await.unwrap().unwrap();
+        // etcd elects nobody within less than its timeout of a second, less one heartbeat.
+        assert!(times.len() == 1 && times[0] > 500.0, "{loss:?}: {times:?}");
+    }
 }

@@ -9,6 +9,7 @@ use indicatif::ProgressBar;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, PostParams};
 use serde::Serialize;
+use tricorn_bench::failover::first_write;
 use tricorn_testbed::{Cluster, ClusterConfig, Role, Silent, is_root, kill, start, status};
 
 use super::apis::{self, Apis};
@@ -16,10 +17,6 @@ use super::stores::{self, Stores, share_of};
 
 /// How long a cluster is left alone before its memory is looked at.
 const IDLE: Duration = Duration::from_secs(20);
-/// No single step takes longer.
-const DEADLINE: Duration = Duration::from_secs(60);
-/// One try of a write while the leader is gone.
-const TRY: Duration = Duration::from_millis(500);
 
 /// What is measured, and how long.
 #[derive(clap::Args)]
@@ -39,7 +36,7 @@ pub struct Args {
     /// How often the leader of the cluster is killed
     #[arg(long, default_value_t = 5)]
     kills: usize,
-    /// How often the leader of the store alone, and etcd's, is killed
+    /// How often the leader of the store alone, and etcd's, is killed; and how often it is stopped
     #[arg(long, default_value_t = 20)]
     pub store_kills: usize,
     /// ConfigMaps made through the API
@@ -126,7 +123,7 @@ async fn measure(args: &Args, cluster: &Cluster, progress: &ProgressBar) -> Resu
     let mut failovers = Vec::new();
     for round in 0..args.kills {
         progress.set_message(format!("killing the leader, {} of {}", round + 1, args.kills));
-        failovers.push(failover(cluster, round).await?);
+        failovers.push(failover(cluster).await?);
     }
     progress.set_message("three servers, restarted");
     let names: Vec<String> = cluster.file().read()?.servers().map(|server| server.name.clone()).collect();
@@ -144,25 +141,18 @@ async fn measure(args: &Args, cluster: &Cluster, progress: &ProgressBar) -> Resu
 }
 
 /// Kills the leader, and waits for a write; then brings it back.
-async fn failover(cluster: &Cluster, round: usize) -> Result<f64> {
+async fn failover(cluster: &Cluster) -> Result<f64> {
     let Some(leader) = status(cluster.file()).await?.leader else { bail!("the servers have no leader") };
     let text = std::fs::read_to_string(cluster.kubeconfig()).context("read the kubeconfig")?;
     let objects: Api<ConfigMap> = Api::namespaced(tricorn_client::from_kubeconfig(&text).await?, "default");
     objects.list(&ListParams::default().limit(1)).await.context("read before the kill")?;
     let begun = Instant::now();
     kill(cluster.file(), &leader).await?;
-    for attempt in 0.. {
-        let name = format!("failover-{round}-{attempt}");
-        let object = ConfigMap { metadata: ObjectMeta { name: Some(name.clone()), ..ObjectMeta::default() }, ..ConfigMap::default() };
-        if let Ok(Ok(_)) = tokio::time::timeout(TRY, objects.create(&PostParams::default(), &object)).await {
-            break;
-        }
-        if begun.elapsed() > DEADLINE {
-            bail!("no write went through within {DEADLINE:?} after {leader} was killed");
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    let took = begun.elapsed().as_secs_f64() * 1000.0;
+    let create = async |objects: Api<ConfigMap>| {
+        let metadata = ObjectMeta { generate_name: Some("failover-".into()), ..ObjectMeta::default() };
+        objects.create(&PostParams::default(), &ConfigMap { metadata, ..ConfigMap::default() }).await.is_ok()
+    };
+    let took = first_write(begun, || [create(objects.clone())]).await?;
     start(cluster.file(), &leader).await?;
     cluster.server_ready(&leader).await?;
     objects.delete_collection(&DeleteParams::default(), &ListParams::default()).await.context("clear away what was written")?;

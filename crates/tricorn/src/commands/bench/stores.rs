@@ -8,8 +8,9 @@ use indicatif::ProgressBar;
 use serde::Serialize;
 use tricorn_bench::calm::{self, Calm, EvenLoad};
 use tricorn_bench::compare::{self, Comparison};
+use tricorn_bench::failover::{self, Loss};
 use tricorn_bench::kv::Load;
-use tricorn_bench::{EtcdCluster, Workload, at_share, failover};
+use tricorn_bench::{EtcdCluster, Workload, at_share};
 
 use super::report::Args;
 
@@ -29,6 +30,8 @@ pub struct Stores {
     loads: Vec<Comparison>,
     /// Milliseconds from the leader's SIGKILL to the first write, ours and etcd's.
     first_write_ms: [Vec<f64>; 2],
+    /// The same from its SIGSTOP.
+    first_write_after_silence_ms: [Vec<f64>; 2],
     /// While they keep house, ours and etcd's.
     calm: [Calm; 2],
 }
@@ -42,21 +45,23 @@ pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Stor
         EtcdCluster::start(program, verb, &dir.join(format!("{name}-{purpose}")), MEMBERS).await.with_context(|| name)
     };
     // Each alone and new: after the loads the faster one would have more history, and the other's work would be felt.
-    let (mut calms, mut first_writes) = (Vec::new(), Vec::new());
-    for side @ (name, ..) in sides {
+    let (mut calms, mut first_write_ms, mut first_write_after_silence_ms) = (Vec::new(), [vec![], vec![]], [vec![], vec![]]);
+    for (number, side @ (name, ..)) in sides.into_iter().enumerate() {
         let mut cluster = start(side, "calm").await?;
         progress.set_message(format!("{name}: keeping house under an even load"));
         calms.push(calm::run(&mut cluster, EVEN).await.with_context(|| name)?);
-        progress.set_message(format!("{name}: killing the leader {} times", args.store_kills));
-        first_writes.push(failover::first_writes(&mut cluster, args.store_kills).await.with_context(|| name)?);
+        progress.set_message(format!("{name}: killing the leader {0} times, and stopping it {0} times", args.store_kills));
+        for (loss, times) in [(Loss::Process, &mut first_write_ms), (Loss::Silence, &mut first_write_after_silence_ms)] {
+            times[number] = failover::first_writes(&mut cluster, loss, args.store_kills).await.with_context(|| name)?;
+        }
     }
     let (ours, etcd) = (start(sides[0], "loads").await?, start(sides[1], "loads").await?);
     let mut compared = Vec::new();
     for load in loads(args.duration).into_iter().filter(|_| args.rounds > 0) {
         compared.push(compare::between(&load, &ours.target(), &etcd.target(), args.rounds, progress).await?);
     }
-    let both = "both stores were measured";
-    Ok(Stores { loads: compared, first_write_ms: first_writes.try_into().ok().context(both)?, calm: calms.try_into().ok().context(both)? })
+    let calm = calms.try_into().ok().context("both stores were measured")?;
+    Ok(Stores { loads: compared, first_write_ms, first_write_after_silence_ms, calm })
 }
 
 /// Every load, then other numbers of clients and sizes of values.
@@ -96,10 +101,12 @@ impl Stores {
                 let _ = writeln!(text, "{line}");
             }
         }
-        let _ = writeln!(text, "\nfirst write after the leader's SIGKILL, ms       median        p99      worst");
-        for (side, times) in ["ours", "etcd"].iter().zip(&self.first_write_ms) {
-            let [median, p99, worst] = [0.5, 0.99, 1.0].map(|share| share_of(times, share));
-            let _ = writeln!(text, "{:<42} {side:>5} {median:>10.0} {p99:>10.0} {worst:>10.0}   of {}", "", times.len());
+        for (signal, times) in [("SIGKILL", &self.first_write_ms), ("SIGSTOP", &self.first_write_after_silence_ms)] {
+            let _ = writeln!(text, "\nfirst write after the leader's {signal}, ms       median        p99      worst");
+            for (side, times) in ["ours", "etcd"].iter().zip(times) {
+                let [median, p99, worst] = [0.5, 0.99, 1.0].map(|share| share_of(times, share));
+                let _ = writeln!(text, "{:<42} {side:>5} {median:>10.0} {p99:>10.0} {worst:>10.0}   of {}", "", times.len());
+            }
         }
         let EvenLoad { rate, keys, versions, value_bytes } = EVEN;
         let _ = writeln!(text, "\n{rate} puts a second of {value_bytes} bytes, {keys} keys of {versions} versions; p99 of each second, ms");
