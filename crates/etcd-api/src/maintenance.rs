@@ -28,6 +28,7 @@ impl Maintenance for Shared {
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         self.admit(&request)?.require_user().await.map_err(|error| status_of(&error))?;
+        self.store.await_own_writes().await;
         let mut now = self.store.status();
         let alarms = self.store.alarms();
         now.errors.extend(alarms.iter().map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name())));
@@ -87,7 +88,7 @@ impl Maintenance for Shared {
         let store = self.admit(&request)?;
         store.require_root().await.map_err(|error| status_of(&error))?;
         // etcd takes this from its leader only, and its clients look for the leader because of that.
-        if !self.store.leadership().borrow().is_leader {
+        if self.store.leadership().borrow().leader != Some(self.store.member_id()) {
             return Err(Status::failed_precondition("etcdserver: not leader"));
         }
         store.move_leader(request.get_ref().target_id).await.map_err(|error| status_of(&error))?;

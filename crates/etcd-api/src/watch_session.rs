@@ -70,13 +70,29 @@ pub(crate) struct Session {
     round: Option<Round>,
     /// The newest revision that the client has heard of a watch.
     told: Arc<AtomicI64>,
+    /// This member was waited for in vain once, and is not for each further watch.
+    is_behind: bool,
 }
 
 impl Session {
     pub fn new(shared: Shared, store: Store, out: Outgoing, wants_leader: bool) -> Self {
         let (reports, reported) = mpsc::channel(64);
         let (watches, pumps, ended) = (HashMap::new(), FuturesUnordered::new(), Vec::new());
-        Self { shared, store, out, wants_leader, watches, pumps, ended, reports, reported, next_id: 0, round: None, told: Arc::default() }
+        Self {
+            shared,
+            store,
+            out,
+            wants_leader,
+            watches,
+            pumps,
+            ended,
+            reports,
+            reported,
+            next_id: 0,
+            round: None,
+            told: Arc::default(),
+            is_behind: false,
+        }
     }
 
     /// Serves the stream until the server must end it, and says why; when the client has gone it is dropped. Half a close leaves the watches running.
@@ -130,6 +146,11 @@ impl Session {
 
     async fn create(&mut self, request: WatchCreateRequest) -> bool {
         let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key.clone() };
+        if request.start_revision <= 0 && !self.is_behind {
+            // What the client has written here before is not news.
+            let store = self.store.clone();
+            self.is_behind = !self.meanwhile(store.await_own_writes()).await;
+        }
         // Before the header: what happens from here on is seen.
         let permitted = self.store.require_read(key.clone(), request.range_end.clone()).await;
         let header = self.shared.store.header();
@@ -270,14 +291,18 @@ impl Session {
         if round.again { self.ask_progress().await } else { true }
     }
 
-    /// Sends an answer. The watches go on meanwhile: their events may stand before it in the queue, and nobody else moves them.
     async fn say(&mut self, response: WatchResponse) -> bool {
         let out = self.out.clone();
-        let mut said = std::pin::pin!(out.send(response.into()));
+        self.meanwhile(out.send(response.into())).await.is_ok()
+    }
+
+    /// Waits for something while the watches go on: their events may stand before an answer in the queue, and nobody else moves them.
+    async fn meanwhile<T>(&mut self, awaited: impl Future<Output = T>) -> T {
+        let mut awaited = std::pin::pin!(awaited);
         loop {
             tokio::select! {
                 biased;
-                said = &mut said => return said.is_ok(),
+                done = &mut awaited => return done,
                 Some(ended) = self.pumps.next() => self.ended.push(ended),
             }
         }

@@ -73,9 +73,4 @@ impl Pending<'_> {
         }
         Ok(done)
     }
-
-    /// The compaction that [`Pending::sweep`] has finished; the present one when nothing is left to do.
-    pub fn swept(&self) -> Result<i64> {
-        Ok(swept(self)?.0.main)
-    }
 }

@@ -70,6 +70,7 @@ pub struct SnapshotStream {
 impl Store {
     /// The checksum of all revisions up to one; 0 for the newest. See [`KvHash`].
     pub async fn hash_kv(&self, revision: i64) -> Result<KvHash> {
+        self.await_own_writes().await;
         self.scan(move |reader, access| access.root().and_then(|()| reader.hash(revision))).await
     }
 
@@ -207,11 +208,9 @@ impl Store {
     /// Gives back the space that deleted and compacted rows still take, in the background of everything else.
     pub async fn defragment(&self) -> Result<()> {
         self.require_root().await?;
-        let engine = self.node().state.engine();
-        let done = host::blocking(move || engine.reclaim()).await.map_err(|_| Error::Stopped)?;
-        if self.node().stop.is_cancelled() {
-            return Err(Error::Stopped);
-        }
-        done.map_err(|error| Error::disk("give space back", &error))
+        let node = self.node().clone();
+        // It goes on when the caller gives up, and ends with the member.
+        let done = host::spawn(async move { node.stop.run_until_cancelled(node.reclaim()).await }).await;
+        done.ok().flatten().filter(|_| !self.node().stop.is_cancelled()).unwrap_or(Err(Error::Stopped))
     }
 }

@@ -98,6 +98,28 @@ impl Store {
         let own = members.get_node(&id)?;
         Some(!own.promote && members.voter_ids().all(|voter| voter != id))
     }
+
+    /// Returns once the group has a leader and knows this member's name and addresses, and the member votes unless it is to stay a learner.
+    /// Or once it stops.
+    pub async fn settled(&self) {
+        let node = self.node();
+        let (mut leadership, mut applied) = (node.leadership.subscribe(), node.state.applied.subscribe());
+        let mut metrics = node.raft.server_metrics();
+        let is_settled = |members: &StoredMembers| {
+            let votes = members.voter_ids().any(|voter| voter == node.id);
+            let is_known = members.get_node(&node.id).is_some_and(|known| amended(known, &node.own) == *known && (votes || !known.promote));
+            is_known && node.has_applied(members) && node.leadership.borrow().leader.is_some()
+        };
+        while !is_settled(&node.membership()) {
+            tokio::select! {
+                biased;
+                () = node.stop.cancelled() => return,
+                Ok(()) = leadership.changed() => {}
+                Ok(()) = applied.changed() => {}
+                Ok(()) = metrics.changed() => {}
+            }
+        }
+    }
 }
 
 impl Node {
@@ -313,7 +335,9 @@ impl Node {
 }
 
 /// Promotes learners and finishes changes on the leader, and tells the group this member's name and addresses when they have changed.
-pub(crate) async fn drive(node: Arc<Node>, mine: Member) {
+pub(crate) async fn drive(node: Arc<Node>) {
+    // The first look comes with the first leader: the member's start waits for it.
+    let _led = node.leadership.subscribe().wait_for(|now| now.leader.is_some()).await.is_ok();
     let mut ticks = Ticks::every(PERIOD, &node.stop);
     while ticks.next().await {
         let leadership = node.leadership.borrow().clone();
@@ -334,8 +358,8 @@ pub(crate) async fn drive(node: Arc<Node>, mine: Member) {
                 Err(error) => tracing::debug!(member = id, %error, "a learner could not be promoted yet"),
             }
         }
-        if members.get_node(&node.id).is_some_and(|told| amended(told, &mine) != *told)
-            && let Err(error) = node.change(Change::Update(member_to_wire(node.id, &mine))).await
+        if members.get_node(&node.id).is_some_and(|told| amended(told, &node.own) != *told)
+            && let Err(error) = node.change(Change::Update(member_to_wire(node.id, &node.own))).await
         {
             tracing::debug!(%error, "this member's addresses could not be told yet");
         }

@@ -12,11 +12,12 @@ use crate::passwords::Passwords;
 use crate::proposer::{Load, Proposals};
 use crate::reads::Waiter;
 use crate::state::State;
-use crate::types::{Outcome, Proposal, Types};
+use crate::types::{Member, Outcome, Proposal, Types};
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, RaftError};
 use prost::Message;
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 use tokio::sync::{Mutex, RwLock, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -24,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tricorn_mvcc::Limits;
 use tricorn_proto::peer;
 use tricorn_proto::peer::answer::Reply;
+use tricorn_proto::peer::command::Op;
 
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 
@@ -52,6 +54,10 @@ pub(crate) struct Node {
     pub failure: Failure,
     /// When the leader was last heard.
     pub heard: watch::Sender<Instant>,
+    /// The highest revision that a client has been told here.
+    pub told: AtomicI64,
+    /// What this member says of itself.
+    pub own: Member,
     pub permits: Arc<Semaphore>,
     pub max_proposals: usize,
     /// Places for clients' reads of many rows.
@@ -149,6 +155,11 @@ impl Node {
         let result = self.route(&bytes, deadline).await;
         if matches!(result, Err(Error::Timeout | Error::LeaderChanged | Error::NoLeader)) {
             add(&self.counters.failed_proposals, 1);
+        }
+        // These change how the next request is judged here, and are rare.
+        let rules = matches!(command.op, Some(Op::Auth(_) | Op::Quota(_) | Op::Alarm(_) | Op::Compact(_)));
+        if rules && result.is_ok() && !self.leadership.borrow().is_leader {
+            self.catch_up().await;
         }
         result
     }

@@ -94,6 +94,13 @@ impl Node {
         queued(&self.barriers, self.deadline(), |waiter| waiter).await
     }
 
+    /// The same for what must be done without a leader, too: it is tried for a moment, if there is one.
+    pub async fn catch_up(&self) {
+        if self.leadership.borrow().leader.is_some() {
+            let _maybe_behind = tokio::time::timeout(self.election_timeout * 2, self.read_barrier()).await;
+        }
+    }
+
     async fn barrier(&self) -> Result<()> {
         let deadline = self.deadline();
         let mut leadership = self.leadership.subscribe();

@@ -29,6 +29,7 @@ use openraft::{Config, SnapshotPolicy};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -341,6 +342,8 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         leadership: watch::Sender::new(Leadership::default()),
         failure,
         heard: watch::Sender::new(tokio::time::Instant::now()),
+        told: AtomicI64::new(0),
+        own: Member { name: config.name, client_urls: config.client_urls, ..Member::default() },
         max_proposals: config.timing.max_proposals,
         permits: Arc::new(Semaphore::new(config.timing.max_proposals)),
         barriers,
@@ -365,7 +368,6 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
             }
         }
     }
-    let mine = Member { name: config.name, client_urls: config.client_urls, ..Member::default() };
     let mut tasks: Vec<JoinHandle<()>> = served.tasks;
     tasks.push(host::spawn(leadership::follow(node.clone())));
     tasks.push(host::spawn(timers::drive(node.clone(), config.timing)));
@@ -385,7 +387,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
             tasks.push(host::spawn(corruption::drive(node.clone(), moment, period)));
         }
     }
-    tasks.push(host::spawn(members::drive(node.clone(), mine)));
+    tasks.push(host::spawn(members::drive(node.clone())));
     tasks.push(host::spawn(removal::drive(node.clone())));
     Ok(Store::new(node, handler, tasks, workers))
 }

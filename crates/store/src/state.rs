@@ -66,6 +66,7 @@ pub(crate) struct State {
     current: ArcSwap<Current>,
     compacted: AtomicI64,
     pub applied: watch::Sender<AppliedAt>,
+    /// The last compaction whose rows are all dropped; none until apply has looked, which it does at once.
     pub swept: watch::Sender<i64>,
     pub hub: Arc<Hub>,
     pub lessor: Arc<Lessor>,
@@ -146,19 +147,18 @@ impl State {
             }
         }
         let engine = disk.open(&name, Purpose::State)?;
-        let (machine, swept, position, leases) = {
+        let (machine, position, leases) = {
             let view = engine.view()?;
             let machine = Machine::load(view.as_ref())?;
-            let swept = Pending::new(view.as_ref()).swept()?;
             let leases = Reader::open(view.as_ref()).and_then(|reader| reader.leases())?;
-            (machine, swept, Position::read(view.as_ref())?, leases)
+            (machine, Position::read(view.as_ref())?, leases)
         };
         lessor.replace(leases);
         let revision = machine.revision();
         Ok(Self {
             hub: Arc::new(Hub::new(revision, counters.clone())),
             applied: watch::Sender::new(at(position.applied, revision)),
-            swept: watch::Sender::new(swept),
+            swept: watch::Sender::new(i64::MIN),
             compacted: AtomicI64::new(machine.compacted()),
             current: ArcSwap::from_pointee(Current { name, engine }),
             disk,

@@ -22,7 +22,6 @@ use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tricorn_mvcc::{Access, Reader, has_ranges, is_read_only, is_serializable};
@@ -34,8 +33,6 @@ use tricorn_proto::peer;
 use tricorn_proto::peer::answer::Reply;
 use tricorn_proto::peer::command::Op;
 
-/// How long a physical compaction is waited for: it goes slowly, so that nobody else notices.
-const SWEEP: Duration = Duration::from_secs(600);
 /// Clients' reads of many rows that run at once. Raft has its slow work done by the same threads.
 pub(crate) const SCANS: usize = 64;
 
@@ -150,6 +147,23 @@ impl Store {
         header.cluster_id = node.cluster_id;
         header.member_id = node.id;
         header.raft_term = node.term();
+        // Readers, who are many, only look.
+        if header.revision > node.told.load(Ordering::Relaxed) {
+            node.told.fetch_max(header.revision, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns once this member has what it has acknowledged itself: a follower passes the leader's answer on before it applies the write. One that
+    /// takes longer than an election timeout for that is not waited for: false then.
+    pub async fn await_own_writes(&self) -> bool {
+        let node = self.node();
+        let (told, mut applied) = (node.told.load(Ordering::Relaxed), node.state.applied.subscribe());
+        let has_them = tokio::time::timeout(node.election_timeout, applied.wait_for(|at| at.revision >= told)).await.is_ok();
+        if !has_them {
+            // It may be cut off for long, and the next one would wait in vain too.
+            let _newer = node.told.compare_exchange(told, 0, Ordering::Relaxed, Ordering::Relaxed);
+        }
+        has_them
     }
 
     /// Reads keys: the newest committed state, or, when the request is serializable, what this member has.
@@ -290,9 +304,7 @@ impl Store {
         match self.node().propose(&self.command(Op::Compact(request), None).await?).await? {
             Reply::Compact(mut response) => {
                 if request.physical {
-                    let mut swept = self.node().state.swept.subscribe();
-                    let done = tokio::time::timeout(SWEEP, swept.wait_for(|at| *at >= request.revision)).await;
-                    done.map_err(|_| Error::Timeout)?.map_err(|_| Error::Stopped)?;
+                    self.node().await_swept(request.revision).await?;
                 }
                 complete!(self, response)
             }
@@ -372,6 +384,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::fixtures::alone;
+    use std::time::Duration;
     use tokio::sync::oneshot;
     use tricorn_proto::etcdserverpb::Compare;
 

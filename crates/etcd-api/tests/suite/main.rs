@@ -5,6 +5,7 @@ mod auth;
 mod auth_as_etcd;
 mod concurrency;
 mod etcdctl;
+mod follower;
 mod gateway;
 mod large_ranges;
 mod learner;

@@ -39,8 +39,31 @@ async fn disarm(store: &Store) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn to_defragment_gives_back_what_was_compacted_a_moment_before() {
+    let group = Group::of_three(true, calm()).await;
+    group.leader().await;
+    // Many rows, which take many steps to drop.
+    for round in 0..40 {
+        let puts = (0..500).map(|n| {
+            let value = (0..200).map(|_| rand::random::<u8>()).collect();
+            group.store(0).put(PutRequest { key: format!("many/{round}/{n}").into(), value, ..PutRequest::default() }, None)
+        });
+        within(futures::future::try_join_all(puts)).await.unwrap();
+    }
+    let everything = DeleteRangeRequest { key: "many/".into(), range_end: "many0".into(), ..DeleteRangeRequest::default() };
+    within(group.store(0).delete_range(everything, None)).await.unwrap();
+    // What happened at the revision of a compaction stays.
+    let revision = within(group.store(0).put(put("k", "v"), None)).await.unwrap().header.unwrap().revision;
+    within(group.store(0).compact(CompactionRequest { revision, physical: false })).await.unwrap();
+    within(futures::future::try_join_all((0..3).map(|n| group.store(n).defragment()))).await.unwrap();
+    let sizes = [0, 1, 2].map(|n| group.store(n).status().db_size);
+    assert!(sizes.iter().all(|size| *size < 200_000), "of four million bytes of values: {sizes:?}");
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_full_member_has_every_other_refuse_too_until_it_is_cured() {
-    let mut group = Group::of_three(true, Timing::default()).await;
+    let mut group = Group::of_three(true, calm()).await;
     group.leader().await;
     within(group.store(0).set_quota(QUOTA)).await.unwrap();
     fill(group.store(0)).await;
@@ -54,14 +77,11 @@ async fn a_full_member_has_every_other_refuse_too_until_it_is_cured() {
     let everything = DeleteRangeRequest { key: "fill/".into(), range_end: "fill0".into(), ..DeleteRangeRequest::default() };
     let deleted = within(group.store(1).delete_range(everything, None)).await.unwrap();
     assert!(deleted.deleted > 10);
-    within(group.store(2).compact(CompactionRequest { revision: deleted.header.unwrap().revision, physical: true })).await.unwrap();
+    within(group.store(2).compact(CompactionRequest { revision: deleted.header.unwrap().revision, physical: false })).await.unwrap();
     for n in 0..3 {
         let store = group.store(n);
-        until("the space is given back", async || {
-            within(store.defragment()).await.unwrap();
-            store.status().db_size < QUOTA
-        })
-        .await;
+        within(store.defragment()).await.unwrap();
+        assert!(store.status().db_size < QUOTA, "member {n}");
     }
     disarm(group.store(0)).await;
     for n in 0..3 {

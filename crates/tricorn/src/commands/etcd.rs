@@ -90,7 +90,7 @@ pub struct Args {
     /// Milliseconds of silence after which a member stands for election at the latest; at least five heartbeats
     #[arg(long, env = "ETCD_ELECTION_TIMEOUT", value_parser = clap::value_parser!(u64).range(50..=50_000))]
     election_timeout: Option<u64>,
-    /// How long clients wait for a leader to be there. After that they are served with what this member has
+    /// How long clients wait for a leader, and for a new member to vote and be listed with its addresses. After that they are served with what this member has
     #[arg(long, env = "ETCD_WAIT_CLUSTER_READY_TIMEOUT", default_value = "5s", value_parser = age_or_none)]
     wait_cluster_ready_timeout: Duration,
     /// Committed entries between two snapshots
@@ -217,9 +217,6 @@ impl Args {
     fn timing(&self) -> Result<Timing> {
         let usual = Timing::default();
         let heartbeat = self.heartbeat_interval.map_or(usual.heartbeat, Duration::from_millis);
-        if heartbeat.is_zero() {
-            bail!("--heartbeat-interval must be >0 (set to 0ms)");
-        }
         let election = match self.election_timeout.map(Duration::from_millis) {
             // Members should not all stand at once.
             Some(longest) => (longest.mul_f64(0.6), longest),
@@ -237,11 +234,13 @@ impl Args {
 
 /// Serves clients until `stop`, or until the store can do no more. A member without a quorum still tells how it is and what it holds.
 async fn serve(store: &Store, door: EtcdApiConfig, patience: Duration, stop: &CancellationToken) -> Result<()> {
-    let mut leadership = store.leadership();
-    let led = tokio::time::timeout(patience, leadership.wait_for(|now| now.leader.is_some()));
     tokio::select! {
-        led = led => if led.is_err() {
-            tracing::warn!("timed out waiting for the ready notification: there is no leader, and only what this member has can be read");
+        settled = tokio::time::timeout(patience, store.settled()) => if settled.is_err() {
+            let why = match store.leadership().borrow().leader {
+                None => "there is no leader, and only what this member has can be read",
+                Some(_) => "this member serves, and will vote and be listed with its addresses when it has caught up",
+            };
+            tracing::warn!("timed out waiting for the ready notification: {why}");
         },
         _ = store.failure() => return Ok(()),
         () = stop.cancelled() => return Ok(()),
@@ -393,8 +392,7 @@ mod tests {
     fn timings_that_cannot_work_are_refused() {
         use clap::{Args as _, FromArgMatches as _};
         for (line, refusal) in [
-            ("etcd --heartbeat-interval 1", None),
-            ("etcd --heartbeat-interval 0", Some("must be >0")),
+            ("etcd --heartbeat-interval 100 --election-timeout 500", None),
             ("etcd --heartbeat-interval 100 --election-timeout 499", Some("at least five times")),
         ] {
             let matches = Args::augment_args(clap::Command::new("etcd")).try_get_matches_from(line.split(' ')).unwrap();

@@ -339,16 +339,11 @@ async fn settle(store: &Store, stop: &CancellationToken) -> bool {
             () = tokio::time::sleep(STILL_WAITING) => tracing::warn!("still waiting for enough servers to elect a leader"),
         }
     }
-    let voting = async {
-        while store.status().is_learner {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
     tokio::select! {
         () = stop.cancelled() => return false,
         _ = store.failure() => return false,
-        voting = tokio::time::timeout(VOTE, voting) => if voting.is_err() {
-            tracing::warn!("this server does not vote yet: it serves, and will when it has caught up");
+        voting = tokio::time::timeout(VOTE, store.settled()) => if voting.is_err() {
+            tracing::warn!("this server has not caught up with the others: it serves, and will vote and be listed with its addresses when it has");
         }
     }
     true

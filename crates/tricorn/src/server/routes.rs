@@ -318,8 +318,9 @@ async fn delete_token(State(desk): Shared, Extension(user): Extension<UserInfo>,
 
 async fn list_members(State(desk): Shared, Extension(user): Extension<UserInfo>) -> Answer<Vec<MemberInfo>> {
     need(&user, &[MASTERS], "see the members")?;
+    let members = desk.store.members(true).await?;
     let leader = desk.store.leadership().borrow().leader;
-    let members = desk.store.members(true).await?.into_iter().map(|one| MemberInfo {
+    let members = members.into_iter().map(|one| MemberInfo {
         id: format!("{:x}", one.id),
         name: one.member.name,
         peer_urls: one.member.peer_urls,

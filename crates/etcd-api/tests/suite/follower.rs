@@ -1,0 +1,99 @@
+//! A member that passes writes on to its leader knows of them when its client asks the next thing, as etcd's does.
+
+use std::net::TcpListener;
+use std::time::Duration;
+
+use futures::StreamExt;
+use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
+use tricorn_proto::etcdserverpb::*;
+use tricorn_store::{Bootstrap, Store, StoreConfig, Timing};
+
+use crate::support::{Clients, Ours, member, url, within};
+
+/// Each is a race, which a follower that does not wait loses nearly always.
+const TRIES: u64 = 20;
+
+/// A leader, and a member that has just joined it.
+async fn two() -> [Ours; 2] {
+    let [first, second] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let (old, new) = (url(&first), url(&second));
+    // A follower's patience goes by this, and other tests use the machine too.
+    let timing = Timing { election: (Duration::from_secs(3), Duration::from_secs(5)), ..Timing::default() };
+    let leader = within(Store::start(StoreConfig { timing, ..member("a", first, Bootstrap::Alone) })).await.unwrap();
+    within(leader.member_add(String::new(), vec![new], Vec::new(), false)).await.unwrap();
+    let joining = member("b", second, Bootstrap::Join { peers: vec![old] });
+    let config = StoreConfig { timing, client_urls: vec!["http://b:2379".into()], ..joining };
+    let follower = within(Store::start(config)).await.unwrap();
+    within(follower.settled()).await;
+    [Ours::before(leader, |_| {}).await, Ours::before(follower, |_| {}).await]
+}
+
+/// Writes so closely that the leader holds the last commit back for more, and tells the revision.
+async fn write(clients: &Clients) -> i64 {
+    let put = async || {
+        let request = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
+        within(clients.kv.clone().put(request)).await.unwrap().into_inner().header.unwrap().revision
+    };
+    let mut revision = 0;
+    for _ in 0..3 {
+        revision = futures::future::join_all((0..8).map(|_| put())).await.into_iter().max().unwrap();
+    }
+    revision
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_comes_next_has_seen_the_write() {
+    let [leader, follower] = two().await;
+    let mut clients = follower.clients().await;
+    for number in 0..TRIES {
+        let revision = write(&clients).await;
+        let create = RequestUnion::CreateRequest(WatchCreateRequest { key: "k".into(), ..WatchCreateRequest::default() });
+        let requests = futures::stream::iter([WatchRequest { request_union: Some(create) }]).chain(futures::stream::pending());
+        let mut watch = clients.watch.watch(requests).await.unwrap().into_inner();
+        assert_eq!(within(watch.message()).await.unwrap().unwrap().header.unwrap().revision, revision, "a watch from now on");
+
+        let revision = write(&clients).await;
+        assert_eq!(clients.maintenance.hash_kv(HashKvRequest { revision }).await.unwrap().into_inner().hash_revision, revision);
+
+        let revision = write(&clients).await;
+        assert_eq!(clients.maintenance.status(StatusRequest {}).await.unwrap().into_inner().header.unwrap().revision, revision);
+
+        let before = follower.store.auth_state().revision;
+        clients.auth.role_add(AuthRoleAddRequest { name: format!("role-{number}") }).await.unwrap();
+        assert!(follower.store.auth_state().revision > before, "a new role");
+
+        within(follower.store.set_quota(u64::MAX - number)).await.unwrap();
+        assert_eq!(follower.store.status().quota, u64::MAX - number);
+    }
+    follower.stop().await;
+    leader.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quota_that_was_raised_at_another_member_counts_at_once() {
+    let [leader, follower] = two().await;
+    let put = async || within(follower.store.put(PutRequest { key: "k".into(), ..PutRequest::default() }, None)).await;
+    for _ in 0..TRIES {
+        within(follower.store.set_quota(1)).await.unwrap();
+        put().await.unwrap_err();
+        within(leader.store.set_quota(1 << 30)).await.unwrap();
+        put().await.unwrap();
+    }
+    follower.stop().await;
+    leader.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_that_has_settled_is_listed_and_can_lead() {
+    let members = two().await;
+    let listed = within(members[0].store.members(true)).await.unwrap();
+    assert!(listed.iter().any(|one| one.member.client_urls == ["http://b:2379"] && !one.is_learner), "{listed:?}");
+    let mut clients = [members[0].clients().await, members[1].clients().await];
+    for (from, to) in [(0, 1), (1, 0), (0, 1)] {
+        let request = MoveLeaderRequest { target_id: members[to].store.member_id() };
+        within(clients[from].maintenance.move_leader(request)).await.unwrap();
+    }
+    for member in members {
+        member.stop().await;
+    }
+}
