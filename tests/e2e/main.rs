@@ -14,6 +14,7 @@ mod etcd;
 mod etcd_clients;
 mod etcd_kills;
 mod failover;
+mod follower;
 mod kubectl;
 mod operator;
 mod pods;

@@ -66,10 +66,24 @@ impl LoneServer {
         Self::in_turn(flags, None).await
     }
 
+    /// A second server, which follows this one.
+    ///
+    /// # Panics
+    /// When it does not come up.
+    pub async fn follower(&self) -> Self {
+        let config = kube::config::Kubeconfig::read_from(self.kubeconfig()).expect("the kubeconfig");
+        let url = config.clusters.into_iter().find_map(|named| named.cluster?.server).expect("the server's address");
+        let token = self.scratch("d/token/server").display().to_string();
+        Self::in_turn(&["--name", "b", "--join", &url, "--token-file", &token], None).await
+    }
+
     async fn in_turn(flags: &[&str], turn: Option<RwLockReadGuard<'static, ()>>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("d");
         let (mut arguments, etcd) = arguments(&data);
+        if flags.contains(&"--join") {
+            arguments.retain(|word| !["--cluster-init", "--name", "a"].contains(&word.as_str()));
+        }
         arguments.extend(flags.iter().map(|flag| flag.replace("=DATA/", &format!("={}/", data.display()))));
         let server = spawn(&arguments, &dir.path().join("log"));
         let server = Self { dir, etcd, server, _turn: turn };

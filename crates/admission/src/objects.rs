@@ -19,7 +19,7 @@ pub struct List {
 /// Is shown one object after the other.
 pub type See<'a> = &'a mut (dyn FnMut(&Value) + Send);
 
-/// Other objects, given by the API server.
+/// Other objects, given by the API server. Its caches have what was written through it, and may lack what was just written through another.
 #[async_trait]
 pub trait Objects: Send + Sync {
     /// One object from the cache; `None` if it is not there. Cluster-scoped ones have an empty namespace.

@@ -46,12 +46,19 @@ impl Server {
     }
 
     /// Roles and bindings may only be written by those who hold what they grant.
-    pub(crate) fn check_rules(&self, context: &Context, target: Target<'_>, old: Option<&Value>, new: &Value) -> Result<(), Status> {
+    pub(crate) async fn check_rules(&self, context: &Context, target: Target<'_>, old: Option<&Value>, new: &Value) -> Result<(), Status> {
         let trusted = context.user.in_group(tricorn_authz::SUPERUSERS);
         if target.endpoint.group != "rbac.authorization.k8s.io" || !target.subresource.is_empty() || trusted {
             return Ok(());
         }
-        self.authorizer.read().rbac.check_escalation(&context.user, &target.endpoint.kind, new, old)
+        // A role and its binding are made one after the other, sooner than the authorizer hears of the first.
+        let bound = match tricorn_authz::bound_role(&target.endpoint.kind, new) {
+            Some((resource, namespace, name)) => {
+                self.admission_objects().get_fresh(&target.endpoint.group, resource, namespace, &name).await?
+            }
+            None => None,
+        };
+        self.authorizer.read().rbac.check_escalation(&context.user, &target.endpoint.kind, new, old, bound.as_deref())
     }
 }
 
@@ -69,7 +76,7 @@ impl AdmissionObjects<'_> {
 #[async_trait]
 impl Objects for AdmissionObjects<'_> {
     async fn get(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
-        self.read(group, resource, namespace, name, Version::Any).await
+        self.read(group, resource, namespace, name, Version::Own).await
     }
 
     async fn get_fresh(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
@@ -100,7 +107,7 @@ impl Server {
     async fn cached(&self, group: &str, resource: &str, namespace: &str) -> Result<(Vec<Arc<Object>>, i64), Status> {
         let Some(endpoint) = self.any_version(group, resource) else { return Ok((Vec::new(), 0)) };
         let query =
-            ListQuery { namespace: (!namespace.is_empty()).then(|| namespace.to_owned()), version: Version::Any, ..ListQuery::default() };
+            ListQuery { namespace: (!namespace.is_empty()).then(|| namespace.to_owned()), version: Version::Own, ..ListQuery::default() };
         match self.registry.list(&endpoint.stored, &query).await? {
             Paged::Page(page) => Ok((page.objects, page.revision)),
             Paged::Expired { message, .. } => Err(Status::expired(message)),

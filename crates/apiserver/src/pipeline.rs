@@ -300,7 +300,7 @@ impl Server {
         let mut value = request.object.take().unwrap_or_default();
         endpoint.settle_admitted(&mut value, None, target.subresource);
         single_owners(context, &mut value, AFTER_ADMISSION);
-        self.check_rules(context, target, None, &value)?;
+        self.check_rules(context, target, None, &value).await?;
         self.allocate(write, None, &mut value, held).await?;
         endpoint.normalize(&mut value);
         let mut errors = endpoint.validate_create(&value);
@@ -384,7 +384,7 @@ impl Server {
         let mut new = request.object.take().unwrap_or_default();
         endpoint.settle_admitted(&mut new, Some(old.value()), target.subresource);
         single_owners(context, &mut new, AFTER_ADMISSION);
-        self.check_rules(context, target, Some(old.value()), &new)?;
+        self.check_rules(context, target, Some(old.value()), &new).await?;
         self.allocate(write, Some(old.value()), &mut new, &mut attempt.held).await?;
         endpoint.normalize(&mut new);
         let mut errors = endpoint.validate_update(&new, old.value(), target.subresource);

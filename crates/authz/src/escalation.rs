@@ -20,16 +20,31 @@ const FEWEST_WORDS: usize = 1 << 10;
 /// How much is told of what is missing.
 const MOST_TOLD_BYTES: usize = 256 << 10;
 
+/// The role that an object of this kind binds, if it is a binding: its resource, namespace and name.
+#[must_use]
+pub fn bound_role<'a>(kind: &str, object: &'a Value) -> Option<(&'static str, &'a str, String)> {
+    let role = matches!(kind, "RoleBinding" | "ClusterRoleBinding").then(|| RoleRef::of(object))?;
+    Some((role.resource(), if role.cluster { "" } else { identity(object).0 }, role.name))
+}
+
 impl Rbac {
     /// Checks a create (`old` is `None`) or update of a `Role`, `ClusterRole`, `RoleBinding` or `ClusterRoleBinding` by `user`.
     /// Those who hold the verb `escalate` on the role, or `bind` on the role that is bound, may grant what they do not hold.
-    pub fn check_escalation(&self, user: &UserInfo, kind: &str, new: &Value, old: Option<&Value>) -> Result<(), Status> {
+    /// `bound` is what [`bound_role`] names, as it is now, if it is there.
+    pub fn check_escalation(
+        &self,
+        user: &UserInfo,
+        kind: &str,
+        new: &Value,
+        old: Option<&Value>,
+        bound: Option<&Value>,
+    ) -> Result<(), Status> {
         if user.in_group(SUPERUSERS) || old.is_some_and(|old| grants_as_before(new, old)) {
             return Ok(());
         }
         match kind {
             "Role" | "ClusterRole" => self.check_role(user, kind, new, old),
-            "RoleBinding" | "ClusterRoleBinding" => self.check_binding(user, kind, new),
+            "RoleBinding" | "ClusterRoleBinding" => self.check_binding(user, kind, new, bound),
             _ => Ok(()),
         }
     }
@@ -51,7 +66,7 @@ impl Rbac {
         Ok(())
     }
 
-    fn check_binding(&self, user: &UserInfo, kind: &str, new: &Value) -> Result<(), Status> {
+    fn check_binding(&self, user: &UserInfo, kind: &str, new: &Value, bound: Option<&Value>) -> Result<(), Status> {
         let (namespace, name) = identity(new);
         let resource = if kind == "RoleBinding" { "rolebindings" } else { "clusterrolebindings" };
         let role = RoleRef::of(new);
@@ -60,8 +75,11 @@ impl Rbac {
             return Ok(());
         }
         // As upstream has it: the role's name with the binding's resource.
-        let rules = self.rules_of_role(&role, namespace).ok_or_else(|| Status::not_found(GROUP, resource, &role.name))?;
-        self.confirm(user, namespace, rules).map_err(|why| Status::forbidden(GROUP, resource, name, why))
+        let rules = rules_of(bound.ok_or_else(|| Status::not_found(GROUP, resource, &role.name))?);
+        // Until a change of the role has arrived here, the binding would grant what it was before.
+        let known = self.rules_of_role(&role, namespace).map_or(&[][..], |known| known);
+        let confirmed = self.confirm(user, namespace, &rules).and_then(|()| self.confirm(user, namespace, known));
+        confirmed.map_err(|why| Status::forbidden(GROUP, resource, name, why))
     }
 
     /// Whether the user holds all of `wanted`; tells what is missing.

@@ -3,7 +3,7 @@
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use tricorn_authz::{Attributes, Authorizer, Decision, Rbac};
+use tricorn_authz::{Attributes, Authorizer, Decision, Rbac, bound_role};
 use tricorn_meta::UserInfo;
 
 fn role(namespace: &str, name: &str, rules: Value) -> Value {
@@ -93,29 +93,36 @@ fn nobody_grants_more_than_they_hold() {
     rbac.apply("ClusterRoleBinding", &binding("", "r", "ClusterRole", "reader", json!([{"kind": "User", "name": "me"}])));
     let me = UserInfo::new("me", ["devs"]);
     let wider = role("a", "wider", json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "delete", "list", "create"]}]));
-    let refused = rbac.check_escalation(&me, "Role", &wider, None).unwrap_err();
+    let refused = rbac.check_escalation(&me, "Role", &wider, None, None).unwrap_err();
     assert_eq!(
         refused.message(),
         "roles.rbac.authorization.k8s.io \"wider\" is forbidden: user \"me\" (groups=[\"devs\"]) is attempting to grant RBAC permissions not currently held:\n\
          {APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"delete\" \"create\"]}"
     );
     let same = role("a", "same", json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]}]));
-    assert!(rbac.check_escalation(&me, "Role", &same, None).is_ok());
-    assert!(rbac.check_escalation(&me, "Role", &wider, Some(&wider)).is_ok(), "rules unchanged");
+    assert!(rbac.check_escalation(&me, "Role", &same, None, None).is_ok());
+    assert!(rbac.check_escalation(&me, "Role", &wider, Some(&wider), None).is_ok(), "rules unchanged");
 
     let bind = binding("a", "x", "Role", "local", json!([]));
-    assert!(rbac.check_escalation(&me, "RoleBinding", &bind, None).is_ok(), "holds the same rules");
+    assert_eq!((bound_role("RoleBinding", &bind), bound_role("Role", &bind)), (Some(("roles", "a", "local".into())), None));
+    let local = role("a", "local", same["rules"].clone());
+    let widened = role("a", "local", wider["rules"].clone());
+    assert_eq!(rbac.check_escalation(&me, "RoleBinding", &bind, None, Some(&widened)).unwrap_err().code(), 403, "the role as it is now");
+    rbac.apply("Role", &widened);
+    assert!(rbac.check_escalation(&me, "RoleBinding", &bind, None, Some(&local)).is_err(), "and as it still grants here");
+    rbac.apply("Role", &local);
+    assert!(rbac.check_escalation(&me, "RoleBinding", &bind, None, Some(&local)).is_ok(), "holds the same rules");
     let you = UserInfo::new("you", ["devs"]);
-    assert!(rbac.check_escalation(&you, "RoleBinding", &bind, None).is_err());
+    assert!(rbac.check_escalation(&you, "RoleBinding", &bind, None, Some(&local)).is_err());
     rbac.apply("ClusterRoleBinding", &binding("", "g", "ClusterRole", "granter", json!([{"kind": "User", "name": "you"}])));
-    assert!(rbac.check_escalation(&you, "RoleBinding", &bind, None).is_ok(), "may bind it");
+    assert!(rbac.check_escalation(&you, "RoleBinding", &bind, None, Some(&local)).is_ok(), "may bind it");
     assert!(
-        rbac.check_escalation(&you, "ClusterRoleBinding", &binding("", "x", "ClusterRole", "nope", json!([])), None)
+        rbac.check_escalation(&you, "ClusterRoleBinding", &binding("", "x", "ClusterRole", "nope", json!([])), None, None)
             .unwrap_err()
             .is_not_found()
     );
     let aggregated = json!({"metadata": {"name": "all"}, "aggregationRule": {"clusterRoleSelectors": []}, "rules": []});
-    assert!(rbac.check_escalation(&you, "ClusterRole", &aggregated, None).is_err());
+    assert!(rbac.check_escalation(&you, "ClusterRole", &aggregated, None, None).is_err());
 }
 
 #[test]
@@ -133,12 +140,12 @@ fn an_update_that_can_grant_something_is_checked() {
     ] {
         let mut new = strong.clone();
         new["metadata"][field] = value;
-        assert_eq!(rbac.check_escalation(&me, "ClusterRole", &new, Some(&strong)).is_ok(), may, "{field}");
+        assert_eq!(rbac.check_escalation(&me, "ClusterRole", &new, Some(&strong), None).is_ok(), may, "{field}");
     }
     let mut gathered = role("", "gathered", json!([]));
     gathered["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]});
     let own = role("", "gathered", json!([]));
-    let refused = rbac.check_escalation(&me, "ClusterRole", &own, Some(&gathered)).unwrap_err();
+    let refused = rbac.check_escalation(&me, "ClusterRole", &own, Some(&gathered), None).unwrap_err();
     assert!(refused.message().ends_with("must have cluster-admin privileges to use the aggregationRule"), "{refused}");
 }
 
@@ -148,10 +155,10 @@ fn a_rule_that_grants_too_much_to_look_at_is_refused() {
     let rbac = readers();
     let words = |length: usize| (0..length).map(|number| format!("w{number}")).collect::<Vec<_>>();
     let rule = json!({"apiGroups": words(1000), "resources": words(1000), "resourceNames": words(1000), "verbs": words(1000)});
-    let refused = rbac.check_escalation(&UserInfo::new("me", ["devs"]), "Role", &role("a", "r", json!([rule])), None).unwrap_err();
+    let refused = rbac.check_escalation(&UserInfo::new("me", ["devs"]), "Role", &role("a", "r", json!([rule])), None, None).unwrap_err();
     assert!(refused.message().contains("the rules make 1000000000000 permissions"), "{refused}");
     let rule = json!({"apiGroups": [""], "resources": words(2), "resourceNames": words(20_000), "verbs": ["get"]});
-    let refused = rbac.check_escalation(&UserInfo::new("me", ["devs"]), "Role", &role("a", "r", json!([rule])), None).unwrap_err();
+    let refused = rbac.check_escalation(&UserInfo::new("me", ["devs"]), "Role", &role("a", "r", json!([rule])), None, None).unwrap_err();
     assert!(refused.message().len() < 1 << 20, "all of it is told");
 }
 
@@ -245,7 +252,7 @@ proptest! {
         let me = UserInfo::new("me", [""; 0]);
         let may_escalate = Attributes { name: "new", ..Attributes::resource(&me, "escalate", "rbac.authorization.k8s.io", "clusterroles") };
         prop_assume!(!rbac.authorize(&may_escalate).allowed());
-        if rbac.check_escalation(&me, "ClusterRole", &role("", "new", json!([wanted])), None).is_ok() {
+        if rbac.check_escalation(&me, "ClusterRole", &role("", "new", json!([wanted])), None, None).is_ok() {
             let request = Attributes { name: &name, ..Attributes::resource(&me, &verb, &group, &resource) };
             let grants = serde_json::from_value::<tricorn_authz::Rule>(wanted).unwrap().allows(&request);
             prop_assert!(!grants || rbac.authorize(&request).allowed());

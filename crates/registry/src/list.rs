@@ -13,6 +13,8 @@ pub enum Version {
     Latest,
     /// Whatever the server has (resourceVersion 0).
     Any,
+    /// The same, with all that has been written to the resource through this server.
+    Own,
     /// At least this revision.
     NotOlderThan(i64),
     /// Exactly this revision.

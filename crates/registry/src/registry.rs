@@ -12,6 +12,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tricorn_meta::Status;
@@ -116,6 +117,11 @@ impl Registry {
                 cache.ready().await?;
                 Ok(cache)
             }
+            Version::Own => {
+                let cache = self.cache(resource);
+                cache.wait_for(cache.written.load(Ordering::Relaxed)).await?;
+                Ok(cache)
+            }
             Version::NotOlderThan(revision) | Version::Exact(revision) => {
                 let cache = self.cache(resource);
                 cache.wait_for(revision).await?;
@@ -210,16 +216,19 @@ impl Registry {
         }
     }
 
-    /// A watch of everything that happens after `from`; `None`: from now on, whatever this server calls now.
+    /// A watch of everything that happens after `from`. A revision that this server has not come to is not waited for.
     pub async fn watch(
         &self,
         resource: &StoredResource,
         namespace: Option<&str>,
-        from: Option<i64>,
+        from: Version,
         predicate: Predicate,
     ) -> Result<Watch, Status> {
-        let cache = self.cache(resource);
-        cache.ready().await?;
+        let (version, from) = match from {
+            Version::NotOlderThan(revision) | Version::Exact(revision) => (Version::Any, Some(revision)),
+            now => (now, None),
+        };
+        let cache = self.cache_at(resource, version).await?;
         let scope = resource.scope(namespace);
         let (position, known_since, seen) = {
             let state = cache.state.read();
@@ -378,7 +387,7 @@ mod tests {
             registry.create(&maps, "n", &name, map, WriteOptions::default()).await.unwrap();
         }
         for (from, refusal) in [(before, Some(410)), (before + 2, None)] {
-            let watch = registry.watch(&maps, None, Some(from), Predicate::all()).await;
+            let watch = registry.watch(&maps, None, Version::Exact(from), Predicate::all()).await;
             assert_eq!(watch.err().map(|refusal| refusal.code()), refusal, "from {from}");
         }
         registry.shutdown().await;

@@ -10,6 +10,7 @@ use crate::registry::Registry;
 use bytes::Bytes;
 use serde_json::Value;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use tricorn_meta::{Status, json};
@@ -120,7 +121,8 @@ impl Registry {
         let key = resource.key(namespace, name);
         let cache = self.cache(resource);
         cache.check()?;
-        let cached = if cache.is_ready() { cache.get(&key) } else { None };
+        // Only a write finds out whether the cache had the newest.
+        let cached = if cache.is_ready() && !options.dry_run { cache.get(&key) } else { None };
         let mut newest = cached.is_none();
         let mut current = match cached {
             Some(object) => object,
@@ -242,6 +244,10 @@ impl Registry {
         let answer = answer.map_err(|error| store_error("write", key, &error))?;
         let at = answer.header.as_ref().map_or(0, |header| header.revision);
         if answer.succeeded {
+            // A cache that starts later begins with all that has been written.
+            if let Some(cache) = self.started_cache(resource) {
+                cache.written.fetch_max(at, Ordering::Relaxed);
+            }
             // Whoever is next changes the same, and should not have to try twice.
             let _seen = self.see(beside.puts().iter().map(|(resource, _)| resource), at).await;
             return Ok(Attempt::Done(at));

@@ -45,13 +45,9 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
     let listed = parameters.initial_events.unwrap_or(parameters.watch_from.is_none());
     let ends = listed && parameters.bookmarks;
     let (initial, revision, watch) = if listed {
-        // Who is told where the beginning ends may count on it. To all others what came meanwhile is told like what comes next.
-        let is_fresh = ends || parameters.initial_events.is_some() || context.query.get("resourceVersion").is_some();
-        let version = if is_fresh { parameters.version } else { tricorn_registry::Version::Any };
-        server.registry.watch_list(&endpoint.stored, namespace, version, predicate).await?
+        server.registry.watch_list(&endpoint.stored, namespace, parameters.version, predicate).await?
     } else {
-        let from = parameters.watch_from;
-        let watch = match server.registry.watch(&endpoint.stored, namespace, from, predicate).await {
+        let watch = match server.registry.watch(&endpoint.stored, namespace, parameters.version, predicate).await {
             // Upstream tells in the stream that a revision is too old: some clients begin anew only when they see it there.
             Err(refusal) if refusal.code() == 410 => {
                 let mut out = Vec::new();
@@ -60,7 +56,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
             }
             watch => watch?,
         };
-        (Vec::new(), from.unwrap_or(0), watch)
+        (Vec::new(), parameters.watch_from.unwrap_or(0), watch)
     };
     let lasts = parameters.timeout_seconds.map_or_else(|| MIN_WATCH + MIN_WATCH.mul_f64(rand::rng().random::<f64>()), Duration::from_secs);
     let mut ticks = tokio::time::interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);

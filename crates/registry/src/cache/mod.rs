@@ -19,6 +19,7 @@ use crate::keys::StoredResource;
 use crate::object::Object;
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
+use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -38,6 +39,8 @@ pub struct Cache {
     pub(crate) state: RwLock<State>,
     /// The revision that the cache has reached; 0 until it is filled.
     reached: watch::Sender<i64>,
+    /// That of the last write through this server. It is acknowledged before the cache has it.
+    pub(crate) written: AtomicI64,
     /// Why the cache cannot follow the store, while something cannot be decrypted. All who read it are told so.
     trouble: RwLock<Option<Status>>,
     /// Rung when a reader needs to know how far the store has come.
@@ -54,6 +57,7 @@ impl Cache {
             resource,
             state: RwLock::default(),
             reached: watch::Sender::new(0),
+            written: AtomicI64::new(0),
             trouble: RwLock::default(),
             progress_wanted: Notify::new(),
             audiences: Mutex::default(),

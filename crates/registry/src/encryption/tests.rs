@@ -171,7 +171,7 @@ async fn the_past_is_opened_too_and_is_too_old_where_its_key_is_gone() {
         let late = world.server(providers).await;
         let past = late.list(&world.secrets, &ListQuery { version: crate::Version::Exact(made), ..ListQuery::default() }).await;
         assert_eq!(past.err().map(|refusal| refusal.code()), refusal);
-        match late.watch(&world.secrets, None, Some(before), Predicate::all()).await {
+        match late.watch(&world.secrets, None, crate::Version::Exact(before), Predicate::all()).await {
             Ok(mut watch) => assert_eq!((watch.next().await.unwrap().events.len(), refusal), (2, None)),
             Err(refused) => assert_eq!(Some(refused.code()), refusal),
         }

@@ -171,7 +171,8 @@ async fn who_takes_bookmarks_is_told_where_the_beginning_ends() {
 async fn a_bookmark_says_how_much_further_than_the_last_event_the_store_has_come() {
     let world = World::start().await;
     let endpoint = world.server.endpoint("", "v1", "configmaps").unwrap();
-    let watch = world.server.registry.watch(&endpoint.stored, Some("default"), None, Predicate::all()).await.unwrap();
+    let watch =
+        world.server.registry.watch(&endpoint.stored, Some("default"), tricorn_registry::Version::Any, Predicate::all()).await.unwrap();
     let mut running = Running {
         watch,
         events: Events::new(endpoint, Form::JSON),

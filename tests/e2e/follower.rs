@@ -1,0 +1,86 @@
+//! A server that follows acknowledges a write before its caches have it. What its client asks next must not show that.
+
+use futures::{StreamExt, TryStreamExt};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tricorn_e2e::{LoneServer, until, within};
+
+/// Each is a race, which a server that does not wait loses nearly always.
+const TRIES: usize = 10;
+const SOON: Duration = Duration::from_secs(60);
+const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+
+struct Asker {
+    client: kube::Client,
+    user: Option<&'static str>,
+}
+
+impl Asker {
+    /// The answer, or the code of the refusal.
+    async fn ask(&self, method: &str, path: &str, body: Value) -> Result<Value, u16> {
+        let request = http::Request::builder().method(method).uri(path).header("content-type", "application/json");
+        let request = self.user.into_iter().fold(request, |request, user| request.header("impersonate-user", user));
+        let answer = self.client.request(request.body(body.to_string().into_bytes()).unwrap()).await;
+        answer.map_err(|error| match error {
+            kube::Error::Api(status) => status.code,
+            other => panic!("{method} {path}: {other}"),
+        })
+    }
+
+    /// The same among other writes, for more of which the leader holds its word of the commit back.
+    async fn among_others(&self, method: &str, path: &str, body: Value) -> Value {
+        let other = json!({"metadata": {"generateName": "other-"}});
+        let admin = Self { client: self.client.clone(), user: None };
+        let others =
+            || futures::future::try_join_all((0..7).map(|_| admin.ask("POST", "/api/v1/namespaces/default/configmaps", other.clone())));
+        others().await.unwrap();
+        futures::future::try_join(self.ask(method, path, body), others()).await.unwrap().0
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_comes_next_has_seen_the_write() {
+    let leader = LoneServer::start().await;
+    let follower = leader.follower().await;
+    let admin = Asker { client: follower.client().await, user: None };
+    let owner = Asker { client: follower.client().await, user: Some("owner") };
+    let binding = |name: &str, kind: &str| {
+        let (role, user) = (json!({"kind": kind, "name": name}), json!({"kind": "User", "name": "owner"}));
+        json!({"metadata": {"name": name}, "roleRef": role, "subjects": [user]})
+    };
+    let rules = json!([{"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["roles", "rolebindings"], "verbs": ["create", "list"]}]);
+    admin.ask("POST", &format!("{RBAC}/clusterroles"), json!({"metadata": {"name": "owner"}, "rules": rules})).await.unwrap();
+    admin.ask("POST", &format!("{RBAC}/clusterrolebindings"), binding("owner", "ClusterRole")).await.unwrap();
+    until("the owner has its rights", SOON, async || owner.ask("GET", &format!("{RBAC}/roles"), Value::Null).await).await;
+
+    for name in (0..TRIES).map(|number| format!("n{number}")) {
+        let named = json!({"metadata": {"name": name}});
+        let (core, rbac) = (format!("/api/v1/namespaces/{name}"), format!("{RBAC}/namespaces/{name}"));
+        admin.ask("POST", "/api/v1/namespaces", named.clone()).await.unwrap();
+
+        owner.among_others("POST", &format!("{rbac}/roles"), json!({"metadata": {"name": name}, "rules": rules})).await;
+        assert_eq!(owner.ask("POST", &format!("{rbac}/rolebindings"), binding(&name, "Role")).await.err(), None, "a new role is bound");
+
+        let limits = json!([{"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}}]);
+        admin.among_others("POST", &format!("{core}/limitranges"), json!({"metadata": {"name": name}, "spec": {"limits": limits}})).await;
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}});
+        let claim = json!({"metadata": {"name": name}, "spec": spec});
+        assert_eq!(admin.ask("POST", &format!("{core}/persistentvolumeclaims"), claim).await, Err(403), "new limits count");
+
+        let (secrets, secret) = (format!("{core}/secrets"), format!("{core}/secrets/{name}"));
+        admin.ask("POST", &secrets, named.clone()).await.unwrap();
+        admin.among_others("DELETE", &secret, json!({})).await;
+        assert_eq!(admin.ask("PUT", &format!("{secret}?dryRun=All"), named.clone()).await, Err(404), "a dry run on what is gone");
+
+        for options in ["", "&sendInitialEvents=false&resourceVersionMatch=NotOlderThan"] {
+            admin.ask("POST", &secrets, named.clone()).await.unwrap();
+            admin.among_others("DELETE", &secret, json!({})).await;
+            let watch = http::Request::get(format!("{secrets}?watch=true{options}")).body(Vec::new()).unwrap();
+            let mut events = admin.client.request_events::<Value>(watch).await.unwrap().boxed();
+            let made = admin.ask("POST", &secrets, named.clone()).await.unwrap();
+            let first = within("the first event", SOON, events.try_next()).await.unwrap();
+            assert!(matches!(&first, Some(kube::api::WatchEvent::Added(object)) if *object == made), "{options}: {first:?}");
+            admin.ask("DELETE", &secret, json!({})).await.unwrap();
+        }
+    }
+}
