@@ -124,9 +124,14 @@ fn a_batch_may_be_larger_than_a_file() {
 #[test]
 fn the_next_file_is_made_in_small_steps_with_rests_unless_it_is_late() {
     const KIB: usize = 1 << 10;
-    for (made, due, rests, step) in
-        [(0, 0, true, 128), (512, 500, true, 128), (512, 513, false, 128), (512, 1000, false, 512), (512, 1 << 20, false, 1024)]
-    {
+    for (made, due, rests, step) in [
+        (0, 0, true, 128),
+        (512, 500, true, 128),
+        (512, 513, false, 128),
+        (512, 1000, false, 512),
+        (512, 1024, false, 512),
+        (512, 1 << 40, false, 1024),
+    ] {
         let (rest, bytes) = files::next_step(made * KIB, due * KIB);
         assert_eq!((!rest.is_zero(), bytes / KIB), (rests, step), "{made} KiB made, {due} due");
     }
