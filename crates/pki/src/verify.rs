@@ -27,6 +27,8 @@ pub enum Allowed {
     CommonNames(Vec<String>),
     /// Those that are good for one of these hosts, names or addresses. Common names do not count.
     Hosts(Vec<String>),
+    /// Those that are good for a server too, as those of peers are and those of clients are not.
+    Servers,
 }
 
 impl Allowed {
@@ -38,6 +40,7 @@ impl Allowed {
                 let certificate = parse(der)?;
                 hosts.iter().any(|host| is_for(&certificate, host))
             }
+            Self::Servers => matches!(parse(der)?.extended_key_usage(), Ok(Some(usage)) if usage.value.server_auth),
         })
     }
 }

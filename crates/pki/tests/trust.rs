@@ -146,6 +146,20 @@ fn a_name_may_be_asked_for_beyond_the_authority() {
 }
 
 /// The number by which an authority knows a certificate.
+#[test]
+fn a_client_of_the_same_authority_is_no_peer() {
+    let authority = authority();
+    let only_peers = Handshake { allowed: Allowed::Servers, ..Handshake::default() };
+    for (profile, passes) in [(Profile::peer("member", vec!["m.example".into()], YEAR), true), (Profile::client("root", &[], YEAR), false)]
+    {
+        let shown = RotatingIdentity::new(&authority.issue(&profile, SystemTime::now()).unwrap()).unwrap();
+        let server =
+            only_peers.server_config(server_identity(&authority), &ClientAuth::Required(authority.certificate_pem().into()), &[]).unwrap();
+        let client = client_config(authority.certificate_pem(), Some(shown), &[]).unwrap();
+        assert_eq!(handshake(server, client, "api.example").is_ok(), passes, "{profile:?}");
+    }
+}
+
 fn number(identity: &Identity) -> Vec<u8> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(identity.certificate_pem.as_bytes()).unwrap();
     pem.parse_x509().unwrap().raw_serial().to_vec()

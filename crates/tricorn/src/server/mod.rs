@@ -24,7 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tricorn_apiserver::{AllowedOrigin, ApiServer, ApiServerConfig, Audit, Listening};
 use tricorn_etcd_api::{EtcdApi, EtcdApiConfig};
 use tricorn_meta::ServiceAddresses;
-use tricorn_pki::{ClientAuth, Role, client_config, server_config};
+use tricorn_pki::{Allowed, ClientAuth, Handshake, Role, client_config, server_config};
 use tricorn_registry::Registry;
 use tricorn_store::{AutoCompaction, Bootstrap, End, PeerListen, PeerTls, RocksOptions, Storage, Store, StoreConfig};
 
@@ -289,8 +289,10 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
 
 async fn open_store(config: &Config, trust: &Trust, certificates: &Certificates, bootstrap: Bootstrap) -> Result<Store> {
     let peers = ClientAuth::Required(trust.etcd_ca.certificate_pem().to_owned());
+    // The same authority signs for etcd's clients, and a peer may do anything.
+    let only_peers = Handshake { allowed: Allowed::Servers, ..Handshake::default() };
     let peer_tls = PeerTls {
-        server: Arc::new(server_config(certificates.peer.clone(), &peers, &[])?),
+        server: Arc::new(only_peers.server_config(certificates.peer.clone(), &peers, &[])?),
         client: Arc::new(client_config(trust.etcd_ca.certificate_pem(), Some(certificates.peer.clone()), &[])?),
     };
     let options = RocksOptions { cache_bytes: config.cache_bytes, is_thrifty: true, ..RocksOptions::default() };
