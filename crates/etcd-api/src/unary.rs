@@ -51,9 +51,10 @@ impl Call {
 
     /// Answers a request, and says how that went. A message has at most `largest` bytes.
     pub async fn answer(self, shared: &Shared, request: Request<Arriving>, largest: usize) -> (Response<Answer>, Code) {
-        let (parts, body) = request.into_parts();
+        // The body has the message's room, and so is kept until the answer is there.
+        let (parts, mut body) = request.into_parts();
         let answered = async {
-            let message = read(body, largest).await?;
+            let message = read(&mut body, largest).await?;
             match self {
                 Self::Range => {
                     let request = assembled(parts, message)?;
@@ -98,10 +99,10 @@ fn framed<M: Message>(message: M, rest: Vec<Bytes>) -> Result<Answer, Status> {
 
 /// Reads the one message of a request. Where there is none to be had, that is said in the words of tonic, and in those of Go's gRPC when it
 /// is too large: clients know them.
-async fn read(mut body: Arriving, largest: usize) -> Result<Bytes, Status> {
+async fn read(body: &mut Arriving, largest: usize) -> Result<Bytes, Status> {
     let mut whole = Bytes::new();
     while !body.is_end_stream() {
-        let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await else { break };
+        let Some(frame) = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await else { break };
         let Ok(data) = frame?.into_data() else { continue };
         if whole.is_empty() {
             whole = data;

@@ -99,6 +99,8 @@ pub(crate) struct Answers {
     /// is; a set lets what is in it work only when that was woken.
     session: FuturesUnordered<BoxFuture<'static, Option<Status>>>,
     answers: mpsc::Receiver<Answer>,
+    /// What is left of an answer in pieces. Nothing may come between them: Go's client gathers those of one answer at a time, and drops the others.
+    pieces: Box<dyn Iterator<Item = WatchResponse> + Send>,
     /// Why it has ended. That comes behind all answers, and needs no room among them.
     failure: Option<Status>,
 }
@@ -106,7 +108,7 @@ pub(crate) struct Answers {
 impl Answers {
     fn new(session: impl Future<Output = Option<Status>> + Send + 'static, answers: mpsc::Receiver<Answer>) -> Self {
         let session: BoxFuture<'static, Option<Status>> = Box::pin(session);
-        Self { session: std::iter::once(session).collect(), answers, failure: None }
+        Self { session: std::iter::once(session).collect(), answers, pieces: Box::new(std::iter::empty()), failure: None }
     }
 }
 
@@ -114,6 +116,9 @@ impl Stream for Answers {
     type Item = Result<Answer, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if let Some(piece) = self.pieces.next() {
+            return Poll::Ready(Some(Ok(piece.into())));
+        }
         // What it has said before comes first: so much is kept and no more.
         let mut answer = self.answers.poll_recv(context);
         if answer.is_pending() {
@@ -122,7 +127,10 @@ impl Stream for Answers {
             }
             answer = self.answers.poll_recv(context);
         }
-        answer.map(|answer| answer.map(Ok).or_else(|| self.failure.take().map(Err)))
+        let Some(answer) = std::task::ready!(answer) else { return Poll::Ready(self.failure.take().map(Err)) };
+        let Some(limit) = answer.fragment.filter(|limit| answer.reaches(*limit)) else { return Poll::Ready(Some(Ok(answer))) };
+        self.pieces = Box::new(pieces(answer.into_whole(), limit));
+        self.poll_next(context)
     }
 }
 
@@ -218,19 +226,8 @@ impl Pump {
 
     async fn send_events(&self, revision: i64, events: Vec<Events>) -> bool {
         let own = WatchResponse { header: Some(self.header(revision)), watch_id: self.watch_id, ..WatchResponse::default() };
-        let answer = Answer { own, events };
         self.told.fetch_max(revision, Ordering::Relaxed);
-        match self.fragment {
-            Some(limit) if answer.reaches(limit) => {
-                for piece in pieces(answer.into_whole(), limit) {
-                    if self.out.send(piece.into()).await.is_err() {
-                        return false;
-                    }
-                }
-                true
-            }
-            _ => self.out.send(answer).await.is_ok(),
-        }
+        self.out.send(Answer { own, events, fragment: self.fragment }).await.is_ok()
     }
 
     async fn progress(&self, revision: i64) -> bool {
@@ -328,7 +325,8 @@ mod tests {
         assert!(cut.iter().all(|piece| piece.encoded_len() <= 1000 && piece.watch_id == 3));
         assert!(cut.iter().rev().skip(1).all(|piece| piece.fragment) && !cut[cut.len() - 1].fragment);
         assert_eq!(cut.into_iter().flat_map(|piece| piece.events).collect::<Vec<_>>(), whole.events);
-        let answer = Answer { own: WatchResponse { watch_id: 3, ..WatchResponse::default() }, events: vec![whole.events.clone().into()] };
+        let answer =
+            Answer { events: vec![whole.events.clone().into()], ..WatchResponse { watch_id: 3, ..WatchResponse::default() }.into() };
         for (limit, cut) in [(1000, true), (whole.encoded_len(), true), (whole.encoded_len() + 1, false)] {
             assert_eq!(answer.reaches(limit), cut, "{limit}");
         }

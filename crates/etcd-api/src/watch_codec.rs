@@ -12,11 +12,13 @@ use tricorn_store::Events;
 pub(crate) struct Answer {
     pub own: WatchResponse,
     pub events: Vec<Events>,
+    /// It is to go in pieces of so many bytes.
+    pub fragment: Option<usize>,
 }
 
 impl From<WatchResponse> for Answer {
     fn from(own: WatchResponse) -> Self {
-        Self { own, events: Vec::new() }
+        Self { own, events: Vec::new(), fragment: None }
     }
 }
 

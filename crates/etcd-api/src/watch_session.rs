@@ -17,6 +17,7 @@ use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
 use tricorn_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use tricorn_store::{Error, Store, WatchHandle, WatchOptions, mvcc};
 
+use crate::error::status_of;
 use crate::shared::{Shared, no_leader};
 use crate::watch::{Outgoing, Pump, Report};
 
@@ -97,6 +98,10 @@ impl Session {
 
     /// Serves the stream until the server must end it, and says why; when the client has gone it is dropped. Half a close leaves the watches running.
     pub async fn run(mut self, mut incoming: Streaming<WatchRequest>) -> Option<Status> {
+        // The whole stream ends, not one watch: a client then tries again, at another member if it knows one.
+        if let Err(error) = self.store.await_users().await {
+            return Some(status_of(&error));
+        }
         let shared = self.shared.clone();
         let leader_lost = leader_lost(&shared, shared.config.no_leader_grace, self.wants_leader);
         tokio::pin!(leader_lost);

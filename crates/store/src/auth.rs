@@ -28,8 +28,8 @@ pub enum Credential {
     Token(String),
     /// By a name of which the caller of this crate has made sure.
     Name(String),
-    /// The same, in a statement made at some auth revision: good only until users or roles change, and up to a second counted from 1970. A stream
-    /// outlives the look at its token.
+    /// The same, in a statement made at some auth revision: good up to a second counted from 1970, since a stream outlives the look at its
+    /// token. For keys it is good only until users or roles change; for all else it stays so, as with etcd.
     Signed(Caller, u64),
 }
 
@@ -69,6 +69,20 @@ impl Store {
     /// Refuses every client without the role `root`.
     pub async fn require_root(&self) -> Result<()> {
         if self.is_free() { Ok(()) } else { self.read(|_, access| access.root()).await }
+    }
+
+    /// Returns once this member knows who may do what: one that has just come knows of no user, and takes authentication for off. It is asked before
+    /// a watch, which is judged once and for all that is to come.
+    pub async fn await_users(&self) -> Result<()> {
+        if self.client.is_none() { Ok(()) } else { self.node().catch_up_once().await }
+    }
+
+    /// Refuses a client that may not change the group, as of now: the leader does not look at it again.
+    pub(crate) async fn require_root_of_group(&self) -> Result<()> {
+        if self.client.is_some() {
+            self.node().read_barrier().await?;
+        }
+        self.require_root().await
     }
 
     /// Refuses a client that may not read the whole range: asked before it watches.
@@ -154,7 +168,7 @@ impl Store {
         Ok(AuthUserAddResponse { header })
     }
 
-    /// Changes a user's password, which ends its tokens.
+    /// Changes a user's password, which ends its tokens that are not signed.
     pub async fn user_change_password(&self, mut request: AuthUserChangePasswordRequest) -> Result<AuthUserChangePasswordResponse> {
         let password = std::mem::take(&mut request.password);
         if !password.is_empty() {

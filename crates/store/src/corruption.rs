@@ -162,7 +162,8 @@ pub(crate) async fn drive(node: Arc<Node>, moment: Moment, period: Duration) {
                     checked = revision;
                 }
                 for stray in strays {
-                    node.raise(AlarmType::Corrupt, stray, "members hold different data: nothing is written any more").await;
+                    node.raise(&node.state.room(), AlarmType::Corrupt, stray, "members hold different data: nothing is written any more")
+                        .await;
                 }
             }
             // Compacted meanwhile, perhaps: the next look will see.

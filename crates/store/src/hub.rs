@@ -7,6 +7,7 @@ use crate::counters::{Counters, add};
 use crate::events::Events;
 use crate::interests::{Group, Interests};
 use crate::mutation::{Mutation, active};
+use crate::watcher::Past;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -204,11 +205,12 @@ impl Inner {
 pub(crate) struct Hub {
     inner: Mutex<Inner>,
     counters: Arc<Counters>,
+    pub past: Past,
 }
 
 impl Hub {
     pub fn new(revision: i64, counters: Arc<Counters>) -> Self {
-        Self { inner: Mutex::new(Inner { revision, ..Inner::default() }), counters }
+        Self { inner: Mutex::new(Inner { revision, ..Inner::default() }), counters, past: Past::default() }
     }
 
     /// Feeds a new watcher from `start` on; 0 for what happens from now on.

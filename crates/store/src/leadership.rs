@@ -30,12 +30,13 @@ pub(crate) async fn follow(node: Arc<Node>) {
     let mut metrics = node.raft.server_metrics();
     let mut applied = node.state.applied.subscribe();
     let mut heard = node.heard.subscribe();
-    let mut last_leader = None;
+    let (mut last_leader, mut elected) = (None, None);
     loop {
         let seen = metrics.borrow_watched().clone();
         let silent_at = *heard.borrow_and_update() + node.election_timeout * SILENCE;
         let leading = seen.current_leader == Some(node.id);
-        let silent = if leading { is_cut_off(&node) } else { Instant::now() >= silent_at };
+        elected = leading.then(|| elected.filter(|(vote, _)| *vote == seen.vote).unwrap_or((seen.vote, Instant::now())));
+        let silent = elected.map_or_else(|| Instant::now() >= silent_at, |(_, at)| is_cut_off(&node, at));
         let (now, leads) = observe(&node, &seen, silent);
         // Whoever was cut off and is heard again in the same term has kept the time all along: what it had proposed may still come.
         if leads {
@@ -76,12 +77,12 @@ pub(crate) async fn follow(node: Arc<Node>) {
 }
 
 /// Whether a leader has not heard of a quorum for so long that another may have been elected.
-fn is_cut_off(node: &Node) -> bool {
+fn is_cut_off(node: &Node, elected: Instant) -> bool {
     if node.raft.voter_ids().all(|voter| voter == node.id) {
         return false;
     }
     let acked = node.raft.as_leader().ok().and_then(|leader| leader.last_quorum_acked());
-    acked.is_some_and(|acked| acked.elapsed() >= node.election_timeout * SILENCE)
+    acked.map_or_else(|| elected.elapsed(), |acked| acked.elapsed()) >= node.election_timeout * SILENCE
 }
 
 /// What this member says of leadership; and whether it leads as far as Raft knows, cut off or not.

@@ -11,6 +11,7 @@ use crate::store::{Store, complete, unexpected};
 use crate::ticks::Ticks;
 use openraft::Instant as _;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use tricorn_mvcc::{Access, Lease, Reader};
@@ -167,7 +168,7 @@ impl Node {
     /// Renews a lease on the leader. What was written down of its end is cleared before anybody hears of the renewal.
     pub async fn renew_here(&self, id: i64) -> Result<Renewal> {
         let leadership = self.leadership.borrow().clone();
-        let leads = leadership.is_leader && self.heard_of_lately();
+        let leads = leadership.is_leader && self.heard_of_lately() && self.handed_over.load(Ordering::SeqCst) != leadership.term;
         if !leads && !active(Mutation::DeposedRenews) {
             return Err(Error::NotLeader);
         }
@@ -176,7 +177,10 @@ impl Node {
             && !active(Mutation::MarkNotCleared)
         {
             let _order = self.marking.read().await;
-            self.write_marks(&[Lease { remaining: 0, ..lease }], leadership.term).await?;
+            match self.write_marks(&[Lease { remaining: 0, ..lease }], leadership.term).await {
+                Err(Error::Refused(tricorn_mvcc::Error::Fenced { .. }) | Error::LeaderChanged) => return Err(Error::NotLeader),
+                cleared => cleared?,
+            }
         }
         Ok(renewal)
     }

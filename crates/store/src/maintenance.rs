@@ -149,7 +149,7 @@ impl Store {
     /// with [`crate::Bootstrap::Join`].
     pub async fn member_add(&self, name: String, peer_urls: Vec<String>, client_urls: Vec<String>, learner: bool) -> Result<u64> {
         check_urls(&peer_urls)?;
-        self.require_root().await?;
+        self.require_root_of_group().await?;
         let id = start::random_id();
         let member = Member { name, peer_urls, client_urls, promote: !learner };
         self.node().change(Change::Add(member_to_wire(id, &member))).await?;
@@ -158,19 +158,19 @@ impl Store {
 
     /// Removes a member; refused when the others that can be reached would be too few.
     pub async fn member_remove(&self, id: u64) -> Result<()> {
-        self.require_root().await?;
+        self.require_root_of_group().await?;
         self.node().change(Change::Remove(id)).await
     }
 
     /// Lets a learner that has caught up vote.
     pub async fn member_promote(&self, id: u64) -> Result<()> {
-        self.require_root().await?;
+        self.require_root_of_group().await?;
         self.node().change(Change::Promote(id)).await
     }
 
     /// Tells the group where a member is reached now.
     pub async fn member_update(&self, id: u64, peer_urls: Vec<String>) -> Result<()> {
-        self.require_root().await?;
+        self.require_root_of_group().await?;
         check_urls(&peer_urls)?;
         let member = Member { peer_urls, ..Member::default() };
         self.node().change(Change::Update(member_to_wire(id, &member))).await
@@ -178,7 +178,7 @@ impl Store {
 
     /// Hands leadership to a voter.
     pub async fn move_leader(&self, id: u64) -> Result<()> {
-        self.require_root().await?;
+        self.require_root_of_group().await?;
         self.node().change(Change::Lead(id)).await
     }
 
@@ -202,6 +202,8 @@ impl Store {
         }
         let sent = snapshot::send(self.node().state.engine(), self.node().cluster_id, form, Some(place)).await;
         let (head, chunks) = sent.map_err(|error| Error::disk("read the state for a snapshot", &error))?;
+        // By a state that is no older than the one that is sent: this member may only now have heard that there are users.
+        self.read(|_, access| access.root()).await?;
         Ok(SnapshotStream { revision: head.revision, chunks })
     }
 

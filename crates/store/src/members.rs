@@ -11,6 +11,7 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use tricorn_proto::peer;
@@ -80,8 +81,8 @@ impl Store {
     /// themselves once they have caught up take no place. Two that are added at the same moment may both get the last one.
     pub async fn learner_add(&self, peer_urls: Vec<String>, most: usize) -> Result<u64> {
         check_urls(&peer_urls)?;
-        self.require_root().await?;
         self.node().read_barrier().await?;
+        self.require_root().await?;
         let members = self.node().membership();
         // Nobody has the id 0.
         self.node().check_unused(&members, 0, &peer_urls)?;
@@ -99,15 +100,15 @@ impl Store {
         Some(!own.promote && members.voter_ids().all(|voter| voter != id))
     }
 
-    /// Returns once the group has a leader and knows this member's name and addresses, and the member votes unless it is to stay a learner.
-    /// Or once it stops.
+    /// Returns once the group has a leader and knows this member's name and addresses, and the member has caught up, and votes unless it is to stay a
+    /// learner. Or once it stops.
     pub async fn settled(&self) {
         let node = self.node();
         let (mut leadership, mut applied) = (node.leadership.subscribe(), node.state.applied.subscribe());
         let mut metrics = node.raft.server_metrics();
         let is_settled = |members: &StoredMembers| {
             let votes = members.voter_ids().any(|voter| voter == node.id);
-            let is_known = members.get_node(&node.id).is_some_and(|known| amended(known, &node.own) == *known && (votes || !known.promote));
+            let is_known = members.get_node(&node.id).is_some_and(|known| node.has_told(known) && (votes || !known.promote));
             is_known && node.has_applied(members) && node.leadership.borrow().leader.is_some()
         };
         while !is_settled(&node.membership()) {
@@ -119,6 +120,7 @@ impl Store {
                 Ok(()) = metrics.changed() => {}
             }
         }
+        let _asked_again_where_it_matters = node.catch_up_once().await;
     }
 }
 
@@ -126,6 +128,11 @@ impl Node {
     /// Who is in the group, as far as this member knows.
     pub fn membership(&self) -> Arc<StoredMembers> {
         self.raft.server_metrics().borrow_watched().membership_config.clone()
+    }
+
+    /// Whether what the group knows of this member has its name and addresses.
+    fn has_told(&self, known: &Member) -> bool {
+        amended(known, &self.own) == *known
     }
 
     /// Whether the entry that says so is applied here: one that is only in the log may still be taken back.
@@ -276,6 +283,8 @@ impl Node {
         if !members.voter_ids().any(|voter| voter == id) {
             return Err(Error::BadTransferee);
         }
+        // The next one is elected without waiting for anybody's lease, and begins to keep the time at once.
+        self.handed_over.store(self.term(), Ordering::SeqCst);
         self.raft.trigger().transfer_leader(id).await.map_err(|error| self.fatal(&error))?;
         let mut leadership = self.leadership.subscribe();
         let taken = tokio::time::timeout(self.request_timeout, leadership.wait_for(|now| now.leader == Some(id))).await;
@@ -358,7 +367,7 @@ pub(crate) async fn drive(node: Arc<Node>) {
                 Err(error) => tracing::debug!(member = id, %error, "a learner could not be promoted yet"),
             }
         }
-        if members.get_node(&node.id).is_some_and(|told| amended(told, &node.own) != *told)
+        if members.get_node(&node.id).is_some_and(|known| !node.has_told(known))
             && let Err(error) = node.change(Change::Update(member_to_wire(node.id, &node.own))).await
         {
             tracing::debug!(%error, "this member's addresses could not be told yet");

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use openraft::errors::{ClientWriteError, RaftError};
 use prost::Message;
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::time::Duration;
 use tokio::sync::{Mutex, RwLock, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -56,6 +56,10 @@ pub(crate) struct Node {
     pub heard: watch::Sender<Instant>,
     /// The highest revision that a client has been told here.
     pub told: AtomicI64,
+    /// A read barrier has been passed since this member was started: until then its state may be of any age, or empty.
+    pub has_caught_up: AtomicBool,
+    /// The last term that this member has handed over; 0 for none.
+    pub handed_over: AtomicU64,
     /// What this member says of itself.
     pub own: Member,
     pub permits: Arc<Semaphore>,

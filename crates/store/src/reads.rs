@@ -13,6 +13,7 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{RaftState, ReadPolicy};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tricorn_proto::peer::ReadIndexRequest;
@@ -101,6 +102,11 @@ impl Node {
         }
     }
 
+    /// Returns once this member has been as far as its group, at any time since it was started.
+    pub async fn catch_up_once(&self) -> Result<()> {
+        if self.has_caught_up.load(Ordering::Acquire) { Ok(()) } else { self.read_barrier().await }
+    }
+
     async fn barrier(&self) -> Result<()> {
         let deadline = self.deadline();
         let mut leadership = self.leadership.subscribe();
@@ -117,6 +123,7 @@ impl Node {
             }
         };
         self.await_applied(index, deadline).await?;
+        self.has_caught_up.store(true, Ordering::Release);
         // Health is asked with such a read, and who is about to end is not well.
         if self.failure.reason().is_some() { Err(Error::Stopped) } else { Ok(()) }
     }
@@ -143,6 +150,10 @@ impl Node {
 
     /// Finds out whether this member still leads, and up to where a reader must have applied.
     async fn confirm(&self) -> Result<Attempt<u64>> {
+        // A round would keep those with it who are cut off too: see `timers`.
+        if self.leadership.borrow().leader.is_none() {
+            return Ok(Attempt::Again);
+        }
         let policy = if self.lease_reads { ReadPolicy::LeaseRead } else { ReadPolicy::ReadIndex };
         // Who hears nothing of its quorum for so long has been replaced, or is about to be; others wait for this round to end.
         let asked = tokio::time::timeout(self.election_timeout * 2, self.raft.get_read_linearizer(policy));

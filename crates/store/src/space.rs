@@ -4,6 +4,7 @@ use crate::error::{Error, Result};
 use crate::host;
 use crate::leases::command;
 use crate::node::Node;
+use crate::state::Room;
 use std::time::Duration;
 use tokio::time::timeout;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -32,10 +33,8 @@ impl Node {
         if !self.exceeds(quota) {
             return Ok(());
         }
-        if !room.alarms.contains(&AlarmMember { member_id: self.id, alarm: AlarmType::Nospace.into() }) {
-            let reason = format!("the database has reached its quota of {quota} bytes: writes that make it larger are refused");
-            self.raise(AlarmType::Nospace, self.id, &reason).await;
-        }
+        let reason = format!("the database has reached its quota of {quota} bytes: writes that make it larger are refused");
+        self.raise(&room, AlarmType::Nospace, self.id, &reason).await;
         Err(tricorn_mvcc::Error::NoSpace.into())
     }
 
@@ -62,10 +61,10 @@ impl Node {
         done.map_err(|error| Error::disk("give space back", &error))
     }
 
-    /// Tells all members what is wrong with one of them. Nothing where the alarm is on already.
-    pub async fn raise(&self, kind: AlarmType, member_id: u64, reason: &str) {
+    /// Tells all members what is wrong with one of them. Nothing where the alarm is on in `room` already.
+    pub async fn raise(&self, room: &Room, kind: AlarmType, member_id: u64, reason: &str) {
         let alarm = AlarmMember { member_id, alarm: kind.into() };
-        if self.state.room().alarms.contains(&alarm) {
+        if room.alarms.contains(&alarm) {
             return;
         }
         tracing::warn!(member = member_id, alarm = kind.as_str_name(), "{reason}");

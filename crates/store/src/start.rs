@@ -29,7 +29,7 @@ use openraft::{Config, SnapshotPolicy};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -343,6 +343,8 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         failure,
         heard: watch::Sender::new(tokio::time::Instant::now()),
         told: AtomicI64::new(0),
+        has_caught_up: AtomicBool::new(false),
+        handed_over: AtomicU64::new(0),
         own: Member { name: config.name, client_urls: config.client_urls, ..Member::default() },
         max_proposals: config.timing.max_proposals,
         permits: Arc::new(Semaphore::new(config.timing.max_proposals)),

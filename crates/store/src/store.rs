@@ -239,6 +239,8 @@ impl Store {
         &self,
         ask: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
     ) -> Result<T> {
+        // A token may be waited for, and anybody can make one up: not with a place.
+        self.caller().await?;
         let place = self.node().scans.clone().acquire_owned().await.map_err(|_| Error::Stopped)?;
         let waiting = Waiting::default();
         let abandoned = waiting.0.clone();

@@ -9,7 +9,10 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 use tricorn_mvcc::HistoryLimits;
 use tricorn_proto::mvccpb::Event;
 use tricorn_proto::mvccpb::event::EventType;
@@ -19,6 +22,36 @@ use tricorn_proto::mvccpb::event::EventType;
 const FAR_BEHIND: i64 = 256;
 /// Versions that are looked at before that is given up.
 const FEW_VERSIONS: usize = 1024;
+/// Watches of a member that read history at the same time. Raft has its slow work done by the same threads.
+const READERS: usize = 8;
+/// Watches of a member that hold a whole piece of history, which is about a megabyte. All others read it by `SMALL_PIECE` bytes: none waits for
+/// another's client.
+const WHOLE_PIECES: usize = 32;
+const SMALL_PIECE: usize = 16 << 10;
+
+/// What the watches of one member share when they read history.
+pub(crate) struct Past {
+    readers: Arc<Semaphore>,
+    pieces: Arc<Semaphore>,
+}
+
+impl Default for Past {
+    fn default() -> Self {
+        Self { readers: Arc::new(Semaphore::new(READERS)), pieces: Arc::new(Semaphore::new(WHOLE_PIECES)) }
+    }
+}
+
+impl Past {
+    /// Reads when its turn has come. A task waits for that: a watch whose client does not read is not polled, and would keep its turn for ever.
+    async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+        let turn = self.readers.clone().acquire_owned();
+        let waiting = host::spawn(async move {
+            let turn = turn.await;
+            host::blocking(move || (read(), drop(turn)).0).await
+        });
+        AbortOnDropHandle::new(waiting).await.flatten().unwrap_or(Err(Error::Stopped))
+    }
+}
 
 /// What to watch.
 #[derive(Debug, Clone, Default)]
@@ -75,6 +108,10 @@ pub struct Watcher {
     whole: Option<(i64, JoinHandle<Result<Events>>)>,
     /// Its keys have had too many versions for history to be found by them.
     is_wide: bool,
+    /// Held while `ready` has a whole piece of history.
+    piece: Option<OwnedSemaphorePermit>,
+    /// When progress is due; none if something has been said since it was last waited. Events that the filters leave out do not put it off.
+    due: Option<Instant>,
     ended: bool,
 }
 
@@ -100,7 +137,7 @@ impl WatchHandle {
 impl Watcher {
     pub(crate) fn new(hub: Arc<Hub>, state: Arc<State>, options: WatchOptions) -> Self {
         let feed = hub.add(options.key.clone(), options.range_end.clone(), options.start_revision);
-        Self { hub, state, feed, options, ready: VecDeque::new(), whole: None, is_wide: false, ended: false }
+        Self { hub, state, feed, options, ready: VecDeque::new(), whole: None, is_wide: false, piece: None, due: None, ended: false }
     }
 
     /// A handle for requests beside the messages.
@@ -118,9 +155,10 @@ impl Watcher {
     /// The next message; none after the watch has ended. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<WatchMessage> {
         loop {
-            if let Some(message) = self.ready.pop_front() {
+            if let Some(message) = self.say() {
                 return Some(message);
             }
+            self.piece = None;
             if self.ended {
                 return None;
             }
@@ -153,7 +191,11 @@ impl Watcher {
             let Step::Deliver(item) = self.feed.step() else { return None };
             self.take(item);
         }
-        self.ready.pop_front()
+        self.say()
+    }
+
+    fn say(&mut self) -> Option<WatchMessage> {
+        self.ready.pop_front().inspect(|_| self.due = None)
     }
 
     /// Makes a message of what the feed gave, or begins to read what it lacks.
@@ -171,16 +213,16 @@ impl Watcher {
         }
     }
 
-    async fn wait(&self) -> Option<WatchMessage> {
+    async fn wait(&mut self) -> Option<WatchMessage> {
         let woken = self.feed.wake.notified();
         let Some(period) = self.options.progress else {
             woken.await;
             return None;
         };
-        match tokio::time::timeout(period, woken).await {
-            Ok(()) => None,
-            Err(_) => self.hub.idle_progress(&self.feed).map(|revision| WatchMessage::Progress { revision }),
-        }
+        let due = *self.due.get_or_insert_with(|| Instant::now() + period);
+        tokio::time::timeout_at(due, woken).await.err()?;
+        self.due = None;
+        self.hub.idle_progress(&self.feed).map(|revision| WatchMessage::Progress { revision })
     }
 
     async fn catch_up(&mut self, from: i64) {
@@ -188,36 +230,41 @@ impl Watcher {
             return;
         }
         let (state, feed) = (self.state.clone(), self.feed.clone());
-        let limits = HistoryLimits { previous: self.options.prev_kv, ..HistoryLimits::default() };
+        self.piece = self.hub.past.pieces.clone().try_acquire_owned().ok();
+        let whole = HistoryLimits { previous: self.options.prev_kv, ..HistoryLimits::default() };
+        let limits = if self.piece.is_some() { whole } else { HistoryLimits { bytes: SMALL_PIECE, ..whole } };
         let by_keys = !self.is_wide && state.applied.borrow().revision - from >= FAR_BEHIND;
-        let read = host::blocking(move || {
+        let read = self.hub.past.read(move || {
             // Of the compacted revision only the log knows all: the keys are asked once that is read.
             state.read(|reader| match by_keys && from > reader.compacted() {
-                true => reader.history_of_few(from, feed.span(), HistoryLimits { rows: FEW_VERSIONS, ..limits }),
+                true => reader.history_of_few(from, feed.span(), HistoryLimits { rows: FEW_VERSIONS, ..whole }),
                 false => reader.history(from, feed.span(), limits).map(Some),
             })
         });
         match read.await {
-            Ok(Ok(None)) => self.is_wide = true,
-            Ok(Ok(Some(history))) => {
+            Ok(None) => self.is_wide = true,
+            Ok(Some(history)) => {
+                let (mut next, mut bytes) = (history.next, 0);
                 for (revision, events) in history.revisions {
+                    // What was found by its keys may be more than a small piece.
+                    if self.piece.is_none() && bytes > SMALL_PIECE {
+                        next = revision;
+                        break;
+                    }
                     let events = Events::from(events);
+                    bytes += events.bytes();
                     if let Some(events) = self.wanted(&events) {
                         self.ready.push_back(WatchMessage::Events { revision, events });
                     }
                 }
-                self.feed.caught_up_to(history.next);
+                self.feed.caught_up_to(next);
             }
-            Ok(Err(Error::Refused(tricorn_mvcc::Error::Compacted))) => {
+            Err(Error::Refused(tricorn_mvcc::Error::Compacted)) => {
                 // The rows have it a moment before the state tells of it.
                 let last = match self.state.read(|reader| Ok(reader.compacted())) {
                     Ok(compacted) => self.end(compacted, tricorn_mvcc::Error::Compacted.to_string()),
                     Err(error) => self.end(0, error.to_string()),
                 };
-                self.ready.extend(last);
-            }
-            Ok(Err(error)) => {
-                let last = self.end(0, error.to_string());
                 self.ready.extend(last);
             }
             Err(error) => {
@@ -263,10 +310,7 @@ async fn read_again(state: Arc<State>, feed: Arc<Feed>, revision: i64, bare: Eve
     let events = bare.clone();
     let read = async move {
         let limits = HistoryLimits { rows: 1, bytes: 1, previous: true };
-        match host::blocking(move || state.read(|reader| reader.history(revision, feed.span(), limits)))
-            .await
-            .map_err(|_| Error::Stopped)?
-        {
+        match state.hub.clone().past.read(move || state.read(|reader| reader.history(revision, feed.span(), limits))).await {
             Ok(history) => {
                 let found = history.revisions.into_iter().find(|(found, _)| *found == revision);
                 Ok(found.map_or(events, |(_, whole)| whole.into()))

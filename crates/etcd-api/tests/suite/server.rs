@@ -410,3 +410,27 @@ async fn another_client_library_works() {
     assert_eq!(client.get("c/1", None).await.unwrap().count(), 0);
     ours.stop().await;
 }
+
+#[tokio::test]
+async fn nothing_comes_between_the_pieces_of_an_answer() {
+    const WATCHES: usize = 80;
+    let ours = Ours::start(|config| config.max_request_bytes = 400_000).await;
+    let mut clients = ours.clients().await;
+    for key in ["k1", "k2", "k3"] {
+        clients.kv.put(PutRequest { key: key.into(), value: vec![0; 350_000].into(), ..PutRequest::default() }).await.unwrap();
+    }
+    let create = WatchCreateRequest { key: "k".into(), range_end: "l".into(), prev_kv: true, fragment: true, ..Default::default() };
+    let requests = vec![WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }; WATCHES];
+    let mut answers = clients.watch.watch(futures::stream::iter(requests)).await.unwrap().into_inner();
+    let mut next = async || within(answers.message()).await.unwrap().unwrap();
+    for _ in 0..WATCHES {
+        assert!(next().await.created);
+    }
+    clients.kv.delete_range(DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false }).await.unwrap();
+    for _ in 0..WATCHES {
+        let (first, last) = (next().await, next().await);
+        assert_eq!((first.fragment, last.fragment, last.watch_id), (true, false, first.watch_id));
+    }
+    drop(answers);
+    ours.stop().await;
+}

@@ -1,11 +1,15 @@
 //! Users, roles and tokens in a group: every member knows them, also after a crash, a restart and a snapshot.
 
-use crate::group::{Group, get, put, until, within};
+use crate::group::disk::Trouble;
+use crate::group::{Group, calm, get, put, until, within};
 use bytes::Bytes;
+use futures::FutureExt;
+use std::sync::Arc;
+use std::time::Duration;
 use tricorn_proto::authpb::Permission;
 use tricorn_proto::authpb::permission::Type;
 use tricorn_proto::etcdserverpb::*;
-use tricorn_store::{Caller, Credential, Error, Store, Timing, mvcc};
+use tricorn_store::{Caller, Credential, Error, MemoryDisk, Storage, Store, StoreConfig, Timing, mvcc};
 
 fn user(name: &str, password: &str) -> AuthUserAddRequest {
     AuthUserAddRequest { name: name.into(), password: password.into(), ..AuthUserAddRequest::default() }
@@ -142,4 +146,42 @@ async fn a_statement_is_good_until_users_change_or_its_time_is_up() {
     assert_eq!(refused(within(signed.put(put("k1", "v"), None)).await), mvcc::Error::AuthOldRevision);
     within(named.put(put("k1", "v"), None)).await.unwrap();
     group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_has_not_heard_of_users_yet_does_nothing_for_nobody() {
+    let mut group = Group::of_three(false, calm()).await;
+    let leader = group.leader().await;
+    let (late, other) = ((leader + 1) % 3, group.store((leader + 2) % 3).member_id());
+    group.stop(late).await;
+    guard(group.store(leader)).await;
+    group.seats[late].hands.log.set(Some(Trouble::Stuck));
+    group.revive(late).await;
+    let nobody = group.store(late).for_client(Credential::Nobody);
+    assert!(!nobody.auth_state().enabled);
+    let watch = async { nobody.await_users().await.and(nobody.require_read("k".into(), Bytes::new()).await) };
+    // The last of these is begun when all others have been.
+    let asked =
+        async { tokio::join!(biased; nobody.member_remove(other), nobody.snapshot(), watch, async { group.seats[late].hands.let_go() }) };
+    let (removal, snapshot, watch, ()) = within(asked).await;
+    for answer in [removal, snapshot.map(drop), watch] {
+        assert_eq!(refused(answer), mvcc::Error::UserEmpty);
+    }
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tokens_that_are_waited_for_keep_no_range_waiting() {
+    // So long are they waited for.
+    let timing = Timing { election: (Duration::from_secs(30), Duration::from_secs(60)), ..Timing::default() };
+    let config = StoreConfig { storage: Storage::Disk(Arc::new(MemoryDisk::default())), timing, ..StoreConfig::new("a", "") };
+    let store = within(Store::start(config)).await.unwrap();
+    guard(&store).await;
+    let all = RangeRequest { range_end: "z".into(), serializable: true, ..get("a") };
+    let forger = with(&store, &format!("x.{}", u64::MAX));
+    let mut forged: Vec<_> = (0..100).map(|_| Box::pin(tokio::task::unconstrained(forger.range(all.clone())))).collect();
+    assert!(forged.iter_mut().all(|range| range.now_or_never().is_none()));
+    within(store.range(all)).await.unwrap();
+    drop(forged);
+    within(store.shutdown()).await.unwrap();
 }

@@ -1,6 +1,6 @@
 //! Two of three members are lost for good: the third goes on alone, and fresh ones join it.
 
-use crate::group::{Group, get, put, until, value, within};
+use crate::group::{Group, calm, get, put, until, value, within};
 use std::net::TcpListener;
 use std::time::Duration;
 use tricorn_proto::etcdserverpb::RangeRequest;
@@ -88,5 +88,29 @@ async fn without_a_quorum_nothing_is_forced_by_itself() {
     group.kill(0);
     forced(&mut group, 0).await;
     assert_eq!(value(group.store(0), "a").await.unwrap(), "1");
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_is_left_with_the_leader_among_too_few_has_no_leader() {
+    let mut group = Group::of(5, false, calm()).await;
+    let leader = group.leader().await;
+    within(group.store(leader).put(put("k", "v"), None)).await.unwrap();
+    let (mate, next) = (group.store((leader + 1) % 5).clone(), (leader + 2) % 5);
+    let mut leadership = mate.leadership();
+    within(leadership.wait_for(|now| now.leader.is_some())).await.unwrap();
+    (2..5).for_each(|n| group.kill((leader + n) % 5));
+    // Its questions are no reason for the leader to be heard.
+    let reading = async {
+        loop {
+            assert!(mate.range(get("k")).await.is_err());
+        }
+    };
+    tokio::select! {
+        () = async { within(group.store(leader).leadership().wait_for(|now| now.leader.is_none())).await.map(drop).unwrap(); reading.await } => {}
+        lost = within(leadership.wait_for(|now| now.leader.is_none())) => lost.map(drop).unwrap(),
+    }
+    group.revive(next).await;
+    until("three go on", async || mate.put(put("k", "w"), None).await.is_ok()).await;
     group.shutdown().await;
 }

@@ -5,6 +5,7 @@ use crate::group::{Group, calm, put, until, value, within};
 use futures::FutureExt;
 use std::time::Duration;
 use tricorn_bench::Port;
+use tricorn_proto::etcdserverpb::LeaseGrantRequest;
 use tricorn_store::{End, Error, Store, Timing};
 
 /// So many heartbeats, ten a second, take longer than it does to notice that somebody does not answer.
@@ -167,5 +168,23 @@ async fn who_is_to_vote_takes_no_learners_place() {
     remove(store, stays.unwrap()).await;
     within(store.learner_add(url(5), 1)).await.unwrap();
     assert_eq!((store.stays_learner(), within(store.members(true)).await.unwrap().len()), (Some(false), 5));
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_is_handing_over_renews_no_lease() {
+    let mut group = Group::of_three(false, calm()).await;
+    let leader = group.leader().await;
+    let store = group.store(leader).clone();
+    let lease = within(store.lease_grant(LeaseGrantRequest { ttl: 600, id: 0 })).await.unwrap().id;
+    // For all that the leader can tell, this one leads at once and is not heard.
+    let heir = group.store((leader + 1) % 3).member_id();
+    group.kill((leader + 1) % 3);
+    let term = store.leadership().borrow().term;
+    let mut moving = Box::pin(store.move_leader(heir));
+    assert!(moving.as_mut().now_or_never().is_none());
+    until("it is renewed", async || store.lease_keep_alive(lease).await.is_ok()).await;
+    assert!(store.leadership().borrow().term > term);
+    drop(moving);
     group.shutdown().await;
 }

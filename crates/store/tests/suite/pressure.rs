@@ -229,3 +229,29 @@ async fn no_request_may_be_larger_than_members_can_pass_on() {
     (config.storage, config.limits.request_bytes) = (Hands::default().on(&MemoryDisk::default()), 64 << 20);
     assert!(matches!(Store::start(config).await, Err(Error::Config(_))));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn few_of_many_watchers_hold_much_history_and_none_waits_for_the_others() {
+    let store = alone(&Hands::default(), Timing::default()).await;
+    let last = 301;
+    for _ in 2..=last {
+        within(store.put(put("k", &"v".repeat(2000)), None)).await.unwrap();
+    }
+    // The first is far enough behind to ask for the versions of its key, the second reads the log.
+    for first in [2, 200] {
+        let (mut watchers, mut held) = (Vec::new(), 0);
+        for _ in 0..200 {
+            let mut watcher = store.watch(WatchOptions { key: "k".into(), start_revision: first, ..WatchOptions::default() });
+            within(watcher.next()).await.unwrap();
+            let more = std::iter::from_fn(|| watcher.at_hand()).count();
+            held += usize::from(more > 20);
+            watchers.push((watcher, first + 1 + i64::try_from(more).unwrap()));
+        }
+        assert_eq!(held, 32);
+        let (watcher, next) = watchers.last_mut().unwrap();
+        for wanted in *next..=last {
+            assert!(matches!(within(watcher.next()).await, Some(WatchMessage::Events { revision, .. }) if revision == wanted), "{wanted}");
+        }
+    }
+    within(store.shutdown()).await.unwrap();
+}

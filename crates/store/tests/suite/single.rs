@@ -214,3 +214,22 @@ async fn a_member_that_has_stopped_has_let_go_of_its_disk() {
         within(store.shutdown()).await.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_that_a_watch_leaves_out_do_not_put_off_its_progress() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::start(StoreConfig::new("a", dir.path())).await.unwrap();
+    within(store.put(put("k", "v"), None)).await.unwrap();
+    let mut watch =
+        store.watch(WatchOptions { key: "k".into(), no_put: true, progress: Some(Duration::from_secs(1)), ..WatchOptions::default() });
+    let told = async {
+        loop {
+            tokio::select! {
+                message = watch.next() => return message,
+                written = store.put(put("k", "v"), None) => written.map(drop).unwrap(),
+            }
+        }
+    };
+    assert!(matches!(within(told).await, Some(WatchMessage::Progress { .. })));
+    store.shutdown().await.unwrap();
+}
