@@ -1,4 +1,5 @@
-//! A server that follows acknowledges a write before its caches have it. What its client asks next must not show that.
+//! A server that follows acknowledges a write before its caches have it. What its client asks next must not show that. Nor may it keep its clients
+//! waiting when it has nobody to follow.
 
 use futures::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
@@ -83,4 +84,32 @@ async fn what_comes_next_has_seen_the_write() {
             admin.ask("DELETE", &secret, json!({})).await.unwrap();
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kind_that_was_defined_at_another_server_is_served_at_once() {
+    let leader = LoneServer::start().await;
+    let follower = leader.follower().await;
+    let (there, here) = (Asker { client: leader.client().await, user: None }, Asker { client: follower.client().await, user: None });
+    for group in (0..TRIES).map(|number| format!("g{number}.example")) {
+        let versions = json!([{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]);
+        let spec = json!({"group": group, "scope": "Cluster", "names": {"plural": "hats", "kind": "Hat"}, "versions": versions});
+        let definition = json!({"metadata": {"name": format!("hats.{group}")}, "spec": spec});
+        there.among_others("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await;
+        let paths = [format!("/apis/{group}/v1"), format!("/apis/{group}/v1/hats")];
+        futures::future::try_join_all(paths.iter().map(|path| here.ask("GET", path, Value::Null))).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_without_a_leader_lets_nobody_wait_for_changes() {
+    let leader = LoneServer::start().await;
+    let follower = leader.follower().await;
+    let client = follower.client().await;
+    let watch = || http::Request::get("/api/v1/secrets?watch=true&resourceVersion=0").body(kube::client::Body::empty()).unwrap();
+    let open = client.send(watch()).await.unwrap();
+    assert_eq!(open.status(), 200);
+    drop(leader);
+    within("the watch ends", SOON, open.into_body().collect_bytes()).await.unwrap();
+    assert_eq!(client.send(watch()).await.unwrap().status(), 503);
 }

@@ -23,6 +23,7 @@ fn ready_checks(server: &Server) -> Vec<Check> {
         ("etcd-readiness", has_leader),
         ("informer-sync", server.authorizer_ready.is_ready()),
         // Upstream's names, for those who ask for one of them.
+        ("poststarthook/crd-informer-synced", server.published.is_ready()),
         ("poststarthook/start-system-namespaces-controller", bootstrapped),
         ("poststarthook/rbac/bootstrap-roles", bootstrapped),
         ("poststarthook/scheduling/bootstrap-system-priority-classes", bootstrapped),

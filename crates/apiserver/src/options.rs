@@ -101,8 +101,6 @@ fn refused(kind: &str, errors: Vec<FieldError>) -> Status {
 /// Options of list and watch.
 pub(crate) struct ListParameters {
     pub version: Version,
-    /// The revision that a watch begins after; `None`: where the server is.
-    pub watch_from: Option<i64>,
     pub limit: usize,
     pub continuation: Option<Continuation>,
     pub bookmarks: bool,
@@ -138,7 +136,6 @@ impl ListParameters {
         };
         Ok(Self {
             version,
-            watch_from: revision.filter(|revision| *revision > 0),
             limit: usize::try_from(limit).unwrap_or(0),
             continuation,
             bookmarks: query.flag("allowWatchBookmarks"),

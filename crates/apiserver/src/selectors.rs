@@ -35,7 +35,7 @@ pub(crate) fn predicate(context: &Context, endpoint: &Arc<Endpoint>) -> Result<P
     });
     let Some((field, value, endpoint)) = narrowest else { return Ok(predicate) };
     // A field may be elsewhere in another version.
-    let named = format!("{} {field}", endpoint.gvk().api_version());
+    let named = format!("{} {}", endpoint.gvk().api_version(), endpoint.field_name(&field));
     Ok(predicate.only_where(named, move |object| endpoint.field(object, &field), value))
 }
 

@@ -9,6 +9,7 @@ use crate::endpoint::{Endpoint, Endpoints};
 use crate::flow;
 use crate::limits::Limits;
 use crate::metrics::Metrics;
+use crate::verbs;
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
@@ -29,13 +30,16 @@ pub(crate) struct Server {
     /// Set when the authorizer has seen all there is.
     pub authorizer_ready: access::Readiness,
     pub endpoints: ArcSwap<Endpoints>,
+    pub published: custom::Published,
     pub limits: Limits,
     pub metrics: Metrics,
     pub allocator: Allocator,
     /// Set when everything is there that each cluster has from its start.
     pub bootstrapped: AtomicBool,
-    /// Cancelled when the server shuts down: watches end.
+    /// Cancelled when the server shuts down.
     pub stop: CancellationToken,
+    /// Cancelled then, and while the store has no leader here: watches end.
+    pub watching: ArcSwap<CancellationToken>,
     draining: AtomicBool,
 }
 
@@ -62,17 +66,20 @@ impl Server {
     pub(crate) fn new(config: ApiServerConfig, registry: Registry) -> Arc<Self> {
         let limits = Limits::new(&config);
         let allocator = Allocator::new(config.service_network, config.service_prefix_bits);
+        let stop = CancellationToken::new();
         Arc::new(Self {
             registry,
             admission: Chain::builtin(),
             authorizer: RwLock::default(),
             authorizer_ready: access::Readiness::default(),
             endpoints: ArcSwap::from_pointee(Endpoints::builtin()),
+            published: custom::Published::default(),
             limits,
             metrics: Metrics::new(),
             allocator,
             bootstrapped: AtomicBool::new(false),
-            stop: CancellationToken::new(),
+            watching: ArcSwap::from_pointee(stop.child_token()),
+            stop,
             draining: AtomicBool::new(false),
             config,
         })
@@ -99,6 +106,7 @@ impl ApiServer {
         access::spawn(&server, &mut tasks);
         tasks.spawn(custom::run(server.clone()));
         tasks.spawn(flow::follow(server.clone()));
+        tasks.spawn(verbs::end_watches_when_cut_off(server.clone()));
         bootstrap::spawn(&server, &mut tasks);
         Self { server, tasks: Arc::new(Mutex::new(tasks)) }
     }

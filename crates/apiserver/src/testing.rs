@@ -48,7 +48,7 @@ impl World {
         let key = Arc::new(ServiceAccountKey::create().unwrap());
         let mut config = ApiServerConfig::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 6443, key);
         change(&mut config);
-        let world = Self { server: Server::new(config, Registry::new(store.clone(), Encryption::default())), store };
+        let world = Self::on(store, config);
         world.create("/api/v1/namespaces", &json!({"metadata": {"name": "default"}})).await;
         world
     }
@@ -56,7 +56,14 @@ impl World {
     /// Another server on the same store.
     pub(crate) fn another_server(&self) -> Self {
         let config = ApiServerConfig::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 6443, Arc::new(ServiceAccountKey::create().unwrap()));
-        Self { server: Server::new(config, Registry::new(self.store.clone(), Encryption::default())), store: self.store.clone() }
+        Self::on(self.store.clone(), config)
+    }
+
+    fn on(store: Store, config: ApiServerConfig) -> Self {
+        let server = Server::new(config, Registry::new(store.clone(), Encryption::default()));
+        // Nobody follows the definitions, so none is waited for.
+        server.published.revision.send_replace(i64::MAX);
+        Self { server, store }
     }
 
     pub(crate) async fn stop(self) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderValue, Method, Request, Response, Uri, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use http_body_util::combinators::MapErr;
 use hyper::body::Incoming;
@@ -280,6 +280,10 @@ impl Failover {
             *attempt.extensions_mut() = head.extensions.clone();
             let error = match self.http.request(attempt).await {
                 Ok(response) => {
+                    // One that is cut off from the others is still reached, and says this for as long as it is asked.
+                    if matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT) {
+                        self.servers.advance(index);
+                    }
                     let servers = self.servers.clone();
                     let broken = move |error| {
                         servers.advance(index);
@@ -311,17 +315,39 @@ mod tests {
     use tokio::net::TcpListener;
 
     /// A server that answers every connection's first request with an empty list of groups.
-    async fn answering(listener: TcpListener) {
+    async fn answering(listener: TcpListener, code: u16) {
         let body = r#"{"kind":"APIGroupList","apiVersion":"v1","groups":[]}"#;
         loop {
             let (mut socket, _) = listener.accept().await.unwrap();
             let mut buffer = [0_u8; 4096];
             let _ = socket.read(&mut buffer).await.unwrap();
             let answer = format!(
-                "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
+                "HTTP/1.1 {code} So\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
                 body.len()
             );
             socket.write_all(answer.as_bytes()).await.unwrap();
+        }
+    }
+
+    fn client_of(servers: [std::net::SocketAddr; 2]) -> kube::Client {
+        let config = RemoteConfig {
+            servers: servers.iter().map(|a| format!("http://{a}").parse().unwrap()).collect(),
+            ca_pem: String::new(),
+            identity: None,
+            bearer_token: None,
+            default_namespace: "default".into(),
+        };
+        remote(&config).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_server_that_cannot_serve_is_left_and_one_that_refuses_is_not() {
+        for (code, is_left) in [(503, true), (504, true), (500, false), (429, false)] {
+            let (first, next) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+            let client = client_of([&first, &next].map(|listener| listener.local_addr().unwrap()));
+            let _servers: tokio::task::JoinSet<()> = [answering(first, code), answering(next, 200)].into_iter().collect();
+            let ask = async || tokio::time::timeout(Duration::from_secs(10), client.list_api_groups()).await.unwrap().is_ok();
+            assert_eq!((ask().await, ask().await), (false, is_left), "{code}");
         }
     }
 
@@ -333,15 +359,8 @@ mod tests {
         let dead_address = dead.local_addr().unwrap();
         let live = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let live_address = live.local_addr().unwrap();
-        let server = tokio::spawn(answering(live));
-        let config = RemoteConfig {
-            servers: [dead_address, live_address].iter().map(|a| format!("http://{a}").parse().unwrap()).collect(),
-            ca_pem: String::new(),
-            identity: None,
-            bearer_token: None,
-            default_namespace: "default".into(),
-        };
-        let client = remote(&config).unwrap();
+        let server = tokio::spawn(answering(live, 200));
+        let client = client_of([dead_address, live_address]);
         let groups = tokio::time::timeout(Duration::from_secs(10), client.list_api_groups()).await.unwrap().unwrap();
         assert!(groups.groups.is_empty());
         server.abort();

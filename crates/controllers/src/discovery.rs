@@ -1,4 +1,6 @@
-//! Which resources the server has, in their preferred versions: for controllers that treat all kinds alike.
+//! Which resources the server has, each in the most preferred version that has it: for controllers that treat all kinds alike.
+
+use std::collections::HashSet;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResource;
 use kube::Client;
@@ -34,13 +36,20 @@ pub(crate) async fn resources(client: &Client) -> Result<(Vec<Found>, bool), Req
     let groups = client.list_api_groups().await.context("discover", || "the API groups".to_owned())?;
     let mut complete = true;
     for group in groups.groups {
-        let preferred = group.preferred_version.as_ref().or(group.versions.first());
-        let Some(version) = preferred.map(|version| version.version.clone()) else { continue };
-        match client.list_api_group_resources(&format!("{}/{version}", group.name)).await {
-            Ok(list) => all.extend(list.resources.iter().filter_map(|resource| found(&group.name, &version, resource))),
-            Err(error) => {
-                debug!(group = %group.name, %error, "an API group could not be discovered");
-                complete = false;
+        // Not every kind of a group is in its preferred version.
+        let mut versions: Vec<&str> = group.versions.iter().map(|version| version.version.as_str()).collect();
+        versions.sort_by_key(|version| group.preferred_version.as_ref().is_none_or(|preferred| preferred.version != *version));
+        let mut known = HashSet::new();
+        for version in versions {
+            match client.list_api_group_resources(&format!("{}/{version}", group.name)).await {
+                Ok(list) => {
+                    let new = list.resources.iter().filter(|resource| known.insert(resource.name.clone()));
+                    all.extend(new.filter_map(|resource| found(&group.name, version, resource)));
+                }
+                Err(error) => {
+                    debug!(group = %group.name, version, %error, "an API group could not be discovered");
+                    complete = false;
+                }
             }
         }
     }

@@ -54,7 +54,7 @@ impl Caller {
         let shared = &self.shared;
         tokio::select! {
             () = shared.stop.cancelled() => Status::unavailable("etcdserver: server stopped"),
-            () = shared.leader_lost(shared.config.no_leader_grace), if requires_leader(&self.metadata) => no_leader(),
+            () = shared.store.leader_lost(shared.config.no_leader_grace), if requires_leader(&self.metadata) => no_leader(),
         }
     }
 }

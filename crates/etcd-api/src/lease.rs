@@ -36,7 +36,7 @@ impl Lease for Shared {
             async move {
                 tokio::select! {
                     () = shared.stop.cancelled() => Err(Status::unavailable("etcdserver: server stopped")),
-                    () = shared.leader_lost(shared.config.no_leader_grace), if wants_leader => Err(no_leader()),
+                    () = shared.store.leader_lost(shared.config.no_leader_grace), if wants_leader => Err(no_leader()),
                 }
             }
         };

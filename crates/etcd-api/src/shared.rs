@@ -3,7 +3,6 @@
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -70,19 +69,6 @@ impl Shared {
         }
         let certified = request.extensions().get::<ClientName>().filter(|_| metadata.get(GATEWAY).is_none());
         Ok(certified.map_or(Credential::Nobody, |ClientName(name)| Credential::Name(name.to_string())))
-    }
-
-    /// Returns when there has been no leader for `grace`.
-    pub async fn leader_lost(&self, grace: Duration) {
-        let mut leadership = self.store.leadership();
-        loop {
-            if leadership.wait_for(|now| now.leader.is_none()).await.is_err() {
-                return;
-            }
-            if tokio::time::timeout(grace, leadership.wait_for(|now| now.leader.is_some())).await.is_err() {
-                return;
-            }
-        }
     }
 }
 

@@ -333,7 +333,7 @@ fn reason(error: &Error) -> String {
 
 async fn leader_lost(shared: &Shared, grace: Duration, wanted: bool) {
     if wanted {
-        shared.leader_lost(grace).await;
+        shared.store.leader_lost(grace).await;
     } else {
         std::future::pending().await
     }

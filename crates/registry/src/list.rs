@@ -21,6 +21,16 @@ pub enum Version {
     Exact(i64),
 }
 
+impl Version {
+    /// The revision that it names, if it names one.
+    pub fn revision(self) -> Option<i64> {
+        match self {
+            Self::NotOlderThan(revision) | Self::Exact(revision) => Some(revision),
+            Self::Latest | Self::Any | Self::Own => None,
+        }
+    }
+}
+
 /// Which objects are wanted.
 #[derive(Clone, Default)]
 pub struct Predicate {

@@ -58,7 +58,7 @@ impl Object {
             return Ok(Self::new(key, revision, head, body));
         }
         // Somebody else than this code wrote it.
-        let mut tree: Value = serde_json::from_str(text)?;
+        let mut tree = Value::Object(serde_json::from_str(text)?);
         codec::set_version(&mut tree, revision);
         Self::of_tree(key, revision, tree)
     }

@@ -14,11 +14,11 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tricorn_meta::Status;
 use tricorn_proto::etcdserverpb::RangeRequest;
 use tricorn_proto::mvccpb::KeyValue;
-use tricorn_proto::mvccpb::event::EventType;
 use tricorn_store::{Store, WatchMessage, WatchOptions};
 
 /// Reading a watch's past from the store's history takes at most this long.
@@ -26,6 +26,8 @@ const HISTORY_DEADLINE: Duration = Duration::from_secs(10);
 /// A watch that would begin with more changes than this, or more bytes of them, is told to list instead: they are kept for it alone.
 const HISTORY_CHANGES: usize = 20_000;
 const HISTORY_BYTES: usize = 32 << 20;
+/// The same for all watches of a server together.
+const ALL_HISTORY_BYTES: usize = 8 * HISTORY_BYTES;
 /// Of the past of a resource about so many bytes are read at once, where it is not known how many objects are wanted.
 const PAST_BYTES: usize = 1 << 20;
 
@@ -39,15 +41,18 @@ struct Inner {
     store: Store,
     encryption: Encryption,
     caches: RwLock<HashMap<Arc<str>, Arc<Cache>>>,
-    /// One task a cache; they end with the registry.
+    /// One task a cache; they end with the registry, or when it is forgotten.
     feeds: Mutex<JoinSet<()>>,
     leases: Leases,
+    /// Bytes of history that watches may still begin with.
+    histories: Arc<Semaphore>,
 }
 
 impl Registry {
     /// The registry over a running store. Nothing is read until somebody asks.
     pub fn new(store: Store, encryption: Encryption) -> Self {
-        Self { inner: Arc::new(Inner { store, encryption, caches: RwLock::default(), feeds: Mutex::default(), leases: Leases::default() }) }
+        let ((caches, feeds, leases), histories) = (Default::default(), Arc::new(Semaphore::new(ALL_HISTORY_BYTES)));
+        Self { inner: Arc::new(Inner { store, encryption, caches, feeds, leases, histories }) }
     }
 
     /// The store beneath.
@@ -76,10 +81,17 @@ impl Registry {
         let mut caches = self.inner.caches.write();
         let new = || {
             let cache = Arc::new(Cache::new(resource.clone()));
-            self.inner.feeds.lock().spawn(cache::run(self.inner.store.clone(), self.inner.encryption.clone(), cache.clone()));
+            let mut feeds = self.inner.feeds.lock();
+            while feeds.try_join_next().is_some() {}
+            feeds.spawn(cache::run(self.inner.store.clone(), self.inner.encryption.clone(), cache.clone()));
             cache
         };
         caches.entry(resource.prefix.clone()).or_insert_with(new).clone()
+    }
+
+    /// Lets go of the cache of a resource that is served no more. Who has it still is served for some seconds; who asks again gets a new one.
+    pub fn forget(&self, resource: &StoredResource) {
+        self.inner.caches.write().remove(&resource.prefix).inspect(|cache| cache.forgotten.notify_one());
     }
 
     pub(crate) fn started_cache(&self, resource: &StoredResource) -> Option<Arc<Cache>> {
@@ -128,6 +140,11 @@ impl Registry {
                 Ok(cache)
             }
         }
+    }
+
+    /// A revision that the cache of a resource has reached, as fresh as `version` asks for.
+    pub async fn revision(&self, resource: &StoredResource, version: Version) -> Result<i64, Status> {
+        Ok(self.cache_at(resource, version).await?.revision())
     }
 
     /// One object, as of now or later.
@@ -224,26 +241,21 @@ impl Registry {
         from: Version,
         predicate: Predicate,
     ) -> Result<Watch, Status> {
-        let (version, from) = match from {
-            Version::NotOlderThan(revision) | Version::Exact(revision) => (Version::Any, Some(revision)),
-            now => (now, None),
-        };
+        let (version, from) = (from.revision().map_or(from, |_| Version::Any), from.revision());
         let cache = self.cache_at(resource, version).await?;
         let scope = resource.scope(namespace);
-        let (position, known_since, seen) = {
+        let (position, history_until, seen) = {
             let state = cache.state.read();
             let from = from.unwrap_or(state.revision());
             match state.position_after(from) {
                 Some(position) => (position, None, from),
-                // The ring has to be joined to the history where the ring begins.
-                None => (state.position_after(state.complete_since()).unwrap_or(state.end()), Some(state.complete_since()), from),
+                // It joins the ring at its end: its beginning moves on with every write, and would be gone before the history is told.
+                None => (state.end(), Some(state.revision()), from),
             }
         };
-        let history = match known_since {
-            Some(until) => self.history(resource, &scope, seen, until).await?,
-            None => VecDeque::new(),
-        };
-        Ok(Watch::new(cache, position, history, scope, predicate, seen))
+        let Some(until) = history_until else { return Ok(Watch::new(cache, position, VecDeque::new(), scope, predicate, seen)) };
+        let (history, room) = self.history(resource, &scope, seen, until).await?;
+        Ok(Watch::new(cache, position, history, scope, predicate, seen).holding(room))
     }
 
     /// A watch that begins with the objects as they are, at least as fresh as `version` says: those objects, their revision, and the watch of what follows.
@@ -268,8 +280,14 @@ impl Registry {
         Ok((objects, revision, Watch::new(cache, position, VecDeque::new(), scope, predicate, revision)))
     }
 
-    /// The changes under `scope` after `from`, up to and including `until`, from the store's history.
-    async fn history(&self, resource: &StoredResource, scope: &str, from: i64, until: i64) -> Result<VecDeque<Arc<cache::Change>>, Status> {
+    /// The changes under `scope` after `from`, up to and including `until`, from the store's history; and the room that they take.
+    async fn history(
+        &self,
+        resource: &StoredResource,
+        scope: &str,
+        from: i64,
+        until: i64,
+    ) -> Result<(VecDeque<Arc<cache::Change>>, OwnedSemaphorePermit), Status> {
         let options = WatchOptions {
             key: Bytes::copy_from_slice(scope.as_bytes()),
             range_end: prefix_end(scope.as_bytes()).into(),
@@ -279,21 +297,22 @@ impl Registry {
         };
         let mut watcher = self.inner.store.watch(options);
         watcher.handle().request_progress();
-        let (mut changes, mut bytes) = (VecDeque::new(), 0);
+        let take = |bytes: usize| self.inner.histories.clone().try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
+        let (mut changes, mut room) = (VecDeque::new(), take(0).map_err(Status::internal)?);
         let read = async {
             loop {
                 match watcher.next().await {
                     Some(WatchMessage::Events { revision, .. } | WatchMessage::Progress { revision }) if revision > until => return Ok(()),
                     Some(WatchMessage::Events { revision, events }) => {
-                        // A deletion of which nobody knows any more what it took away cannot be told.
-                        if events.iter().any(|event| event.r#type() == EventType::Delete && event.prev_kv.is_none()) {
+                        // Where nobody knows any more what an object was before, nobody knows who has seen it.
+                        if events.iter().any(|event| event.prev_kv.is_none() && event.kv.as_ref().is_some_and(|kv| kv.version != 1)) {
                             return Err(too_old(from, revision));
                         }
                         for event in events.iter() {
                             changes.extend(self.reader(resource).change(event).await.map_err(|_| too_old(from, revision))?.map(Arc::new));
                         }
-                        bytes += events.bytes();
-                        if changes.len() > HISTORY_CHANGES || bytes > HISTORY_BYTES {
+                        room.merge(take(events.bytes()).map_err(|_| too_old(from, revision))?);
+                        if changes.len() > HISTORY_CHANGES || room.num_permits() > HISTORY_BYTES {
                             return Err(too_old(from, revision));
                         }
                     }
@@ -308,7 +327,7 @@ impl Registry {
             }
         };
         match tokio::time::timeout(HISTORY_DEADLINE, read).await {
-            Ok(Ok(())) => Ok(changes),
+            Ok(Ok(())) => Ok((changes, room)),
             Ok(Err(refusal)) => Err(refusal),
             Err(_) => Err(Status::timeout(format_args!("watch {scope}: reading the history from revision {from} took too long"), 1)),
         }
@@ -319,9 +338,32 @@ impl Registry {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::{Step, WriteOptions};
+    use crate::{ChangeKind, Step, WriteOptions};
     use serde_json::json;
+    use tricorn_proto::etcdserverpb::{CompactionRequest, PutRequest};
     use tricorn_store::{MemoryDisk, Storage, StoreConfig};
+
+    async fn alone() -> Store {
+        let mut config = StoreConfig::new("a", "");
+        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+        Store::start(config).await.unwrap()
+    }
+
+    /// Writes beneath the registry, and says at which revision.
+    async fn put(store: &Store, key: String, value: &'static str) -> i64 {
+        let request = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
+        store.put(request, None).await.unwrap().header.unwrap().revision
+    }
+
+    /// What a watch tells up to a revision.
+    async fn told(watch: &mut Watch, until: i64) -> Vec<ChangeKind> {
+        let mut kinds = Vec::new();
+        while watch.seen() < until {
+            let batch = tokio::time::timeout(Duration::from_secs(60), watch.next()).await.unwrap().unwrap();
+            kinds.extend(batch.events.iter().map(|event| event.kind));
+        }
+        kinds
+    }
 
     /// All pages of a list, by the names in them, and how many objects are said to come behind each.
     async fn pages(registry: &Registry, maps: &StoredResource, mut query: ListQuery) -> Vec<(String, Option<usize>)> {
@@ -339,9 +381,7 @@ mod tests {
     /// A page of ten once took all there was.
     #[tokio::test(flavor = "multi_thread")]
     async fn no_more_of_the_past_is_read_than_is_asked_for() {
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
-        let store = Store::start(config).await.unwrap();
+        let store = alone().await;
         store.leadership().wait_for(|now| now.is_leader).await.unwrap();
         let (maps, early) = (StoredResource::builtin("", "configmaps", true), Registry::new(store.clone(), Encryption::default()));
         let mut revision = 0;
@@ -377,9 +417,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_watch_does_not_begin_with_more_history_than_there_is_room_for() {
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
-        let store = Store::start(config).await.unwrap();
+        let store = alone().await;
         let (registry, maps) = (Registry::new(store.clone(), Encryption::default()), StoredResource::builtin("", "configmaps", true));
         let before = store.revision();
         for name in (0..33).map(|number| number.to_string()) {
@@ -390,7 +428,75 @@ mod tests {
             let watch = registry.watch(&maps, None, Version::Exact(from), Predicate::all()).await;
             assert_eq!(watch.err().map(|refusal| refusal.code()), refusal, "from {from}");
         }
+        let watch =
+            async || registry.watch(&maps, None, Version::Exact(before + 2), Predicate::all()).await.map_err(|refusal| refusal.code());
+        let mut unread = Vec::new();
+        for _ in 0..ALL_HISTORY_BYTES / HISTORY_BYTES {
+            unread.push(watch().await.unwrap());
+        }
+        assert_eq!(watch().await.err(), Some(410));
+        unread.pop();
+        assert_eq!(watch().await.err(), None);
         registry.shutdown().await;
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_watch_that_begins_in_history_goes_on_though_the_ring_does() {
+        let store = alone().await;
+        let (registry, maps) = (Registry::new(store.clone(), Encryption::default()), StoredResource::builtin("", "configmaps", true));
+        let before = registry.revision(&maps, Version::Latest).await.unwrap();
+        let write = async |count| {
+            for _ in 0..count {
+                put(&store, maps.key("n", "a"), r#"{"metadata":{}}"#).await;
+            }
+            registry.revision(&maps, Version::Latest).await.unwrap()
+        };
+        write(5000).await;
+        let mut watch = registry.watch(&maps, None, Version::Exact(before), Predicate::all()).await.unwrap();
+        assert_eq!(told(&mut watch, write(10).await).await.len(), 5010);
+        registry.shutdown().await;
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_change_of_what_is_forgotten_cannot_be_told() {
+        let store = alone().await;
+        let (registry, maps) = (Registry::new(store.clone(), Encryption::default()), StoredResource::builtin("", "configmaps", true));
+        put(&store, maps.key("n", "a"), r#"{"metadata":{"labels":{"selected":"yes"}}}"#).await;
+        let revision = put(&store, maps.key("n", "a"), r#"{"metadata":{}}"#).await;
+        store.compact(CompactionRequest { revision, physical: true }).await.unwrap();
+        let watch = registry.watch(&maps, None, Version::Exact(revision - 1), Predicate::all()).await;
+        assert_eq!(watch.err().map(|refusal| refusal.code()), Some(410));
+        registry.shutdown().await;
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn what_becomes_no_object_is_gone_for_all_servers() {
+        let (store, maps) = (alone().await, StoredResource::builtin("", "configmaps", true));
+        let [early, late] = [(); 2].map(|()| Registry::new(store.clone(), Encryption::default()));
+        let before = early.revision(&maps, Version::Latest).await.unwrap();
+        for (name, nonsense) in [("a", "garbage"), ("b", "[]")] {
+            put(&store, maps.key("n", name), r#"{"metadata":{}}"#).await;
+            put(&store, maps.key("n", name), nonsense).await;
+        }
+        for registry in [early, late] {
+            assert_eq!(pages(&registry, &maps, ListQuery::default()).await, [(String::new(), None)]);
+            let mut watch = registry.watch(&maps, None, Version::Exact(before), Predicate::all()).await.unwrap();
+            assert_eq!(told(&mut watch, before + 4).await, [ChangeKind::Added, ChangeKind::Deleted].repeat(2));
+            registry.shutdown().await;
+        }
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_lease_is_shared_by_a_thousand() {
+        let (store, leases, mut handed) = (alone().await, Leases::default(), Vec::new());
+        for _ in 0..1001 {
+            handed.push(leases.get(&store, Duration::from_secs(3600)).await.unwrap());
+        }
+        assert_eq!(handed.chunk_by(i64::eq).map(<[_]>::len).collect::<Vec<_>>(), [1000, 1]);
         store.shutdown().await.unwrap();
     }
 }

@@ -9,12 +9,12 @@ use crate::object::Object;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 use tricorn_meta::Status;
 use tricorn_store::Pacing;
 
-/// A watcher takes at most this many changes from the ring at once.
+/// A watcher takes this many changes at once, and the rest of the last one's revision: a client that goes on behind it would miss that.
 const BATCH: usize = 256;
 /// Between two batches of a busy watch, at least.
 const GAP: Duration = Duration::from_millis(8);
@@ -26,6 +26,8 @@ pub struct Watch {
     position: Position,
     /// Changes from before the ring, read from the store's history.
     history: VecDeque<Arc<Change>>,
+    /// Their share of what all watches may have, until they are told.
+    room: Option<OwnedSemaphorePermit>,
     scope: String,
     predicate: Predicate,
     /// Those who see the same; none with a selector.
@@ -59,6 +61,7 @@ impl Watch {
             reached,
             position,
             history,
+            room: None,
             scope,
             predicate,
             audience,
@@ -70,6 +73,11 @@ impl Watch {
         }
     }
 
+    pub(crate) fn holding(mut self, room: OwnedSemaphorePermit) -> Self {
+        self.room = Some(room);
+        self
+    }
+
     /// The next events, or an empty batch when only the revision moved. An error means that the watcher was too slow and must list again.
     pub async fn next(&mut self) -> Result<Batch, Status> {
         self.next_shared().await.map(Arc::unwrap_or_clone)
@@ -77,13 +85,14 @@ impl Watch {
 
     /// The same for somebody who hands the events on: those who see the same are mostly told the very same batch.
     pub async fn next_shared(&mut self) -> Result<Arc<Batch>, Status> {
-        if !self.history.is_empty() {
-            let take = self.history.len().min(BATCH);
+        if let Some(last) = self.history.iter().take(BATCH).next_back() {
+            let take = self.history.partition_point(|change| change.revision <= last.revision);
             let changes: Vec<_> = self.history.drain(..take).collect();
             let batch = self.collect(&changes);
             self.seen = batch.revision;
             return Ok(Arc::new(batch));
         }
+        self.room = None;
         loop {
             self.pacing.rest().await;
             let tick = self.pacing.tick();
@@ -121,6 +130,11 @@ impl Watch {
     /// Asks the store how far it has come; the answer shows in [`Watch::seen`].
     pub fn want_progress(&self) {
         self.cache.want_progress();
+    }
+
+    /// Waits until there is nothing more to hear of up to `revision`, but for what has not been asked for yet.
+    pub async fn await_cache(&self, revision: i64) -> Result<(), Status> {
+        self.cache.wait_for(revision).await
     }
 
     /// The revision up to which everything has been told, as long as somebody asks for the next events.

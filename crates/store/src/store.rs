@@ -339,6 +339,19 @@ impl Store {
         self.node().leadership.subscribe()
     }
 
+    /// Returns when there has been no leader for `grace`.
+    pub async fn leader_lost(&self, grace: std::time::Duration) {
+        let mut leadership = self.leadership();
+        loop {
+            if leadership.wait_for(|now| now.leader.is_none()).await.is_err() {
+                return;
+            }
+            if tokio::time::timeout(grace, leadership.wait_for(|now| now.leader.is_some())).await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// What this member has counted since it started.
     #[must_use]
     pub fn counters(&self) -> Arc<Counters> {

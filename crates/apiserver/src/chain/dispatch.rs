@@ -11,14 +11,23 @@ use http::{Method, Request, StatusCode};
 use serde_json::json;
 use std::sync::Arc;
 use tricorn_meta::Status;
+use tricorn_registry::Version;
 
 pub(crate) async fn dispatch(server: &Arc<Server>, context: &Context, request: Request<Body>) -> Answer {
     if !context.info.is_resource {
         let is_schema = openapi::is_document(&context.info.path);
+        if is_schema || context.info.path.starts_with("/apis") {
+            Box::pin(server.await_definitions(Version::Latest)).await?;
+        }
         return if is_schema { Box::pin(openapi::serve(server, context)).await } else { path(server, context) };
     }
     let info = &context.info;
-    let endpoint = server.endpoint(&info.group, &info.version, &info.resource);
+    let find = || server.endpoint(&info.group, &info.version, &info.resource);
+    let endpoint = match find() {
+        Some(endpoint) if endpoint.is_builtin() => Some(endpoint),
+        // Its definition may just have been established at another server, or been given a field through this one.
+        known => Box::pin(server.await_definitions(if known.is_some() { Version::Own } else { Version::Latest })).await.map(|()| find())?,
+    };
     let lacks_namespace = info.is_namespaced && info.namespace.is_empty() && !info.name.is_empty();
     if lacks_namespace && endpoint.as_ref().is_some_and(|endpoint| endpoint.namespaced && endpoint.is_builtin()) {
         return Err(Status::bad_request("Namespace parameter required."));

@@ -1,8 +1,10 @@
 //! One version of one custom kind.
 
 use super::columns;
+use super::published::Retirement;
 use super::schemas::Schema;
 use crate::endpoint::{Endpoint, ScalePaths, preference};
+use crate::server::Server;
 use crate::stamp;
 use serde_json::Value;
 use std::sync::Arc;
@@ -23,9 +25,11 @@ pub(crate) struct CustomKind {
     forgets: bool,
     /// The revision of the definition: what was written later was held to it.
     pub since: i64,
+    pub retirement: Retirement,
     pub list_kind: String,
     pub scale: Option<ScalePaths>,
-    pub selectable: Vec<String>,
+    /// Fields that objects may be selected by, each with a name that no other spec or version has for it: they may fill in something else.
+    pub selectable: Vec<(String, String)>,
     /// What clients are told who still use this version, where it is going away.
     pub deprecation: Option<String>,
     columns: Vec<columns::Column>,
@@ -133,13 +137,14 @@ fn no_number(value: &Value) -> String {
 }
 
 /// The endpoints of a CustomResourceDefinition: one a served version.
-pub(crate) fn endpoints(crd: &Arc<Value>) -> Vec<Arc<Endpoint>> {
-    versions(crd, |version| version["served"] == true)
+pub(super) fn endpoints(crd: &Arc<Value>, retirement: &Retirement) -> Vec<Arc<Endpoint>> {
+    versions(crd, retirement, |version| version["served"] == true)
 }
 
-/// The version that objects are stored in, whether it is served or not.
-pub(super) fn stored_endpoint(crd: &Arc<Value>) -> Option<Arc<Endpoint>> {
-    versions(crd, |version| version["storage"] == true).pop()
+/// The version that objects are stored in, whether it is served or not. None where built-in objects lie in the place of those of the definition.
+pub(super) fn stored_endpoint(server: &Server, crd: &Object) -> Option<Arc<Endpoint>> {
+    let stored = versions(&crd.shared(), &Retirement::default(), |version| version["storage"] == true).pop();
+    stored.filter(|endpoint| !server.any_version(&endpoint.group, &endpoint.plural).is_some_and(|served| served.is_builtin()))
 }
 
 fn words(value: &Value) -> Vec<String> {
@@ -154,11 +159,13 @@ fn names(crd: &Value) -> &Value {
 }
 
 /// The versions of a definition that are wanted. All of its versions are known to each.
-fn versions(crd: &Arc<Value>, is_wanted: fn(&Value) -> bool) -> Vec<Arc<Endpoint>> {
+fn versions(crd: &Arc<Value>, retirement: &Retirement, is_wanted: fn(&Value) -> bool) -> Vec<Arc<Endpoint>> {
     let all = crd["spec"]["versions"].as_array().into_iter().flatten().enumerate();
     let schemas: Arc<[_]> =
         all.filter_map(|(place, version)| Some(Arc::new(Schema::new(crd.clone(), place, resource(crd, version)?)))).collect();
-    let endpoint = |schema: &Arc<Schema>| Arc::new(Endpoint::custom(schema.resource.clone(), Arc::new(custom_kind(crd, schema, &schemas))));
+    let endpoint = |schema: &Arc<Schema>| {
+        Arc::new(Endpoint::custom(schema.resource.clone(), Arc::new(custom_kind(crd, schema, &schemas, retirement))))
+    };
     schemas.iter().filter(|schema| is_wanted(schema.version())).map(endpoint).collect()
 }
 
@@ -219,7 +226,7 @@ fn deprecation(spec: &Value, version: &Value) -> Option<String> {
     Some(format!("{group}/{old} {kind} is deprecated{}", instead.unwrap_or_default()))
 }
 
-fn custom_kind(crd: &Value, schema: &Arc<Schema>, schemas: &Arc<[Arc<Schema>]>) -> CustomKind {
+fn custom_kind(crd: &Value, schema: &Arc<Schema>, schemas: &Arc<[Arc<Schema>]>, retirement: &Retirement) -> CustomKind {
     let (spec, version, resource) = (&crd["spec"], schema.version(), &schema.resource);
     // These are called JSONPaths too, but upstream only cuts them at their dots.
     let path = |text: &str| text.strip_prefix('.').unwrap_or(text).split('.').map(str::to_owned).collect::<Vec<_>>();
@@ -229,14 +236,16 @@ fn custom_kind(crd: &Value, schema: &Arc<Schema>, schemas: &Arc<[Arc<Schema>]>) 
         selector: scale["labelSelectorPath"].as_str().filter(|text| !text.is_empty()).map(path),
     });
     let selectable = version["selectableFields"].as_array().into_iter().flatten();
+    let named = |field: &str| (field.to_owned(), format!("{} {} {field}", crd["metadata"]["generation"], resource.version));
     CustomKind {
         schema: schema.clone(),
         schemas: schemas.clone(),
         forgets: spec["conversion"]["strategy"] != "Webhook",
         since: stamp::text(crd, "resourceVersion").parse().unwrap_or(0),
+        retirement: retirement.clone(),
         list_kind: names(crd)["listKind"].as_str().map_or_else(|| format!("{}List", resource.kind), str::to_owned),
         scale,
-        selectable: selectable.filter_map(|one| Some(one["jsonPath"].as_str()?.trim_start_matches('.').to_owned())).collect(),
+        selectable: selectable.filter_map(|one| Some(named(one["jsonPath"].as_str()?.trim_start_matches('.')))).collect(),
         deprecation: deprecation(spec, version),
         columns: columns::read(&version["additionalPrinterColumns"]),
     }
@@ -247,6 +256,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use serde_json::json;
+
+    fn served(crd: Value) -> Vec<Arc<Endpoint>> {
+        endpoints(&Arc::new(crd), &Retirement::default())
+    }
 
     #[test]
     fn a_custom_kind_is_printed_as_its_definition_says() {
@@ -265,7 +278,7 @@ mod tests {
             (json!([["Name", 0], ["Pearls", 0], ["Owner", 1]]), json!(["a", 3, "x"])),
             (json!([["Name", 0], ["Age", 0]]), json!(["a", null])),
         ];
-        for (endpoint, (columns, cells)) in endpoints(&Arc::new(crd)).iter().zip(expected) {
+        for (endpoint, (columns, cells)) in served(crd).iter().zip(expected) {
             let table = endpoint.table(&[&crown], Timestamp::from_seconds(0));
             let found: Vec<_> =
                 table["columnDefinitions"].as_array().unwrap().iter().map(|column| json!([column["name"], column["priority"]])).collect();
@@ -280,7 +293,7 @@ mod tests {
                 json!({"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas", "labelSelectorPath": selector});
             let version = json!({"name": "v1", "served": true, "storage": true, "subresources": {"scale": paths}});
             let crd = json!({"spec": {"group": "sea.example", "names": {"plural": "crowns", "kind": "Crown"}, "versions": [version]}});
-            endpoints(&Arc::new(crd))[0].scale_paths().unwrap()
+            served(crd)[0].scale_paths().unwrap()
         };
         assert_eq!((scale("").spec_replicas, scale("").selector), (vec!["spec".to_owned(), "replicas".to_owned()], None));
         assert_eq!(scale(".status.selector").selector, Some(vec!["status".to_owned(), "selector".to_owned()]));
@@ -292,7 +305,7 @@ mod tests {
             let mut version = json!({"name": "v1", "served": true, "storage": true});
             version.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             let crd = json!({"spec": {"group": "sea.example", "names": {"plural": plural, "kind": "Crown"}, "versions": [version]}});
-            let all = crate::endpoint::Endpoints::builtin().with_custom(endpoints(&Arc::new(crd)));
+            let all = crate::endpoint::Endpoints::builtin().with_custom(served(crd));
             crate::openapi::document_hash(&all, "sea.example", "v1")
         };
         let plain = hash("crowns", json!({}));
@@ -309,7 +322,7 @@ mod tests {
             let version = json!({"name": "v1", "served": true, "storage": true});
             json!({"spec": {"group": group, "scope": "Cluster", "names": names, "versions": [version]}})
         };
-        let custom: Vec<_> = ["sea.example", "air.example"].into_iter().flat_map(|group| endpoints(&Arc::new(crd(group)))).collect();
+        let custom: Vec<_> = ["sea.example", "air.example"].into_iter().flat_map(|group| served(crd(group))).collect();
         // What has no namespace cannot be selected by it.
         assert_eq!(["metadata.name", "metadata.namespace"].map(|field| custom[0].selects_by(field)), [true, false]);
         let all = crate::endpoint::Endpoints::builtin().with_custom(custom);
@@ -330,7 +343,7 @@ mod tests {
             version("v2", json!({"deprecated": true})),
             version("v1alpha1", json!({"deprecated": true, "deprecationWarning": "use pearls"})),
         ]}});
-        let said: Vec<_> = endpoints(&Arc::new(crd)).iter().map(|endpoint| endpoint.deprecation().unwrap_or_default()).collect();
+        let said: Vec<_> = served(crd).iter().map(|endpoint| endpoint.deprecation().unwrap_or_default()).collect();
         let expected =
             ["", "sea.example/v1beta1 Crown is deprecated; use sea.example/v1 Crown", "sea.example/v2 Crown is deprecated", "use pearls"];
         assert_eq!(said, expected);
@@ -342,7 +355,7 @@ mod tests {
         let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
         let names = json!({"plural": "crowns", "kind": "Crown"});
         let crd = json!({"spec": {"group": "sea.example", "scope": "Namespaced", "names": names, "versions": [version]}});
-        endpoints(&Arc::new(crd)).remove(0)
+        served(crd).remove(0)
     }
 
     fn crown(spec: &Value) -> Value {
@@ -396,7 +409,7 @@ mod tests {
                 "group": "sea.example", "scope": "Namespaced", "names": {"plural": "crowns", "kind": "Crown"},
                 "conversion": {"strategy": strategy}, "versions": [version("v1", "old"), version("v2", "new")],
             }});
-            let newer = endpoints(&Arc::new(crd)).remove(1);
+            let newer = served(crd).remove(1);
             assert_eq!(newer.shown(&crown(&stored))["spec"], shown, "{strategy}");
             let mut written = crown(&sent);
             newer.prune_for_storage(&mut written);

@@ -1,7 +1,8 @@
-//! From a CustomResourceDefinition that somebody wrote to endpoints that are served, and back.
+//! From a CustomResourceDefinition that somebody wrote to one that is established, and to its end.
 
-use super::kind::{endpoints, stored_endpoint};
+use super::kind::stored_endpoint;
 use super::names::{Judged, Judgement, holds, judge};
+use super::published;
 use crate::context::Context;
 use crate::endpoint::Endpoint;
 use crate::options::{DeleteParameters, WriteParameters};
@@ -11,7 +12,6 @@ use crate::stamp;
 use crate::verbs::delete_object;
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ use tricorn_schema::kinds::is_guarded;
 /// Pause before what broke is begun again, and before a cleanup that is not done is looked at again: whoever holds its objects writes to them and not to
 /// the definition.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-const ESTABLISHED: &str = "Established";
+pub(super) const ESTABLISHED: &str = "Established";
 const TERMINATING: &str = "Terminating";
 /// Holds a definition that is being deleted until its objects are gone.
 pub(crate) const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -48,13 +48,17 @@ pub(crate) async fn run(server: Arc<Server>) {
 
 /// `leads` reads out of `leadership` whether this server leads.
 async fn follow<L>(server: &Server, leadership: &mut watch::Receiver<L>, leads: fn(&L) -> bool) -> Result<(), Status> {
+    // Side by side: what is served does not wait for what is written.
+    tokio::try_join!(published::follow(server), tend(server, leadership, leads)).map(drop)
+}
+
+/// Looks after the definitions whenever they change, or the leader does.
+async fn tend<L>(server: &Server, leadership: &mut watch::Receiver<L>, leads: fn(&L) -> bool) -> Result<(), Status> {
     let stored = definitions();
     let (mut all, _, mut changes) = server.registry.watch_list(&stored, None, Version::Any, Predicate::all()).await?;
     let cache = server.registry.cache(&stored);
-    let mut served = Served::new();
     loop {
         let judged = judge(&all);
-        served = publish(server, &judged, served);
         loop {
             let leading = leads(&leadership.borrow_and_update());
             let done = look_after(server, &judged, leading).await;
@@ -75,25 +79,6 @@ async fn follow<L>(server: &Server, leadership: &mut watch::Receiver<L>, leads: 
 async fn next_change(changes: &mut Watch) -> Result<(), Status> {
     while changes.next().await?.events.is_empty() {}
     Ok(())
-}
-
-/// The endpoints of definitions, by name and revision.
-type Served = HashMap<(String, i64), Vec<Arc<Endpoint>>>;
-
-/// Serves what the definitions define, as soon as nobody else can have their names. One that is on its way out is served until its objects are gone.
-/// Those that have not changed keep the endpoints that they had `before`, with all that has been made of their schemas.
-fn publish(server: &Server, judged: &[Judged<'_>], mut before: Served) -> Served {
-    let good = judged.iter().filter(|(crd, judgement)| judgement.conflict.is_none() || holds(crd.value(), ESTABLISHED));
-    let (mut served, mut custom) = (Served::new(), Vec::new());
-    for (crd, _) in good {
-        let key = (crd.name().to_owned(), crd.revision());
-        let own = before.remove(&key).unwrap_or_else(|| endpoints(&crd.shared()));
-        custom.extend(own.iter().cloned());
-        served.insert(key, own);
-    }
-    let next = server.endpoints.load().with_custom(custom);
-    server.endpoints.store(Arc::new(next));
-    served
 }
 
 /// Establishes what is new, then cleans up behind what is to go; neither waits for another definition's trouble. Says whether nothing is left to do.
@@ -217,6 +202,10 @@ impl Server {
         }
         let (definitions, definition) = (definitions(), format!("{}.{}", endpoint.plural, endpoint.group));
         let crd = self.registry.get(&definitions, "", &definition, Version::Any).await?;
+        // It has been made anew, and the object would lie where nobody looks for it.
+        if (crd.value()["spec"]["scope"] == "Namespaced") != endpoint.namespaced {
+            return Err(Status::path_not_found());
+        }
         if stamp::is_terminating(crd.value()) {
             let why = "create not allowed while custom resource definition is terminating";
             return Err(Status::forbidden(&endpoint.group, &endpoint.plural, name, why));
@@ -231,9 +220,7 @@ async fn clean_up(server: &Server, crd: &Arc<Object>) -> Result<bool, Status> {
     if !stamp::finalizers(crd.value()).iter().any(|name| name == CLEANUP) {
         return Ok(true);
     }
-    // Built-in objects may lie where those of a definition of the same name would.
-    let is_builtin = |endpoint: &Endpoint| server.any_version(&endpoint.group, &endpoint.plural).is_some_and(|served| served.is_builtin());
-    if let Some(endpoint) = stored_endpoint(&crd.shared()).filter(|endpoint| !is_builtin(endpoint)) {
+    if let Some(endpoint) = stored_endpoint(server, crd) {
         let objects = server.all(&endpoint.stored, Version::Latest).await?;
         // Only if it is still there after they were listed are they its own, and not those of a later one of its name.
         match server.registry.read(&definitions(), "", crd.name()).await {

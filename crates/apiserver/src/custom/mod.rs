@@ -5,7 +5,9 @@ mod jsonpath;
 mod kind;
 mod lifecycle;
 mod names;
+mod published;
 mod schemas;
 
 pub(crate) use kind::{CustomKind, VERBS};
 pub(crate) use lifecycle::{CLEANUP, begin_to_end, definitions, run};
+pub(crate) use published::Published;

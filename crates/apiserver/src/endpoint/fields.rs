@@ -14,7 +14,7 @@ impl Endpoint {
             Source::Custom(kind) => match field {
                 "metadata.name" => true,
                 "metadata.namespace" => self.namespaced,
-                _ => kind.selectable.iter().any(|one| one == field),
+                _ => kind.selectable.iter().any(|(one, _)| one == field),
             },
         }
     }
@@ -32,8 +32,14 @@ impl Endpoint {
         match field {
             "metadata.name" => object.name(),
             "metadata.namespace" => object.namespace(),
-            _ => object.field(field, || self.read_field(object, field)),
+            _ => object.field(self.field_name(field), || self.read_field(object, field)),
         }
+    }
+
+    /// What a field is called where it is kept for others who select by it.
+    pub(crate) fn field_name<'a>(&'a self, field: &'a str) -> &'a str {
+        let custom = self.custom_kind().and_then(|kind| kind.selectable.iter().find(|(one, _)| one == field));
+        custom.map_or(field, |(_, name)| name)
     }
 
     fn read_field(&self, object: &Object, field: &str) -> String {
@@ -46,7 +52,8 @@ impl Endpoint {
                 let shown = self.shown(&object.glance());
                 builtin(&|path| at(&shown, path))
             }
-            Source::Custom(_) => fields::compared(stored(field)),
+            Source::Custom(_) if self.serves_as_stored(object) => fields::compared(stored(field)),
+            Source::Custom(_) => fields::compared(at(&self.shown(&object.glance()), field)),
         }
     }
 }

@@ -11,6 +11,7 @@ mod watch;
 
 pub(crate) use delete::delete_object;
 pub(crate) use patch::Patch;
+pub(crate) use watch::end_watches_when_cut_off;
 
 use crate::Answer;
 use crate::body;

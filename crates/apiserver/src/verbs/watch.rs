@@ -12,6 +12,7 @@ use crate::server::Server;
 use axum::body::Body;
 use bytes::Bytes;
 use events::Events;
+use futures::future::OptionFuture;
 use futures::stream;
 use http::Response;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
@@ -32,6 +33,22 @@ const MIN_WATCH: Duration = Duration::from_secs(1800);
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
 /// This many objects of an initial list are written at once.
 const INITIAL_CHUNK: usize = 128;
+/// Watches outlast so long a time without a leader: longer than any election.
+const NO_LEADER_GRACE: Duration = Duration::from_secs(3);
+
+/// A server that is cut off from the others hears of nothing, and its clients would take that for nothing happening. So its watches end, and none
+/// begins until it has a leader again.
+pub(crate) async fn end_watches_when_cut_off(server: Arc<Server>) {
+    let store = server.registry.store();
+    loop {
+        store.leader_lost(NO_LEADER_GRACE).await;
+        server.watching.load().cancel();
+        if store.leadership().wait_for(|now| now.leader.is_some()).await.is_err() {
+            return;
+        }
+        server.watching.store(Arc::new(server.stop.child_token()));
+    }
+}
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<Endpoint>) -> Answer {
     let parameters = ListParameters::parse(&context.query, true)?;
@@ -39,10 +56,14 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
     let media = form.encoding.stream_media().unwrap_or_default();
     let events = Events::new(endpoint.clone(), form);
     let predicate = selectors::predicate(context, endpoint)?;
+    let stop = server.watching.load().child_token();
+    if stop.is_cancelled() {
+        return Err(Status::service_unavailable("this server has no leader or is shutting down, and hears of no change: watch at another"));
+    }
     let info = &context.info;
     let namespace = Some(info.namespace.as_str()).filter(|namespace| endpoint.namespaced && !namespace.is_empty());
     // Without a revision, or from revision 0, a watch begins with what is there.
-    let listed = parameters.initial_events.unwrap_or(parameters.watch_from.is_none());
+    let listed = parameters.initial_events.unwrap_or(parameters.version.revision().is_none());
     let ends = listed && parameters.bookmarks;
     let (initial, revision, watch) = if listed {
         server.registry.watch_list(&endpoint.stored, namespace, parameters.version, predicate).await?
@@ -56,7 +77,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
             }
             watch => watch?,
         };
-        (Vec::new(), parameters.watch_from.unwrap_or(0), watch)
+        (Vec::new(), parameters.version.revision().unwrap_or(0), watch)
     };
     let lasts = parameters.timeout_seconds.map_or_else(|| MIN_WATCH + MIN_WATCH.mul_f64(rand::rng().random::<f64>()), Duration::from_secs);
     let mut ticks = tokio::time::interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
@@ -70,7 +91,8 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
         marked: revision,
         deadline: Box::pin(tokio::time::sleep(lasts)),
         ticks,
-        stop: Box::pin(server.stop.child_token().cancelled_owned()),
+        stop: Box::pin(stop.cancelled_owned()),
+        retirement: endpoint.custom_kind().map(|kind| kind.retirement.subscribe()),
         ended: false,
     };
     let parts = stream::unfold(running, |mut running| async move {
@@ -111,6 +133,8 @@ struct Running {
     // Both are waited for as long as the watch lasts, not begun anew with every event.
     deadline: Pin<Box<Sleep>>,
     stop: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// Of a custom kind. By its old schema a newer object would lose fields, and so would the store when the client writes it back.
+    retirement: Option<tokio::sync::watch::Receiver<i64>>,
     ticks: Interval,
     ended: bool,
 }
@@ -152,9 +176,19 @@ impl Running {
             return Some(News::Bookmark { revision, initial_end: true });
         }
         loop {
+            if let Some(last) = self.last_revision()
+                && (self.watch.await_cache(last).await.is_err() || self.watch.seen() >= last)
+            {
+                return None;
+            }
             tokio::select! {
+                Some(Ok(())) = OptionFuture::from(self.retirement.as_mut().map(|retirement| retirement.changed())) => {}
                 batch = self.watch.next_shared() => match batch {
-                    Ok(batch) => {
+                    Ok(mut batch) => {
+                        if let Some(last) = self.last_revision() {
+                            let before = batch.events.iter().take_while(|event| event.object.revision() <= last);
+                            batch = Arc::new(Batch::new(before.cloned().collect(), last));
+                        }
                         if let Some(last) = batch.events.last() {
                             // The store may have come further than the event says.
                             self.marked = last.object.revision();
@@ -177,6 +211,11 @@ impl Running {
                 () = self.stop.as_mut() => return None,
             }
         }
+    }
+
+    /// The last revision that may be told of, once there is one.
+    fn last_revision(&self) -> Option<i64> {
+        self.retirement.as_ref().map(|retirement| *retirement.borrow()).filter(|last| *last > 0)
     }
 
     /// How far the store has come, for a client that wants to know and does not yet.

@@ -113,7 +113,8 @@ impl Collector {
         }
         let mut states = Vec::new();
         for owner in meta.owner_references.iter().flatten() {
-            states.push((owner.uid.clone(), self.owner_state(owner, &item.id.namespace).await?));
+            let state = if item.lost.contains(&owner.uid) { OwnerState::Gone } else { self.owner_state(owner, &item.id.namespace).await? };
+            states.push((owner.uid.clone(), state));
         }
         match decide(&meta, &states, !item.dependents.is_empty()) {
             Decision::Keep => {}

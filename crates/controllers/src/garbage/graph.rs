@@ -43,6 +43,8 @@ pub(super) struct Item {
     pub(super) id: Identity,
     pub(super) owners: Vec<OwnerReference>,
     pub(super) dependents: BTreeSet<String>,
+    /// Owners that were seen to be deleted. Their kind may go next, and then nobody can be asked for them.
+    pub(super) lost: Vec<String>,
     pub(super) deleting: bool,
     /// It is being deleted and waits for its dependents.
     pub(super) foreground: bool,
@@ -52,8 +54,8 @@ pub(super) struct Item {
 
 impl Item {
     fn rumoured(id: Identity) -> Box<Self> {
-        let (owners, dependents) = Default::default();
-        Box::new(Self { id, owners, dependents, deleting: false, foreground: false, orphaning: false, seen: None })
+        let (owners, dependents, lost) = Default::default();
+        Box::new(Self { id, owners, dependents, lost, deleting: false, foreground: false, orphaning: false, seen: None })
     }
 
     /// Whether it is only known from the references of others so far.
@@ -117,6 +119,7 @@ impl Graph {
         let mistaken = item.is_rumoured() && item.id != id;
         item.seen = Some(seen);
         item.id = id;
+        item.lost.retain(|lost| owners.iter().any(|owner| owner.uid == *lost));
         item.owners = owners;
         item.deleting = meta.deletion_timestamp.is_some();
         if mistaken {
@@ -135,7 +138,15 @@ impl Graph {
         wake
     }
 
-    /// An object is gone.
+    /// An object was seen to be deleted.
+    pub(super) fn deleted(&mut self, uid: &str) -> Wake {
+        for dependent in self.get(uid).map(|item| item.dependents.clone()).unwrap_or_default() {
+            self.items.entry(dependent).and_modify(|dependent| dependent.lost.push(uid.to_owned()));
+        }
+        self.remove(uid)
+    }
+
+    /// An object is gone, or nothing is known of it any more.
     pub(super) fn remove(&mut self, uid: &str) -> Wake {
         let mut wake = Wake::default();
         let Some(item) = self.items.remove(uid) else { return wake };
@@ -206,6 +217,19 @@ mod tests {
         graph.upsert(id("owner"), &ObjectMeta::default(), SEEN);
         assert_eq!(graph.upsert(id("child"), &owned_by(&[("owner", false)]), SEEN), Wake::default());
         assert_eq!(graph.remove("owner").delete, ["child"]);
+    }
+
+    #[test]
+    fn a_dependent_remembers_an_owner_that_was_seen_to_go_while_it_names_it() {
+        let mut graph = Graph::default();
+        let both = owned_by(&[("seen", false), ("unseen", false)]);
+        graph.upsert(id("child"), &both, SEEN);
+        assert_eq!(graph.deleted("seen").delete, ["child"]);
+        graph.remove("unseen");
+        graph.upsert(id("child"), &both, SEEN);
+        assert_eq!(graph.get("child").unwrap().lost, ["seen"]);
+        graph.upsert(id("child"), &ObjectMeta::default(), SEEN);
+        assert!(graph.get("child").unwrap().lost.is_empty());
     }
 
     #[test]

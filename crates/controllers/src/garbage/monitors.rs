@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kube::Api;
+use kube::core::ApiResource;
 use kube::runtime::watcher::{self, Event};
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
@@ -80,6 +81,8 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
 struct Monitor {
     /// Cancelled when its first list has arrived.
     listed: CancellationToken,
+    /// The version in which it watches. It goes on in another as the same monitor, so that the graph keeps who depends on its objects.
+    resource: watch::Sender<ApiResource>,
     stop: CancellationToken,
 }
 
@@ -149,7 +152,9 @@ impl Monitors {
         }
         for found in resources.into_iter().filter(is_watched) {
             let name = key(&found);
-            if !self.running.contains_key(&name) {
+            if let Some(monitor) = self.running.get(&name) {
+                monitor.resource.send_if_modified(|resource| std::mem::replace(resource, found.resource) != *resource);
+            } else {
                 let monitor = self.start(&found);
                 self.running.insert(name, monitor);
             }
@@ -159,12 +164,13 @@ impl Monitors {
 
     fn start(&mut self, found: &Found) -> Monitor {
         self.started += 1;
-        let monitor = Monitor { listed: CancellationToken::new(), stop: self.stop.child_token() };
+        let (resource, mut wanted) = watch::channel(found.resource.clone());
+        let monitor = Monitor { listed: CancellationToken::new(), resource, stop: self.stop.child_token() };
         let (collector, listed) = (self.collector.clone(), monitor.listed.clone());
         let (api_version, kind): (Arc<str>, Arc<str>) = (found.resource.api_version.as_str().into(), found.resource.kind.as_str().into());
         let changed = matches!(found.resource.plural.as_str(), "customresourcedefinitions" | "apiservices").then(|| self.changed.clone());
         let mut seen = Sighting { watch: self.started, list: 0 };
-        let take = move |event: Event<Outline>| {
+        let mut take = move |event: Event<Outline>| {
             let mut graph = collector.graph.lock();
             let wake = match event {
                 Event::Init => {
@@ -181,16 +187,21 @@ impl Monitors {
                     // Nothing is older than the first list, and to look would take a walk through all objects for each kind.
                     if seen.list > 1 { graph.remove_before(seen) } else { Wake::default() }
                 }
-                Event::Delete(object) => graph.remove(&object.metadata.uid.unwrap_or_default()),
+                Event::Delete(object) => graph.deleted(&object.metadata.uid.unwrap_or_default()),
             };
             drop(graph);
             collector.wake(wake);
             changed.iter().for_each(|changed| changed.notify_one());
         };
-        let api: Api<Outline> = Api::all_with(self.collector.client.clone(), &found.resource);
         let (collector, stop, all_stop) = (self.collector.clone(), monitor.stop.clone(), self.stop.clone());
         self.tasks.spawn(async move {
-            follow(api, watcher::Config::default(), stop, take).await;
+            loop {
+                let api: Api<Outline> = Api::all_with(collector.client.clone(), &*wanted.borrow_and_update());
+                tokio::select! {
+                    () = follow(api, watcher::Config::default(), stop.clone(), &mut take) => break,
+                    Ok(()) = wanted.changed() => {}
+                }
+            }
             // The kind is not served any more, so nothing is known of its objects.
             if !all_stop.is_cancelled() {
                 let wake = collector.graph.lock().remove_before(Sighting { list: u32::MAX, ..seen });

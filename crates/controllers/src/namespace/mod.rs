@@ -60,7 +60,7 @@ async fn sync(objects: &Objects, namespaces: &Shared<Namespace>, key: &Key) -> R
     // Pods go first, so that nothing they need is taken from under them.
     for group in [pods, others] {
         for found in group {
-            match empty(objects, &key.name, &found).await {
+            match empty(objects, &namespace, &found).await {
                 Ok(None) => {}
                 Ok(Some(leftover)) => left.push(leftover),
                 Err(error) => failure = Some(error),
@@ -89,11 +89,17 @@ async fn sync(objects: &Objects, namespaces: &Shared<Namespace>, key: &Key) -> R
 }
 
 /// Deletes all objects of a resource in a namespace and tells what is still there.
-async fn empty(objects: &Objects, namespace: &str, found: &Found) -> Result<Option<Leftover>, RequestError> {
+async fn empty(objects: &Objects, ending: &Namespace, found: &Found) -> Result<Option<Leftover>, RequestError> {
+    let namespace = &ending.name_any();
     let api: Api<PartialObjectMeta<DynamicObject>> = Api::namespaced_with(objects.client().clone(), namespace, &found.resource);
     let what = || format!("{} in namespace {namespace}", found.label());
     let list = api.list(&ListParams::default()).await.context("list", what)?;
     if list.items.is_empty() {
+        return Ok(None);
+    }
+    // They are its own only if it is still there after they were listed, and no new namespace has its name.
+    let now = Api::<Namespace>::all(objects.client().clone()).get_metadata_opt(namespace).await.context("get the namespace of", what)?;
+    if now.is_none_or(|now| now.metadata.uid != ending.metadata.uid) {
         return Ok(None);
     }
     if found.offers(&["deletecollection"]) {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::core::{ApiResource, DynamicObject};
@@ -19,10 +19,13 @@ use crate::outline::Outline;
 
 /// How long a first list may take before the count goes on without it, in seconds.
 const SYNC_SECONDS: u64 = 5;
+/// A kind is taken to be served in the same version for so long, in seconds.
+const DISCOVERED_SECONDS: u64 = 30;
 
 struct Watched {
     cache: Shared<Outline>,
     resource: ApiResource,
+    discovered: Instant,
     /// The watch ends with this.
     _stop: DropGuard,
 }
@@ -63,16 +66,19 @@ impl Counted {
 
     async fn cache(&self, group: &str, plural: &str) -> Result<Option<(Shared<Outline>, ApiResource)>, RequestError> {
         let name = (group.to_owned(), plural.to_owned());
-        if let Some(watched) = self.watched.lock().get(&name) {
+        if let Some(watched) = self.watched.lock().get(&name).filter(|watched| watched.discovered.elapsed().as_secs() < DISCOVERED_SECONDS)
+        {
             return Ok(Some((watched.cache.clone(), watched.resource.clone())));
         }
         let (served, _) = discovery::resources(&self.client).await?;
         let is_it = |found: &discovery::Found| found.resource.group == group && found.resource.plural == plural;
+        let mut watched = self.watched.lock();
+        let before = watched.remove(&name);
         let Some(found) = served.into_iter().find(|found| is_it(found) && found.namespaced && found.offers(&["list", "watch"])) else {
             return Ok(None);
         };
-        let mut watched = self.watched.lock();
-        let entry = watched.entry(name).or_insert_with(|| self.watch(&found));
+        let same = before.filter(|before| before.resource == found.resource).map(|same| Watched { discovered: Instant::now(), ..same });
+        let entry = watched.entry(name).or_insert(same.unwrap_or_else(|| self.watch(&found)));
         Ok(Some((entry.cache.clone(), entry.resource.clone())))
     }
 
@@ -87,7 +93,7 @@ impl Counted {
         let stop = self.stop.child_token();
         let api: Api<Outline> = Api::all_with(self.client.clone(), &found.resource);
         self.tasks.spawn(cache.clone().feed(api, watcher::Config::default(), stop.clone()));
-        Watched { cache, resource: found.resource.clone(), _stop: stop.drop_guard() }
+        Watched { cache, resource: found.resource.clone(), discovered: Instant::now(), _stop: stop.drop_guard() }
     }
 
     /// Ends the watches of what none of the quotas names.

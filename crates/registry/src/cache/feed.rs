@@ -22,10 +22,24 @@ const REFILL_PAUSE: Duration = Duration::from_millis(200);
 /// Pause on top of that where something could not be decrypted.
 const TROUBLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Feeds the cache until the task is dropped.
+/// A cache that is forgotten is fed for so long: its watches tell of the last deletions, and requests that are under way end.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// Feeds the cache until it is forgotten, or the task is dropped.
 pub(crate) async fn run(store: Store, encryption: Encryption, cache: Arc<Cache>) {
+    let forgotten = async {
+        cache.forgotten.notified().await;
+        tokio::time::sleep(LINGER).await;
+    };
+    tokio::select! {
+        () = feed(&store, &encryption, &cache) => {}
+        () = forgotten => cache.end_watches(),
+    }
+}
+
+async fn feed(store: &Store, encryption: &Encryption, cache: &Cache) {
     loop {
-        match follow(&store, Reader { encryption: &encryption, resource: &cache.resource }, &cache).await {
+        match follow(store, Reader { encryption, resource: &cache.resource }, cache).await {
             // It has been said why, and trying again is much work.
             Err(_) if cache.check().is_err() => tokio::time::sleep(TROUBLE_PAUSE).await,
             Err(error) if cache.is_ready() => {
@@ -91,20 +105,19 @@ async fn take(reader: Reader<'_>, cache: &Cache, news: &mut News, revision: i64,
     let mut parsed = Vec::with_capacity(events.len());
     for event in events {
         let Some(kv) = &event.kv else { continue };
-        parsed.push(match event.r#type() {
-            EventType::Put => (None, reader.one(kv).await?),
-            EventType::Delete => (str::from_utf8(&kv.key).ok(), None),
-        });
+        // What has become no object is gone, as it is for a server that starts now.
+        let written = if event.r#type() == EventType::Put { reader.one(kv).await? } else { None };
+        parsed.push((str::from_utf8(&kv.key).ok(), written));
     }
     for object in parsed.iter().filter_map(|(_, written)| written.as_ref()) {
         news.add(object);
         cache.bells.look_ahead(object);
     }
     cache.change(|state| {
-        for (deleted, written) in parsed {
+        for (key, written) in parsed {
             if let Some(object) = written {
                 state.put(object);
-            } else if let Some(last) = deleted.and_then(|key| state.delete(key, revision)) {
+            } else if let Some(last) = key.and_then(|key| state.delete(key, revision)) {
                 news.add(&last);
             }
         }
@@ -148,9 +161,10 @@ impl Reader<'_> {
             Some(previous) => self.one(previous).await?,
             None => None,
         };
-        let (kind, object) = match event.r#type() {
-            EventType::Put => (if kv.version == 1 { ChangeKind::Added } else { ChangeKind::Modified }, self.one(kv).await?),
-            EventType::Delete => (ChangeKind::Deleted, previous.as_ref().and_then(|last| last.at(kv.mod_revision).ok()).map(Arc::new)),
+        let written = if event.r#type() == EventType::Put { self.one(kv).await? } else { None };
+        let (kind, object) = match written {
+            Some(_) => (if kv.version == 1 { ChangeKind::Added } else { ChangeKind::Modified }, written),
+            None => (ChangeKind::Deleted, previous.as_ref().and_then(|last| last.at(kv.mod_revision).ok()).map(Arc::new)),
         };
         Ok(object.map(|object| Change::new(kv.mod_revision, kind, object, previous)))
     }

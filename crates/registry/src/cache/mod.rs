@@ -45,6 +45,8 @@ pub struct Cache {
     trouble: RwLock<Option<Status>>,
     /// Rung when a reader needs to know how far the store has come.
     progress_wanted: Notify,
+    /// Rung when the registry hands it out no more.
+    pub(crate) forgotten: Notify,
     /// Those who watch without a selector, by the prefix of what they see.
     audiences: Mutex<HashMap<String, Weak<Audience>>>,
     /// Those who watch what has one value in one field.
@@ -60,6 +62,7 @@ impl Cache {
             written: AtomicI64::new(0),
             trouble: RwLock::default(),
             progress_wanted: Notify::new(),
+            forgotten: Notify::new(),
             audiences: Mutex::default(),
             bells: bells::Bells::default(),
         }
@@ -157,8 +160,7 @@ impl Cache {
     pub(crate) fn set_trouble(&self, trouble: Option<&Status>) {
         let before = std::mem::replace(&mut *self.trouble.write(), trouble.cloned());
         if before.is_none() && trouble.is_some() && self.is_ready() {
-            // Watches end, as whenever the ring is emptied: they would hear nothing more, and take that for nothing happening.
-            self.change(|state| state.fill(state.revision(), state.objects().collect()));
+            self.end_watches();
         }
         match trouble.filter(|_| before.as_ref() != trouble) {
             Some(error) => {
@@ -169,6 +171,11 @@ impl Cache {
             }
             None => {}
         }
+    }
+
+    /// Watches end, as whenever the ring is emptied: they would hear nothing more, and take that for nothing happening.
+    pub(crate) fn end_watches(&self) {
+        self.change(|state| state.fill(state.revision(), state.objects().collect()));
     }
 
     /// Changes the state and tells everybody how far the cache is now.

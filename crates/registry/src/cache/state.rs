@@ -136,13 +136,13 @@ impl State {
         Some(self.ring.iter().skip(usize::try_from(position.checked_sub(self.first)?).ok()?))
     }
 
-    /// Up to `limit` changes from `position` on, fewer if they are large; `None`: the ring has moved past it.
+    /// Up to `limit` changes from `position` on, fewer if they are large, and what else is of the last one's revision; `None`: the ring has moved past it.
     pub(crate) fn changes_from(&self, position: Position, limit: usize) -> Option<Vec<Arc<Change>>> {
-        let mut bytes = 0;
-        let entries = self.entries_from(position)?.take(limit).take_while(|entry| {
-            let before = bytes;
-            bytes += entry.bytes;
-            before < BATCH_BYTES
+        let (mut count, mut bytes, mut last) = (0, 0, 0);
+        let entries = self.entries_from(position)?.take_while(|entry| {
+            let belongs = (count < limit && bytes < BATCH_BYTES) || entry.change.revision == last;
+            (count, bytes, last) = (count + 1, bytes + entry.bytes, entry.change.revision);
+            belongs
         });
         Some(entries.map(|entry| entry.change.clone()).collect())
     }
@@ -268,6 +268,17 @@ mod tests {
         }
         let taken = |revision, limit| state.changes_from(state.position_after(revision).unwrap(), limit).unwrap().len();
         assert_eq!([taken(1, 10), taken(1, 1), taken(4, 10), taken(5, 10)], [2, 1, 1, 0]);
+    }
+
+    #[test]
+    fn a_revision_is_taken_whole() {
+        let mut state = filled();
+        for key in ["/registry/pods/ns/a", "/registry/pods/ns/c"] {
+            state.delete(key, 9);
+        }
+        state.put(object("d", 10));
+        let taken = |limit| state.changes_from(state.position_after(7).unwrap(), limit).unwrap().len();
+        assert_eq!([1, 2, 3, 4].map(taken), [1, 3, 3, 4]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::conformance::api::{Api, MERGE, TABLE, is};
 use crate::conformance::case::{Case, SOON, contains};
 use crate::conformance::discovery;
 
-const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const GROUP: &str = "conformance.example.com";
 
 fn version(name: &str, storage: bool, schema: &Value) -> Value {

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::custom::DEFINITIONS;
 use super::{config_map, core, create, gone, group, home};
 use crate::conformance::api::{Api, MERGE};
 use crate::conformance::case::Case;
@@ -9,7 +10,7 @@ use crate::conformance::case::Case;
 fn owned(name: &str, owner: &Value, blocks: bool) -> Value {
     let mut object = config_map(name, json!({}));
     object["metadata"]["ownerReferences"] = json!([{
-        "apiVersion": "v1", "kind": "ConfigMap", "name": owner["metadata"]["name"], "uid": owner["metadata"]["uid"], "blockOwnerDeletion": blocks,
+        "apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": owner["metadata"]["name"], "uid": owner["metadata"]["uid"], "blockOwnerDeletion": blocks,
     }]);
     object
 }
@@ -56,7 +57,8 @@ pub async fn owners(api: &Api, case: &Case) {
     gone(api, case, &owner).await;
 
     // An owner that never was.
-    let ghost = json!({"metadata": {"name": "ghost", "uid": "11111111-2222-3333-4444-555555555555"}});
+    let ghost =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "ghost", "uid": "11111111-2222-3333-4444-555555555555"}});
     create(api, case, &all, &owned("of-a-ghost", &ghost, false)).await;
     gone(api, case, &format!("{all}/of-a-ghost")).await;
 
@@ -132,4 +134,42 @@ pub async fn finalizers(api: &Api, case: &Case) {
     case.code("it is gone", &api.get(&one).await, 404);
     let unqualified = api.post(&all, &json!({"metadata": {"name": "g", "finalizers": ["a b"]}})).await;
     case.code("a finalizer of no good name", &unqualified, 422);
+}
+
+/// Buoys are in no version that their group prefers.
+pub async fn kinds(api: &Api, case: &Case) {
+    const GROUP: &str = "harbour.example.com";
+    let only = |name: &str| json!({"name": name, "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    for (plural, kind, version) in [("anchors", "Anchor", "v1"), ("buoys", "Buoy", "v1alpha1")] {
+        let spec = json!({"group": GROUP, "scope": "Namespaced", "names": {"plural": plural, "kind": kind}, "versions": [only(version)]});
+        create(api, case, DEFINITIONS, &json!({"metadata": {"name": format!("{plural}.{GROUP}")}, "spec": spec})).await;
+    }
+    let (staying, going) = (home(api, case, "life-kinds").await, home(api, case, "life-kinds-going").await);
+    let (definition, maps) = (format!("{DEFINITIONS}/buoys.{GROUP}"), core(&staying, "configmaps"));
+    let buoys = |version: &str, namespace: &str| format!("/apis/{GROUP}/{version}/namespaces/{namespace}/buoys");
+    let (old, new) = (buoys("v1alpha1", &staying), buoys("v1beta1", &staying));
+    let buoy = |name: &str| json!({"kind": "Buoy", "metadata": {"name": name}});
+    for name in ["first", "second", "third", "fourth"] {
+        let owner = create(api, case, &old, &buoy(name)).await.body;
+        create(api, case, &maps, &owned(name, &owner, true)).await;
+    }
+    // It goes only if the collector watches it.
+    let foreground = json!({"propagationPolicy": "Foreground"});
+    api.delete_with(&format!("{old}/first"), &foreground).await;
+    gone(api, case, &format!("{old}/first")).await;
+
+    let unserved = json!({"name": "v1alpha1", "served": false, "storage": false, "schema": only("")["schema"]});
+    case.code("another version", &api.patch(&definition, MERGE, &json!({"spec": {"versions": [unserved, only("v1beta1")]}})).await, 200);
+    api.delete_with(&format!("{new}/second"), &foreground).await;
+    gone(api, case, &format!("{new}/second")).await;
+    api.delete(&format!("{new}/third")).await;
+    gone(api, case, &format!("{maps}/third")).await;
+
+    create(api, case, &buoys("v1beta1", &going), &buoy("inside")).await;
+    api.delete(&format!("/api/v1/namespaces/{going}")).await;
+    gone(api, case, &format!("/api/v1/namespaces/{going}")).await;
+    case.equal("what was in a namespace is gone with it", api.get(&buoys("v1beta1", &going)).await.names(), Vec::new());
+
+    api.delete(&definition).await;
+    gone(api, case, &format!("{maps}/fourth")).await;
 }

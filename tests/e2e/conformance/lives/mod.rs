@@ -58,6 +58,7 @@ pub fn all(api: &Api) -> Vec<(&'static str, LocalBoxFuture<'_, Case>)> {
         "custom resources" => custom::objects,
         "custom resource versions" => custom::versions,
         "garbage collection" => deletions::owners,
+        "kinds whose versions come and go" => deletions::kinds,
         "finalizers" => deletions::finalizers,
         "namespaces" => namespaces::life,
         "what is in a namespace that goes" => namespaces::contents,

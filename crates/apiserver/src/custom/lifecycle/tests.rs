@@ -1,6 +1,9 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
+use crate::custom::kind::endpoints;
 use crate::testing::{World, within};
+use axum::body::Body;
+use http_body_util::BodyExt;
 use tokio::task::JoinHandle;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -55,6 +58,23 @@ impl Followed {
         self.world.create(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "a", "finalizers": ["sea.example/held"]}})).await;
         self.world.create(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "b"}})).await;
         assert_eq!(self.world.delete(&format!("{DEFINITIONS}/crowns.sea.example")).await.0, 200);
+    }
+
+    /// Gives crowns these fields of text, in two versions, and has them selected by all.
+    async fn give_crowns(&self, fields: &Value) {
+        let schema = json!({"openAPIV3Schema": {"type": "object", "properties": fields}});
+        let selectable: Vec<_> = fields.as_object().unwrap().keys().map(|name| json!({"jsonPath": format!(".{name}")})).collect();
+        let version =
+            |name| json!({"name": name, "served": true, "storage": name == "v1", "schema": schema, "selectableFields": selectable});
+        let change = json!({"spec": {"versions": [version("v1"), version("v2")]}});
+        let (code, answer) = self.world.patch(&format!("{DEFINITIONS}/crowns.sea.example"), &change).await;
+        assert_eq!(code, 200, "{answer}");
+    }
+
+    async fn watch(&self, path: &str) -> Body {
+        let (code, events) = self.world.send(http::Method::GET, path, "", None).await;
+        assert_eq!(code, 200);
+        events
     }
 
     async fn let_go(&self) {
@@ -192,11 +212,85 @@ fn who_uses_a_group_of_kubernetes_says_with_whose_leave() {
     }
 }
 
-#[test]
-fn a_cleanup_finds_objects_of_a_version_that_is_not_served() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cleanup_finds_objects_of_a_version_that_is_not_served() {
+    let world = World::start().await;
     let mut crd = definition("crowns", "Crown");
     crd["spec"]["versions"][0]["served"] = json!(false);
-    let crd = Arc::new(crd);
-    assert!(endpoints(&crd).is_empty());
-    assert_eq!(&*stored_endpoint(&crd).unwrap().stored.prefix, "/registry/sea.example/crowns/");
+    let crd = Object::unstored(crd).unwrap();
+    assert!(endpoints(&crd.shared(), &Default::default()).is_empty());
+    assert_eq!(&*stored_endpoint(&world.server, &crd).unwrap().stored.prefix, "/registry/sea.example/crowns/");
+    world.stop().await;
+}
+
+/// The types and names of all events, once their watch has ended.
+async fn all_told(events: Body) -> Vec<String> {
+    let text = within(events.collect()).await.unwrap().to_bytes();
+    let events = serde_json::Deserializer::from_slice(&text).into_iter::<Value>().map(Result::unwrap);
+    events.map(|event| format!("{} {}", event["type"].as_str().unwrap(), stamp::text(&event["object"], "name"))).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_tells_all_that_happened_under_its_spec_and_nothing_after() {
+    let followed = Followed::start(true).await;
+    let (world, crd) = (&followed.world, format!("{DEFINITIONS}/crowns.sea.example"));
+    world.create(DEFINITIONS, &definition("crowns", "Crown")).await;
+    followed.established("crowns.sea.example").await;
+    followed.give_crowns(&json!({"metal": {"type": "string"}})).await;
+    let watch = async || {
+        let paths = ["crowns?", "namespaces/default/crowns?", "crowns?fieldSelector=metal%3Dgold&"];
+        futures::future::join_all(paths.map(async |path| followed.watch(&format!("/apis/sea.example/v2/{path}watch=true")).await)).await
+    };
+    let make =
+        async |name| world.create(CROWNS, &json!({"kind": "Crown", "metadata": {"name": name}, "metal": "gold", "jewel": "ruby"})).await;
+    let before = watch().await;
+    assert_eq!(world.patch(&crd, &json!({"metadata": {"labels": {"no": "matter"}}})).await.0, 200);
+    assert!(make("a").await.get("jewel").is_none());
+    followed.give_crowns(&json!({"metal": {"type": "string"}, "jewel": {"type": "string"}})).await;
+    assert_eq!(make("b").await["jewel"], "ruby");
+    for events in before {
+        assert_eq!(all_told(events).await, ["ADDED a"]);
+    }
+
+    let (after, stored) = (watch().await, world.server.any_version("sea.example", "crowns").unwrap().stored.clone());
+    assert_eq!(world.delete(&crd).await.0, 200);
+    for events in after {
+        let mut told = all_told(events).await;
+        told.sort();
+        assert_eq!(told, ["ADDED a", "ADDED b", "DELETED a", "DELETED b"]);
+    }
+    assert_eq!(world.server.registry.count(&stored), None, "their cache is let go");
+    followed.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn objects_are_selected_by_what_they_are_shown_with() {
+    let followed = Followed::start(true).await;
+    followed.world.create(DEFINITIONS, &definition("crowns", "Crown")).await;
+    followed.established("crowns.sea.example").await;
+    followed.world.create(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "a"}})).await;
+    for (metal, golden) in [(json!({"type": "string"}), 0), (json!({"type": "string", "default": "gold"}), 1)] {
+        followed.give_crowns(&json!({"metal": metal})).await;
+        let (_, list) = followed.world.get(&format!("{CROWNS}?fieldSelector=metal%3Dgold"), "").await;
+        assert_eq!(list["items"].as_array().unwrap().len(), golden, "{metal}");
+    }
+    followed.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_has_not_read_the_definitions_does_not_say_that_there_are_none() {
+    let followed = Followed::start(true).await;
+    followed.world.create(DEFINITIONS, &definition("crowns", "Crown")).await;
+    followed.established("crowns.sea.example").await;
+    let new = followed.world.another_server();
+    new.server.published.revision.send_replace(0);
+    let paths = [CROWNS, "/apis", "/apis/sea.example/v1", "/openapi/v3", "/readyz/poststarthook/crd-informer-synced"];
+    let codes = || futures::future::join_all(paths.map(async |path| new.send(http::Method::GET, path, "", None).await.0.as_u16()));
+    assert_eq!(codes().await, [503, 503, 503, 503, 500]);
+    tokio::select! {
+        ended = published::follow(&new.server) => panic!("{ended:?}"),
+        code = new.get(CROWNS, "") => assert_eq!(code.0, 200),
+    }
+    new.server.registry.shutdown().await;
+    followed.stop().await;
 }

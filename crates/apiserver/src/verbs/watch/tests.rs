@@ -183,6 +183,7 @@ async fn a_bookmark_says_how_much_further_than_the_last_event_the_store_has_come
         deadline: Box::pin(tokio::time::sleep(MIN_WATCH)),
         ticks: tokio::time::interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL),
         stop: Box::pin(world.server.stop.child_token().cancelled_owned()),
+        retirement: None,
         ended: false,
     };
     world.create(MAPS, &map("a", "1")).await;
