@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tricorn_e2e::lone::arguments;
 use tricorn_e2e::{Lab, run, until};
 use tricorn_testbed::{kill, start};
 
@@ -25,12 +26,17 @@ async fn a_snapshot_brings_a_lost_cluster_back() {
     let seen = version(&lab, "after").await;
 
     let data = lab.cluster.dir().join("s1").display().to_string();
-    let peer = "--initial-advertise-peer-urls=https://172.30.0.11:2380";
-    tricorn(&["snapshot", "restore", &file, "--data-dir", &data, peer]).await.fails(1, &["in use by another tricorn process"]);
+    tricorn(&["snapshot", "restore", &file, "--data-dir", &data]).await.fails(1, &["in use by another tricorn process"]);
     for server in SERVERS {
         kill(lab.file(), server).await.unwrap();
     }
-    tricorn(&["snapshot", "restore", &file, "--data-dir", &data, peer]).await.ok();
+    // As on a new disk, with what was kept beside the backup.
+    let dir = std::path::Path::new(&data);
+    std::fs::remove_file(dir.join("store.json")).unwrap();
+    let flags: Vec<String> = arguments(dir).0.into_iter().map(|word| if word == "a" { "s1".into() } else { word }).collect();
+    tricorn(&flags.iter().map(String::as_str).collect::<Vec<_>>()).await.fails(1, &["has lost its store"]);
+    // From outside of its host, so that its address is guessed wrong.
+    tricorn(&["snapshot", "restore", &file, "--data-dir", &data]).await.ok();
     for server in ["s2", "s3"] {
         std::fs::remove_dir_all(lab.cluster.dir().join(server)).unwrap();
     }

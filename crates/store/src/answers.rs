@@ -43,6 +43,8 @@ struct Ledger {
     /// openraft has been given an answer, and looks through what it has asked: nothing may be asked before it comes for the next one.
     looking: bool,
     asking: Option<Waker>,
+    /// Nobody takes answers any more. The log that requests are read from may go, and another stream may begin.
+    ended: bool,
 }
 
 impl Ledger {
@@ -134,6 +136,9 @@ impl<S: Stream<Item = Request> + Unpin> Stream for Requests<S> {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let Self { requests, ledger, traffic, held } = self.get_mut();
         let mut ledger = ledger.lock();
+        if ledger.ended {
+            return Poll::Ready(None);
+        }
         if ledger.looking {
             ledger.asking = Some(context.waker().clone());
             return Poll::Pending;
@@ -181,9 +186,11 @@ impl<S: Stream<Item = Answer> + Unpin> Stream for Answers<S> {
 }
 
 impl<S> Drop for Answers<S> {
-    /// Whoever carries the requests learns from the next one that the stream has ended, and lets go of the log that they are read from.
+    /// The requests end too, though their connection may be well. Whoever carries them lets go of the log that they are read from.
     fn drop(&mut self) {
-        self.ledger.lock().looked();
+        let mut ledger = self.ledger.lock();
+        ledger.ended = true;
+        ledger.looked();
     }
 }
 
@@ -273,14 +280,15 @@ mod tests {
         assert_eq!(matched(&answers.next().await), Some(1));
         let rest = tokio::spawn(async move { requests.next().await });
         tokio::task::yield_now().await;
-        drop((ask, answers));
+        ask.send(request(1, &[2])).unwrap();
+        drop(answers);
         assert!(tokio::time::timeout(Duration::from_secs(1), rest).await.unwrap().unwrap().is_none());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_commit_waits_the_longer_the_more_have_written() {
         for (commands, lull, waits) in [(0, 2, 1), (1, 2, 1), (1, 5, 0), (3, 5, 3), (8, 15, 8), (500, 5, 8), (500, 20, 0)] {
-            let Conversation { ask, mut requests, .. } = conversation();
+            let Conversation { ask, mut requests, answers: _answers, .. } = conversation();
             let mut waited = Vec::new();
             for index in [1, 2] {
                 let mut entries = request(index - 1, &[index]);

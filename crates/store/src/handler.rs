@@ -4,13 +4,14 @@ use crate::corruption::LAG;
 use crate::counters::add;
 use crate::error::{Error, Result};
 use crate::host;
+use crate::identity;
 use crate::lessor::Renewal;
 use crate::machine::SnapshotData;
 use crate::network::{append_from_wire, reply_to_wire};
 use crate::node::{Attempt, Node};
 use crate::proposer::Load;
 use crate::snapshot::Loader;
-use crate::types::{from_wire, members_to_wire, to_wire, vote_from_wire, vote_to_wire};
+use crate::types::{VoteOf, from_wire, members_to_wire, to_wire, vote_from_wire, vote_to_wire};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use openraft::raft::TransferLeaderRequest;
@@ -32,6 +33,12 @@ pub struct Handler {
 
 fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
+}
+
+/// Whether somebody leads beside a member that leads as the only voter: nobody can be elected without that one's vote.
+fn is_another_leader(node: &Node, vote: &VoteOf) -> bool {
+    let leads = node.leadership.borrow().is_leader;
+    leads && vote.committed && vote.leader_id.term >= node.term() && node.raft.voter_ids().all(|voter| voter == node.id)
 }
 
 impl Handler {
@@ -57,6 +64,11 @@ impl Handler {
             add(&node.counters.peer_received_bytes, request.encoded_len() as u64);
             let request = append_from_wire(request);
             match &request {
+                // Its entries are not the group's, and Raft would take them for the same.
+                Ok(request) if is_another_leader(&node, &request.vote) => {
+                    node.fail(&identity::disown(node.state.disk.as_ref()));
+                    return std::future::ready(None);
+                }
                 // One with an older vote is no leader. The answer tells it too late: it waits for the disk.
                 Ok(request) if request.vote.committed && request.vote.leader_id.term >= node.term() => {
                     node.heard.send_replace(Instant::now());

@@ -5,6 +5,8 @@ use crate::error::{Error, Result};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const FILE: &str = "store.json";
+/// Where this is there, the directory is of no use, and it says why.
+const DISOWNED: &str = "disowned";
 /// The format this version reads and writes. Before 2 the log was kept in RocksDB.
 pub(crate) const FORMAT: u32 = 2;
 
@@ -28,6 +30,15 @@ struct Written {
     checksum: u32,
 }
 
+/// Keeps a member from being started again whose group has turned out to be there already, and says why it must end.
+pub(crate) fn disown(disk: &dyn Disk) -> &'static str {
+    let why = "this member has lost its data and begun a group anew that is still there; remove it, empty the directory and add it anew";
+    if let Err(error) = disk.replace(DISOWNED, why.as_bytes()) {
+        tracing::warn!(%error, "nothing keeps this member from being started again");
+    }
+    why
+}
+
 impl Identity {
     fn checksum(&self) -> u32 {
         let Self { format, cluster_id, member_id, name, restored } = self;
@@ -37,7 +48,11 @@ impl Identity {
     /// Reads it; none in an empty directory.
     pub fn read(disk: &dyn Disk) -> Result<Option<Self>> {
         let refuse = |reason: String| Error::DataDir { path: disk.location(), reason };
-        let Some(content) = disk.read(FILE).map_err(|error| Error::disk(format!("read {FILE} in {}", disk.location()), &error))? else {
+        let read = |file| disk.read(file).map_err(|error| Error::disk(format!("read {file} in {}", disk.location()), &error));
+        if let Some(why) = read(DISOWNED)? {
+            return Err(refuse(String::from_utf8_lossy(&why).into_owned()));
+        }
+        let Some(content) = read(FILE)? else {
             let engines = disk.engines().map_err(|error| Error::disk(format!("list {}", disk.location()), &error))?;
             if engines.iter().any(|name| name == "raft") {
                 return Err(refuse(format!("there is a log but no {FILE}; restore the file, or restore the member from a snapshot")));

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error as ThisError;
+use tokio::sync::watch;
 use tricorn_proto::peer::{
     Answer, AppendReply, AppendRequest, ChangeReply, ChangeRequest, ForwardRequest, GroupReply, HashKvReply, HashKvRequest, LeaseReply,
     ReadIndexReply, ReadIndexRequest, SnapshotChunk, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
@@ -91,11 +92,13 @@ struct Known {
 pub(crate) struct Links {
     transport: Arc<dyn Transport>,
     known: Mutex<HashMap<u64, Known>>,
+    /// Names the members whose streams of entries are to end now.
+    pub given_up: watch::Sender<Vec<u64>>,
 }
 
 impl Links {
     pub fn new(transport: Arc<dyn Transport>) -> Self {
-        Self { transport, known: Mutex::new(HashMap::new()) }
+        Self { transport, known: Mutex::new(HashMap::new()), given_up: watch::Sender::default() }
     }
 
     /// Where a member is now; links to where it was are dropped.

@@ -423,7 +423,9 @@ impl RaftLogReader<Types> for Log {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<EntryOf>, io::Error> {
-        self.entries(start, end, READ_BYTES).await
+        // Where the first ones have just gone, openraft would send the others as if nothing lay between.
+        let found = self.entries(start, end, READ_BYTES).await?;
+        Ok(if found.first().is_some_and(|first| first.log_id.index == start) { found } else { Vec::new() })
     }
 
     async fn read_vote(&mut self) -> Result<Option<VoteOf>, io::Error> {

@@ -244,7 +244,7 @@ impl Node {
         if members.voter_ids().any(|voter| voter == id) {
             return Err(Error::NotLearner);
         }
-        if !self.in_sync(id) {
+        if !(self.in_sync(id) && self.is_level(id).await) {
             return Err(Error::LearnerNotReady);
         }
         self.submit(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
@@ -267,11 +267,10 @@ impl Node {
         self.submit(ChangeMembers::AddVoterIds(BTreeSet::new())).await
     }
 
-    /// Hands leadership to the first of these that can be reached, if one can.
+    /// Hands leadership to the one of these that can be reached and has most, if one can.
     pub async fn hand_over_to_one_of(&self, members: &StoredMembers, voters: &BTreeSet<u64>) -> Result<()> {
-        let reachable = self.reachable();
-        match voters.iter().find(|voter| reachable.contains(voter)) {
-            Some(next) => self.hand_over(members, *next).await,
+        match self.followers().into_iter().filter(|one| one.is_reachable && voters.contains(&one.id)).max_by_key(|one| one.has) {
+            Some(next) => self.hand_over(members, next.id).await,
             None => Ok(()),
         }
     }
@@ -282,6 +281,10 @@ impl Node {
         }
         if !members.voter_ids().any(|voter| voter == id) {
             return Err(Error::BadTransferee);
+        }
+        // openraft takes no handing over back: if it fails, the group is without a leader until the next election.
+        if !self.is_level(id).await {
+            return Err(Error::Unhealthy(format!("member {id:x} does not answer, or does not catch up")));
         }
         // The next one is elected without waiting for anybody's lease, and begins to keep the time at once.
         self.handed_over.store(self.term(), Ordering::SeqCst);
@@ -329,11 +332,32 @@ impl Node {
         others.map(follower).collect()
     }
 
+    fn follower(&self, id: u64) -> Option<Follower> {
+        self.followers().into_iter().find(|one| one.id == id)
+    }
+
+    fn last_index(&self) -> u64 {
+        self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0)
+    }
+
     fn in_sync(&self, id: u64) -> bool {
-        let metrics = self.raft.metrics().borrow_watched().clone();
-        let matched = metrics.replication.as_ref().and_then(|all| all.get(&id)).and_then(|matched| matched.as_ref().map(|id| id.index));
-        let last = metrics.last_log_index.unwrap_or(0);
-        matched.is_some_and(|matched| matched + IN_SYNC >= last)
+        self.follower(id).is_some_and(|one| one.is_reachable && one.has > 0 && one.has + IN_SYNC >= self.last_index())
+    }
+
+    /// Whether a member answers from now on, and soon has all that this one has now. What it has said before, it may have said last.
+    async fn is_level(&self, id: u64) -> bool {
+        let (begun, last) = (Instant::now(), self.last_index());
+        loop {
+            let (waited, Some(one)) = (begun.elapsed(), self.follower(id)) else { return false };
+            if one.silent < waited && one.has >= last {
+                return true;
+            }
+            // Who has just begun to lead has not heard of everybody yet.
+            if waited > if one.is_reachable { self.request_timeout / 2 } else { self.election_timeout } {
+                return false;
+            }
+            tokio::time::sleep(self.election_timeout / 50).await;
+        }
     }
 
     /// The first learner that wants to vote and has caught up.

@@ -6,7 +6,7 @@ use crate::link::{Lane, LinkError, LinkResult, Links};
 use crate::machine::SnapshotData;
 use crate::types::{Member, SnapshotMeta, Types, VoteOf, entry_from_wire, entry_to_wire, from_wire, to_wire, vote_from_wire, vote_to_wire};
 use anyerror::AnyError;
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -20,8 +20,9 @@ use prost::Message;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tricorn_proto::peer;
@@ -96,6 +97,20 @@ impl Pulse {
 
 fn rpc_error(error: &LinkError) -> RPCError<Types> {
     if error.unsent { RPCError::Unreachable(Unreachable::new(error)) } else { RPCError::Network(NetworkError::new(error)) }
+}
+
+/// Ends with an error when its member is named: only that has openraft forget what was under way.
+fn unless_given_up<T>(
+    mut replies: BoxStream<'static, LinkResult<T>>,
+    mut named: watch::Receiver<Vec<u64>>,
+    member: u64,
+) -> impl Stream<Item = LinkResult<T>> {
+    let mut given_up = Box::pin(async move { while named.changed().await.is_ok() && !named.borrow().contains(&member) {} }.fuse());
+    let error = || LinkError { unsent: false, late: true, reason: "the member is too far behind".to_owned() };
+    futures::stream::poll_fn(move |context| match replies.poll_next_unpin(context) {
+        Poll::Pending => given_up.poll_unpin(context).map(|()| Some(Err(error()))),
+        reply => reply,
+    })
 }
 
 fn malformed(what: &str) -> RPCError<Types> {
@@ -240,6 +255,7 @@ impl RaftNetworkV2<Types> for Network {
             let link = self.links.get(self.target, self.lane).map_err(|error| rpc_error(&error))?;
             let replies = link.append(requests.boxed()).await.map_err(|error| rpc_error(&error))?;
             self.refused = false;
+            let replies = unless_given_up(replies, self.links.given_up.subscribe(), self.target);
             let replies = replies.map(|reply| reply_from_wire(reply.map_err(|error| rpc_error(&error))?));
             Ok::<BoxStream<'s, _>, _>(Box::pin(account.settle(replies)))
         })

@@ -159,16 +159,18 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
     let me = me.ok_or_else(|| Error::Config(format!("member {} is not in its own group", config.name)))?;
     let members: BTreeMap<u64, Member> =
         config.members.iter().map(|member| (founder_id(member, &config.token), Member::from(member))).collect();
+    let written = |error: std::io::Error| Error::disk(format!("restore into {}", disk.location()), &error);
+    let engine = disk.open(current::FIRST, Purpose::State).map_err(written)?;
+    let (info, applied) = content(&engine)?;
+    // Never the id of the group that the snapshot is of, whatever the token: its members would take this log for theirs.
+    let token = format!("{} {:x} {} {}", config.token, info.cluster_id, info.applied_index, info.revision);
     let identity = Identity {
         format: FORMAT,
-        cluster_id: founded_cluster(members.keys().copied(), &config.token),
+        cluster_id: founded_cluster(members.keys().copied(), &token),
         member_id: founder_id(me, &config.token),
         name: config.name.clone(),
         restored: true,
     };
-    let written = |error: std::io::Error| Error::disk(format!("restore into {}", disk.location()), &error);
-    let engine = disk.open(current::FIRST, Purpose::State).map_err(written)?;
-    let (info, applied) = content(&engine)?;
     let mut info = SnapshotInfo { members: config.members.iter().map(|member| member.name.clone()).collect(), ..info };
     if config.bump_revision > 0 || config.mark_compacted {
         let view = engine.view().map_err(written)?;

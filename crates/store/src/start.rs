@@ -183,7 +183,8 @@ async fn begin(config: &StoreConfig, transport: &dyn Transport) -> Result<Identi
 }
 
 /// A member that has promised votes and acknowledged writes, and comes back without them, would let the group lose what the others were told:
-/// the others know that it was there. Where none of them can be reached nobody can tell, and it begins, as with etcd.
+/// the others know that it was there. Where none of them can be reached nobody can tell, and it begins, as with etcd. One that
+/// began alone ends when the group finds it: see `handler`.
 async fn refuse_who_has_begun(identity: &Identity, all: &[InitialMember], transport: &dyn Transport) -> Result<()> {
     let others = all.iter().filter(|member| member.name != identity.name);
     let links: Vec<_> = others.map(|member| transport.link(None, &member.peer_urls, Lane::Control)).collect();

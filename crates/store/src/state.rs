@@ -59,7 +59,7 @@ struct Current {
 
 /// What readers see.
 pub(crate) struct State {
-    disk: Arc<dyn Disk>,
+    pub disk: Arc<dyn Disk>,
     /// Taken for as long as a snapshot comes in or waits to be put in use: another one would lie in the same place.
     staging: Arc<Semaphore>,
     remover: Remover,

@@ -23,7 +23,9 @@ pub(crate) async fn drive(node: Arc<Node>, Timing { heartbeat, election: (shorte
         loop {
             let leads = role.borrow_and_update().state == ServerState::Leader;
             // Where nobody answers, heartbeats mislead nobody.
-            let misleads = leads && leadership.borrow_and_update().leader.is_none() && node.followers().iter().any(|one| one.is_reachable);
+            let misleads = leads
+                && leadership.borrow_and_update().leader.is_none()
+                && node.followers().iter().any(|one| one.silent < node.election_timeout);
             let rest = if leads {
                 node.raft.trigger().heartbeat().await.ok()?;
                 Some(Instant::now() + if misleads { node.election_timeout * HUSH } else { heartbeat })

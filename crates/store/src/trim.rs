@@ -87,11 +87,14 @@ pub(crate) async fn drive(node: Arc<Node>, Timing { keep_entries, keep_bytes, ..
         };
         earlier.retain(|then| then.index > purged);
         let wanted = snapshot.saturating_sub(keep_entries).max(behind(&earlier, &now, keep_bytes)).min(snapshot);
-        let mut allowed = rebuilt.allow(&node.followers(), purged, wanted);
-        if allowed < wanted {
+        let followers = node.followers();
+        let mut allowed = rebuilt.allow(&followers, purged, wanted);
+        if followers.iter().any(|one| one.has < wanted) {
             // Who needs more of the log than the state is large will never catch up, and the disk would fill.
-            let most = node.state.engine().size().saturating_add(keep_bytes.saturating_mul(SNAPSHOTS));
-            allowed = allowed.max(behind(&earlier, &now, most));
+            let least = behind(&earlier, &now, node.state.engine().size().saturating_add(keep_bytes.saturating_mul(SNAPSHOTS)));
+            allowed = allowed.max(least);
+            // openraft lets nothing go that an open stream is still to carry, and that to a member whose disk hangs stays open.
+            node.links.given_up.send_replace(followers.iter().filter(|one| one.has < least).map(|one| one.id).collect());
         }
         // What was replayed at the start is a snapshot to openraft, though nobody has made it durable.
         if allowed > purged && !has_flushed {

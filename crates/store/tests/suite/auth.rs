@@ -1,6 +1,5 @@
 //! Users, roles and tokens in a group: every member knows them, also after a crash, a restart and a snapshot.
 
-use crate::group::disk::Trouble;
 use crate::group::{Group, calm, get, put, until, within};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -150,20 +149,25 @@ async fn a_statement_is_good_until_users_change_or_its_time_is_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_has_not_heard_of_users_yet_does_nothing_for_nobody() {
-    let mut group = Group::of_three(false, calm()).await;
+    let mut group = Group::of_three(false, Timing { request: Duration::from_secs(30), ..calm() }).await;
     let leader = group.leader().await;
-    let (late, other) = ((leader + 1) % 3, group.store((leader + 2) % 3).member_id());
+    let (late, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let id = group.store(other).member_id();
     group.stop(late).await;
     guard(group.store(leader)).await;
-    group.seats[late].hands.log.set(Some(Trouble::Stuck));
+    group.stop(other).await;
+    group.stop(leader).await;
     group.revive(late).await;
     let nobody = group.store(late).for_client(Credential::Nobody);
     assert!(!nobody.auth_state().enabled);
     let watch = async { nobody.await_users().await.and(nobody.require_read("k".into(), Bytes::new()).await) };
+    let come_back = async {
+        group.revive(leader).await;
+        group.revive(other).await;
+    };
     // The last of these is begun when all others have been.
-    let asked =
-        async { tokio::join!(biased; nobody.member_remove(other), nobody.snapshot(), watch, async { group.seats[late].hands.let_go() }) };
-    let (removal, snapshot, watch, ()) = within(asked).await;
+    let (removal, snapshot, watch, ()) =
+        within(async { tokio::join!(biased; nobody.member_remove(id), nobody.snapshot(), watch, come_back) }).await;
     for answer in [removal, snapshot.map(drop), watch] {
         assert_eq!(refused(answer), mvcc::Error::UserEmpty);
     }

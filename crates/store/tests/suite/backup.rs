@@ -5,7 +5,7 @@ use std::io::Write;
 use std::sync::Arc;
 use tricorn_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 use tricorn_store::{
-    Error, InitialMember, MemoryDisk, RestoreConfig, SnapshotStream, Storage, Store, StoreConfig, inspect, restore, restore_etcd,
+    Bootstrap, Error, InitialMember, MemoryDisk, RestoreConfig, SnapshotStream, Storage, Store, StoreConfig, inspect, restore, restore_etcd,
 };
 
 async fn collect(mut stream: SnapshotStream) -> Vec<u8> {
@@ -146,4 +146,20 @@ async fn newer_and_damaged_directories_are_refused() {
         let error = Store::start(config(&disk)).await.err().unwrap().to_string();
         assert!(error.contains(told), "{error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_that_is_restored_with_the_flags_that_made_it_is_another() {
+    let RestoreConfig { members, token, .. } = plan(&MemoryDisk::default());
+    let mut store =
+        Store::start(StoreConfig { bootstrap: Bootstrap::Group { members, token }, ..config(&MemoryDisk::default()) }).await.unwrap();
+    for _ in 0..2 {
+        within(store.put(put("k", "v"), None)).await.unwrap();
+        let (bytes, before, disk) = (collect(store.snapshot().await.unwrap()).await, store.cluster_id(), MemoryDisk::default());
+        within(store.shutdown()).await.unwrap();
+        restore(bytes.as_slice(), plan(&disk)).unwrap();
+        store = within(Store::start(config(&disk))).await.unwrap();
+        assert_ne!(store.cluster_id(), before);
+    }
+    within(store.shutdown()).await.unwrap();
 }

@@ -1,12 +1,13 @@
 //! Who is in a group: members come, move, are replaced and go, from one to seven of them, and never so that the quorum is lost.
 
 use crate::group::disk::Trouble;
-use crate::group::{Group, calm, put, until, value, within};
+use crate::group::{Group, calm, get, put, until, value, within};
 use futures::FutureExt;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tricorn_bench::Port;
 use tricorn_proto::etcdserverpb::LeaseGrantRequest;
-use tricorn_store::{End, Error, Store, Timing};
+use tricorn_store::{End, Error, MemoryDisk, PeerListen, Store, Timing};
 
 /// So many heartbeats, ten a second, take longer than it does to notice that somebody does not answer.
 const NOTICED: u64 = 40;
@@ -173,18 +174,63 @@ async fn who_is_to_vote_takes_no_learners_place() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_handing_over_renews_no_lease() {
+    let group = Group::of(2, false, calm()).await;
+    let leader = group.leader().await;
+    let (store, heir) = (group.store(leader), 1 - leader);
+    within(futures::future::join(store.settled(), group.store(heir).settled())).await;
+    let lease = within(store.lease_grant(LeaseGrantRequest { ttl: 600, id: 0 })).await.unwrap().id;
+    let renews = || store.lease_keep_alive(lease).now_or_never().is_some_and(|renewal| renewal.is_ok());
+    until("it is renewed at once", async || renews()).await;
+    // The heir does not get its own vote written. For all that the leader can tell, it leads and is not heard.
+    let log = &group.seats[heir].hands.log;
+    log.set(Some(Trouble::SyncsStuck));
+    let has_renewed = tokio::select! {
+        moved = store.move_leader(group.store(heir).member_id()) => panic!("{moved:?}"),
+        () = until("the heir stands", async || log.has_held.load(Ordering::Relaxed)) => renews(),
+    };
+    log.set(None);
+    assert!(!has_renewed);
+    until("it is renewed again", async || store.lease_keep_alive(lease).await.is_ok()).await;
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_has_just_died_is_given_neither_the_lead_nor_a_vote() {
     let mut group = Group::of_three(false, calm()).await;
     let leader = group.leader().await;
     let store = group.store(leader).clone();
-    let lease = within(store.lease_grant(LeaseGrantRequest { ttl: 600, id: 0 })).await.unwrap().id;
-    // For all that the leader can tell, this one leads at once and is not heard.
-    let heir = group.store((leader + 1) % 3).member_id();
+    group.seat();
+    let learner = within(store.member_add("s4".into(), vec![group.url(3)], Vec::new(), true)).await.unwrap();
+    group.revive(3).await;
+    within(group.store(3).settled()).await;
+    let (heir, term) = (group.store((leader + 1) % 3).member_id(), store.leadership().borrow().term);
+    group.kill(3);
+    assert!(matches!(within(store.member_promote(learner)).await, Err(Error::LearnerNotReady)));
     group.kill((leader + 1) % 3);
-    let term = store.leadership().borrow().term;
-    let mut moving = Box::pin(store.move_leader(heir));
-    assert!(moving.as_mut().now_or_never().is_none());
-    until("it is renewed", async || store.lease_keep_alive(lease).await.is_ok()).await;
-    assert!(store.leadership().borrow().term > term);
-    drop(moving);
+    assert!(matches!(within(store.move_leader(heir)).await, Err(Error::Unhealthy(_))));
+    within(store.put(put("k", "v"), None)).await.unwrap();
+    assert_eq!(store.leadership().borrow().term, term);
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_began_alone_and_does_so_again_ends_when_its_group_finds_it() {
+    let mut group = Group::of(1, false, calm()).await;
+    group.leader().await;
+    let others = [group.join(0).await, group.join(0).await];
+    // One change waits for the other: the last promotion is whole when this one is done.
+    within(group.store(0).member_update(group.store(0).member_id(), vec![group.url(0)])).await.unwrap();
+    within(group.store(1).put(put("k", "v"), None)).await.unwrap();
+    (0..3).for_each(|n| group.kill(n));
+    group.set_disk(0, &MemoryDisk::default());
+    group.revive(0).await;
+    within(group.store(0).put(put("k", "of nobody else"), None)).await.unwrap();
+    for n in others {
+        group.revive(n).await;
+    }
+    assert!(matches!(within(group.store(0).failure()).await, End::Broken(why) if why.contains("has lost its data")));
+    group.kill(0);
+    assert!(matches!(Store::start(group.config(0, PeerListen::Nowhere)).await, Err(Error::DataDir { .. })));
+    until("the others go on", async || group.store(1).range(get("k")).await.is_ok_and(|found| found.kvs[0].value == "v")).await;
     group.shutdown().await;
 }

@@ -200,6 +200,24 @@ async fn a_leader_keeps_its_log_for_a_member_that_answers_and_is_behind() {
     group.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_does_not_keep_its_log_for_ever_for_a_member_whose_disk_hangs() {
+    let group = Group::of_three(false, Timing { keep_bytes: 40_000, ..calm() }).await;
+    let leader = group.leader().await;
+    let (store, slow) = (group.store(leader), (leader + 1) % 3);
+    within(group.store(slow).put(put("k", "old"), None)).await.unwrap();
+    group.seats[slow].hands.log.set(Some(Trouble::Stuck));
+    let had = store.status().last_index;
+    // It fills the log, and not the state.
+    let nothing = DeleteRangeRequest { key: vec![1; 10_000].into(), ..DeleteRangeRequest::default() };
+    until("the log has gone", async || store.delete_range(nothing.clone(), None).await.is_ok() && store.status().purged_index > had + 10)
+        .await;
+    within(store.put(put("k", "new"), None)).await.unwrap();
+    group.seats[slow].hands.let_go();
+    until("it has caught up", async || group.store(slow).range(get("k")).await.is_ok_and(|found| found.kvs[0].value == "new")).await;
+    group.shutdown().await;
+}
+
 /// Else it would lack the first entries behind the state once it has that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_keeps_its_log_for_a_member_that_is_being_sent_the_state() {

@@ -85,7 +85,7 @@ impl Args {
     }
 
     /// What the server's store held is set aside, not deleted.
-    fn server(&self, dir: &Path, server: ServerFile) -> Result<SnapshotInfo> {
+    fn server(mut self, dir: &Path, server: ServerFile) -> Result<SnapshotInfo> {
         if !self.initial_cluster.is_empty() {
             bail!("{} is a server's: it begins the cluster alone, without --initial-cluster, and the others join it", dir.display());
         }
@@ -99,6 +99,8 @@ impl Args {
             [] => vec![format!("https://{}", std::net::SocketAddr::new(own_address(), 2380))],
             urls => urls.to_vec(),
         };
+        // Nobody has to come to the same id, and who joined after an earlier restore of this very file must not.
+        self.initial_cluster_token = rand::random::<u64>().to_string();
         let name = server.name().to_owned();
         let members = vec![InitialMember { name: name.clone(), peer_urls: peers }];
         let info = self.fill(dir, name, members, self.bump_revision.map_or(BUMP, i64::from), true)?;

@@ -156,6 +156,9 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     if !settled {
         return close_store(&store, &config.data_dir, &stop).await;
     }
+    if let Err(error) = tell_address(&store, config.peer_url()).await {
+        tracing::warn!(%error, "this server's address could not be written down: others may not find it when they join");
+    }
     let tokens = Tokens::new(store.clone(), trust.ca.hash());
     if entry.founder {
         leave_tokens(&config, &tokens).await?;
@@ -251,6 +254,14 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
                 pki.display()
             );
         };
+        // Its founder would begin an empty cluster, which workers and clients trust as they do the real one.
+        if !Store::has_begun(&config.data_dir) {
+            bail!(
+                "the data directory {} is a server's and has lost its store: `tricorn snapshot restore` into it, or `tricorn member remove` this \
+                 server, empty the directory and join again",
+                config.data_dir.display()
+            );
+        }
         if !config.join.is_empty() {
             check_directory(&config.data_dir, &trust.ca.hash(), config.token.as_deref(), config.token_file.as_deref())?;
         }
@@ -381,6 +392,14 @@ async fn open_etcd_door(
         ..EtcdApiConfig::default()
     };
     Ok(tricorn_etcd_api::serve(store.clone(), etcd_config, doors.clone()).await?)
+}
+
+/// A server that is alone is where it says, whatever a restore has guessed: those who join are sent there.
+async fn tell_address(store: &Store, peer_url: String) -> tricorn_store::Result<()> {
+    match store.members(false).await?.as_slice() {
+        [only] if !only.member.peer_urls.contains(&peer_url) => store.member_update(only.id, vec![peer_url]).await,
+        _ => Ok(()),
+    }
 }
 
 /// Whoever leads lets somebody else do it, so that nobody has to wait for an election.

@@ -3,6 +3,7 @@
 use parking_lot::{Condvar, Mutex};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tricorn_store::mvcc::{Change, Table, View};
 use tricorn_store::{Disk, Engine, MemoryDisk, Purpose, Storage};
 
@@ -11,6 +12,8 @@ use tricorn_store::{Disk, Engine, MemoryDisk, Purpose, Storage};
 pub enum Trouble {
     /// They wait until it is over.
     Stuck,
+    /// Those with a sync do.
+    SyncsStuck,
     /// They fail, and nothing is written.
     Fails(io::ErrorKind),
     /// Those without a sync find no room. Of the log's these are the ones that nobody waits for.
@@ -22,6 +25,8 @@ pub enum Trouble {
 pub struct Hand {
     trouble: Mutex<Option<Trouble>>,
     changed: Condvar,
+    /// A write has had to wait.
+    pub has_held: AtomicBool,
 }
 
 impl Hand {
@@ -33,7 +38,9 @@ impl Hand {
     /// Lets a write pass, or not.
     fn pass(&self, sync: bool) -> io::Result<()> {
         let mut trouble = self.trouble.lock();
-        self.changed.wait_while(&mut trouble, |trouble| *trouble == Some(Trouble::Stuck));
+        let waits = |trouble: &mut Option<Trouble>| *trouble == Some(Trouble::Stuck) || (sync && *trouble == Some(Trouble::SyncsStuck));
+        self.has_held.fetch_or(waits(&mut trouble), Ordering::Relaxed);
+        self.changed.wait_while(&mut trouble, waits);
         match *trouble {
             Some(Trouble::Fails(kind)) => Err(kind.into()),
             Some(Trouble::FailsUnsynced) if !sync => Err(io::ErrorKind::StorageFull.into()),

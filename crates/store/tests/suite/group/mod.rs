@@ -131,7 +131,7 @@ impl Group {
     }
 
     /// One more place.
-    fn seat(&mut self) {
+    pub fn seat(&mut self) {
         let port = Port::reserve().unwrap();
         let (name, hands) = (format!("s{}", self.seats.len() + 1), Hands::default());
         let memory = self.dir.is_none().then(MemoryDisk::default);
