@@ -243,6 +243,10 @@ spec:
     .await;
     tricorn_testbed::start(lab.file(), "w1").await.unwrap();
     lab.cluster.node_ready("w1", true).await.unwrap();
+    // As the controller leaves a node that was only cut off. Its kubelet has nothing new to say, and says it all the same.
+    let unknown = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;
+    lab.kubectl_args(&["patch", "node", "w1", "--subresource=status", "-p", unknown]).await.ok();
+    lab.kubectl("wait --for=condition=Ready node/w1 --timeout=60s").await.ok();
     drop(watch);
     lab.down().await;
 }

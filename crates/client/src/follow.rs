@@ -21,6 +21,11 @@ const RETRY_FIRST_MS: u64 = 100;
 /// Longest pause between two tries.
 const RETRY_MAX_MS: u64 = 5_000;
 
+/// How long a watch rests after so many failures in a row. Never long: servers refuse watches while they have no leader, and nothing is heard until the next try.
+pub fn retry_pause(failures: u32) -> Duration {
+    Duration::from_millis((RETRY_FIRST_MS << failures.min(10)).min(RETRY_MAX_MS))
+}
+
 /// Hands `take` all objects and then their changes, until `shutdown`; and all objects again whenever changes have been missed. It runs on the watching
 /// task, and must not wait. Who wants to look objects up takes a [`Shared`](crate::Shared).
 ///
@@ -64,7 +69,7 @@ where
                     } else {
                         debug!(%what, %error, failures, "watch failed; retrying");
                     }
-                    tokio::time::sleep(Duration::from_millis((RETRY_FIRST_MS << failures.min(10)).min(RETRY_MAX_MS))).await;
+                    tokio::time::sleep(retry_pause(failures)).await;
                 }
             }
         }

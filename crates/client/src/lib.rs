@@ -16,7 +16,7 @@ pub mod streams;
 
 pub use error::{Context, RequestError, is_gone};
 pub use events::{EventKind, Recorder};
-pub use follow::follow;
+pub use follow::{follow, retry_pause};
 pub use informers::Informers;
 pub use objects::{Deletion, Kind, Objects};
 pub use queue::{Next, Queue};

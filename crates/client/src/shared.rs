@@ -222,23 +222,26 @@ impl<K: Resource + Send + Sync + 'static> Shared<K> {
         for object in objects {
             let key = Key::of(&object);
             absent.remove(&key);
-            let known = self.get(&key);
-            let same = known.is_some_and(|known| {
-                known.meta().resource_version == object.meta().resource_version && known.meta().uid == object.meta().uid
-            });
-            if !same {
-                self.apply(object);
+            match self.get(&key) {
+                // Another of the same name: who keeps something of the old one must hear that it has gone.
+                Some(known) if known.meta().uid != object.meta().uid => self.forget(&key),
+                Some(known) if known.meta().resource_version == object.meta().resource_version => continue,
+                _ => {}
             }
+            self.apply(object);
         }
-        for key in absent {
-            let handlers = self.inner.handlers.lock();
-            let gone = self.inner.state.write().remove(&key);
-            if let Some(object) = gone {
-                let change = Change::Deleted(object);
-                handlers.iter().for_each(|handler| handler(&change));
-            }
-        }
+        absent.iter().for_each(|key| self.forget(key));
         self.inner.synced.send_replace(true);
+    }
+
+    /// Tells the handlers that an object has gone, as it was last known.
+    fn forget(&self, key: &Key) {
+        let handlers = self.inner.handlers.lock();
+        let gone = self.inner.state.write().remove(key);
+        if let Some(object) = gone {
+            let change = Change::Deleted(object);
+            handlers.iter().for_each(|handler| handler(&change));
+        }
     }
 }
 
@@ -342,6 +345,16 @@ mod tests {
         shared.replace_all(vec![map("a", "1", None), map("b", "2", None), map("d", "1", None)]);
         assert_eq!(*log.lock(), ["updated b", "added d", "deleted c"]);
         assert!(shared.is_synced());
+    }
+
+    #[test]
+    fn a_relist_tells_another_object_of_the_same_name_from_a_change() {
+        let (shared, mut another) = (Shared::new(), map("a", "2", None));
+        another.metadata.uid = Some("another".into());
+        let log = record(&shared);
+        shared.replace_all(vec![map("a", "1", None)]);
+        shared.replace_all(vec![another]);
+        assert_eq!(*log.lock(), ["added a", "deleted a", "added a"]);
     }
 
     #[test]

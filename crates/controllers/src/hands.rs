@@ -4,10 +4,14 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
-use tricorn_client::{Deletion, EventKind, Key, Objects, Recorder, RequestError, Shared};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use kube::Api;
+use kube::core::{ApiResource, DynamicObject, GroupVersionKind, Status};
+use tricorn_client::{Context as _, Deletion, EventKind, Key, Objects, Recorder, RequestError, Shared};
 
 use crate::context::Context;
 use crate::expectations::Expectations;
+use crate::owners::adoption_patch;
 use crate::pods;
 
 /// Pods asked for at once at first; doubled while all goes well, so that a refused template costs one request.
@@ -111,4 +115,20 @@ impl Hands {
         }
         failure.map_or(Ok(()), Err)
     }
+}
+
+/// The patch that makes `owner` the controller of an object. An owner that is deleted without its dependents has given them up, and a cache may not
+/// know of it yet: so the server itself is asked first, and it is an error if the owner is going or gone.
+pub(crate) async fn adoption(objects: &Objects, object: &ObjectMeta, owner: &OwnerReference) -> Result<serde_json::Value, RequestError> {
+    let (group, version) = tricorn_meta::gvk::split_api_version(&owner.api_version);
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, &owner.kind));
+    let api: Api<DynamicObject> =
+        Api::namespaced_with(objects.client().clone(), object.namespace.as_deref().unwrap_or_default(), &resource);
+    let staying = api.get_metadata(&owner.name).await.and_then(|now| {
+        let is_there = now.metadata.uid.as_ref() == Some(&owner.uid) && now.metadata.deletion_timestamp.is_none();
+        is_there
+            .then_some(())
+            .ok_or_else(|| kube::Error::Api(Status::failure("it has just been deleted", "Conflict").with_code(409).boxed()))
+    });
+    staying.context("adopt for", || format!("{} {}", owner.kind, owner.name)).map(|()| adoption_patch(object, owner))
 }

@@ -12,8 +12,8 @@ use tricorn_client::{Change, EventKind, Key, Next, Queue, RequestError, Shared};
 
 use self::plan::{Plan, daemon_template, pin, plan, status};
 use crate::context::{Context, now};
-use crate::hands::Hands;
-use crate::owners::{Claim, adoption_patch, claim, controller_of, controller_reference, release_patch};
+use crate::hands::{Hands, adoption};
+use crate::owners::{Claim, claim, controller_of, controller_reference, release_patch};
 use crate::supervise::Failure;
 use crate::{history, pods, templates};
 
@@ -142,7 +142,7 @@ impl Controller {
             match claim(&pod.metadata, &uid, deleting, selector.matches(pod.labels())) {
                 Claim::Keep => owned.push(pod),
                 Claim::Adopt if pods::is_active(&pod) => {
-                    let patch = adoption_patch(&pod.metadata, &controller_reference(set));
+                    let patch = adoption(&self.hands.objects, &pod.metadata, &controller_reference(set)).await?;
                     owned.push(Arc::new(self.hands.objects.merge::<Pod>(key.namespace(), pods::name(&pod), patch).await?));
                 }
                 Claim::Release => {

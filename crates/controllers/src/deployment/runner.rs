@@ -15,7 +15,8 @@ use super::plan::{Step, plan};
 use super::revisions::{Sets, same_template};
 use super::status;
 use crate::context::{Context, now};
-use crate::owners::{Claim, adoption_patch, claim, controller_of, controller_reference, release_patch};
+use crate::hands::adoption;
+use crate::owners::{Claim, claim, controller_of, controller_reference, release_patch};
 use crate::supervise::Failure;
 
 /// Deployments that are worked on at a time.
@@ -125,7 +126,7 @@ impl Controller {
             match claim(&set.metadata, &uid, deleting, selector.matches(set.labels())) {
                 Claim::Keep => owned.push(set),
                 Claim::Adopt => {
-                    let patch = adoption_patch(&set.metadata, &controller_reference(deployment));
+                    let patch = adoption(&self.objects, &set.metadata, &controller_reference(deployment)).await?;
                     owned.push(Arc::new(self.objects.merge::<ReplicaSet>(namespace, &set.name_any(), patch).await?));
                 }
                 Claim::Release => {

@@ -15,8 +15,8 @@ use tricorn_client::{Change, Key, Next, Queue, RequestError, Shared};
 use super::backoff::Streak;
 use super::plan::{FAILURES, FINALIZER, IGNORED, INDEX, Plan, Start, finished, plan, tracked};
 use crate::context::{Context, now};
-use crate::hands::Hands;
-use crate::owners::{Claim, adoption_patch, claim, controller_of, controller_reference, release_patch};
+use crate::hands::{Hands, adoption};
+use crate::owners::{Claim, claim, controller_of, controller_reference, release_patch};
 use crate::supervise::Failure;
 use crate::{pods, templates};
 
@@ -204,7 +204,7 @@ impl Controller {
         for pod in self.hands.pods.controlled_by(uid).into_iter().chain(self.hands.pods.uncontrolled_in(&key.namespace)) {
             match claim(&pod.metadata, uid, deleting, selector.matches(pod.labels())) {
                 Claim::Keep => owned.push(pod),
-                Claim::Adopt => owned.extend(self.adopt(key, job, &pod).await?),
+                Claim::Adopt => owned.push(self.adopt(key, job, &pod).await?),
                 Claim::Release => {
                     let mut patch = release_patch(&pod.metadata, uid);
                     patch["metadata"]["finalizers"] = json!(other_finalizers(&pod));
@@ -216,18 +216,13 @@ impl Controller {
         Ok(owned)
     }
 
-    /// Makes a pod the Job's. A Job that is deleted without its pods has given them up, and the cache may not know of it yet: so the
-    /// server itself is asked first.
-    async fn adopt(&self, key: &Key, job: &Job, pod: &Pod) -> Result<Option<Arc<Pod>>, RequestError> {
-        let current = self.hands.objects.get::<Job>(key.namespace(), &key.name).await?;
-        if current.is_none_or(|current| current.metadata.uid != job.metadata.uid || current.metadata.deletion_timestamp.is_some()) {
-            return Ok(None);
-        }
+    /// Makes a pod the Job's.
+    async fn adopt(&self, key: &Key, job: &Job, pod: &Pod) -> Result<Arc<Pod>, RequestError> {
         let mut finalizers = other_finalizers(pod);
         finalizers.push(FINALIZER);
-        let mut patch = adoption_patch(&pod.metadata, &controller_reference(job));
+        let mut patch = adoption(&self.hands.objects, &pod.metadata, &controller_reference(job)).await?;
         patch["metadata"]["finalizers"] = json!(finalizers);
-        self.hands.objects.merge::<Pod>(key.namespace(), pods::name(pod), patch).await.map(|pod| Some(Arc::new(pod)))
+        self.hands.objects.merge::<Pod>(key.namespace(), pods::name(pod), patch).await.map(Arc::new)
     }
 
     /// Takes the finalizer off a pod.

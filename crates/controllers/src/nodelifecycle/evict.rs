@@ -1,9 +1,12 @@
 //! Deletes pods from nodes whose NoExecute taints they do not tolerate, or no longer.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use parking_lot::Mutex;
 use serde_json::json;
 use tricorn_client::{Change, Deletion, EventKind, Key, Next, Objects, Queue, Recorder, RequestError, Shared};
 
@@ -20,6 +23,8 @@ struct Controller {
     recorder: Recorder,
     nodes: Shared<Node>,
     pods: Shared<Pod>,
+    /// Pods whose time is running, each with its uid and since when.
+    waiting: Mutex<HashMap<Key, (String, Timestamp)>>,
 }
 
 fn evicting(node: &Node) -> Vec<Taint> {
@@ -34,6 +39,7 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
         recorder: context.recorder.named("taint-eviction-controller"),
         nodes: context.informers.of(),
         pods: context.informers.of(),
+        waiting: Mutex::default(),
     });
     controller.nodes.synced().await;
     controller.pods.synced().await;
@@ -69,16 +75,28 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
 
 impl Controller {
     async fn sync(&self, key: &Key) -> Result<Next, RequestError> {
+        let before = self.waiting.lock().remove(key);
         let Some(pod) = self.pods.get(key).filter(|pod| !pods::is_deleting(pod)) else { return Ok(Next::Done) };
         let Some(node) = pods::node(&pod).and_then(|node| self.nodes.named(node)) else { return Ok(Next::Done) };
         let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.clone()).unwrap_or_default();
-        match stay(&tolerations, &evicting(&node), now()) {
-            Stay::Forever => return Ok(Next::Done),
-            Stay::For(left) => return Ok(Next::After(left)),
-            Stay::Over => {}
+        let since = before.filter(|(uid, _)| uid == pods::uid(&pod)).map_or_else(now, |(_, since)| since);
+        let stay = stay(&tolerations, &evicting(&node), since, now());
+        if stay == Stay::Forever {
+            return Ok(Next::Done);
         }
+        self.waiting.lock().insert(key.clone(), (pods::uid(&pod).to_owned(), since));
+        if let Stay::For(left) = stay {
+            return Ok(Next::After(left));
+        }
+        // Its time stays written down for the next try, if this one fails.
+        self.evict(key, &pod).await?;
+        self.waiting.lock().remove(key);
+        Ok(Next::Done)
+    }
+
+    async fn evict(&self, key: &Key, pod: &Pod) -> Result<(), RequestError> {
         let text = format!("Marking for deletion Pod {key}");
-        self.recorder.event(pod.as_ref(), EventKind::Normal, "TaintManagerEviction", text);
+        self.recorder.event(pod, EventKind::Normal, "TaintManagerEviction", text);
         let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [{
             "type": "DisruptionTarget",
             "status": "True",
@@ -87,14 +105,14 @@ impl Controller {
             "lastTransitionTime": Time(now()),
         }]}});
         match self.objects.strategic_status::<Pod>(key.namespace(), &key.name, patch).await {
-            Err(error) if error.is_gone() => return Ok(Next::Done),
+            Err(error) if error.is_gone() => return Ok(()),
             Err(error) => return Err(error),
             Ok(_) => {}
         }
-        let deletion = Deletion::of_uid(pods::uid(&pod));
+        let deletion = Deletion::of_uid(pods::uid(pod));
         match self.objects.delete::<Pod>(key.namespace(), &key.name, &deletion).await {
             Err(error) if !error.is_conflict() => Err(error),
-            _ => Ok(Next::Done),
+            _ => Ok(()),
         }
     }
 }

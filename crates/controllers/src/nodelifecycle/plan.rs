@@ -62,8 +62,7 @@ pub(super) fn silenced(node: &Node, now: Timestamp) -> Option<Vec<NodeCondition>
     changed.then_some(all)
 }
 
-/// The taints that the node should have. `evict` is whether pods are to leave nodes that are not ready, which they are
-/// not when no node at all is.
+/// The taints that the node should have. `evict` is whether its pods are to leave if it is not ready.
 pub(super) fn taints(node: &Node, evict: bool, now: Timestamp) -> Vec<Taint> {
     let spec = node.spec.clone().unwrap_or_default();
     let present = spec.taints.unwrap_or_default();
@@ -71,7 +70,7 @@ pub(super) fn taints(node: &Node, evict: bool, now: Timestamp) -> Vec<Taint> {
         let by_condition = taint.effect == "NoSchedule"
             && ([NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&taint.key.as_str())
                 || FROM_CONDITIONS.iter().any(|(_, key)| *key == taint.key));
-        by_condition || (taint.effect == "NoExecute" && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str()))
+        by_condition || evicts_for_readiness(taint)
     };
     let mut wanted: Vec<(&str, &str)> = Vec::new();
     let trouble = match readiness(node) {
@@ -109,6 +108,24 @@ pub(super) fn taints(node: &Node, evict: bool, now: Timestamp) -> Vec<Taint> {
     all
 }
 
+/// Whether the pods of a node have been told to leave because it is not ready.
+pub(super) fn is_evicted(node: &Node) -> bool {
+    let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
+    taints.iter().any(evicts_for_readiness)
+}
+
+fn evicts_for_readiness(taint: &Taint) -> bool {
+    taint.effect == "NoExecute" && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
+}
+
+/// How long after one node's pods those of the next are told to leave; `None`: not now. Where most nodes are not ready the fault is likely to be
+/// another than theirs. The numbers are upstream's defaults of `--node-eviction-rate`, `--unhealthy-zone-threshold`, `--large-cluster-size-threshold`
+/// and `--secondary-node-eviction-rate`, with all nodes in one zone.
+pub(super) fn eviction_gap(not_ready: usize, nodes: usize) -> Option<Duration> {
+    let is_unhealthy = not_ready > 2 && not_ready * 100 >= nodes * 55;
+    (!is_unhealthy || nodes > 50).then(|| Duration::from_secs(if is_unhealthy { 100 } else { 10 }))
+}
+
 /// When a pod must leave its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stay {
@@ -120,8 +137,9 @@ pub(super) enum Stay {
     Over,
 }
 
-/// How long a pod with `tolerations` may stay on a node with `taints`. The time runs from when a taint was added.
-pub(super) fn stay(tolerations: &[Toleration], taints: &[Taint], now: Timestamp) -> Stay {
+/// How long a pod with `tolerations` may stay on a node with `taints`. The time runs `since` it was first seen there with one, as upstream's
+/// does: a taint need not say when it was added, and may be older than the pod, or than a time in which nobody led. One that came later has its own time.
+pub(super) fn stay(tolerations: &[Toleration], taints: &[Taint], since: Timestamp, now: Timestamp) -> Stay {
     let mut end: Option<Timestamp> = None;
     for taint in taints.iter().filter(|taint| taint.effect == "NoExecute") {
         let covering: Vec<&Toleration> = tolerations.iter().filter(|toleration| tolerates(toleration, taint)).collect();
@@ -130,7 +148,7 @@ pub(super) fn stay(tolerations: &[Toleration], taints: &[Taint], now: Timestamp)
         }
         let shortest = covering.iter().filter_map(|toleration| toleration.toleration_seconds).min();
         if let Some(seconds) = shortest {
-            let since = taint.time_added.as_ref().map_or(now, |time| time.0);
+            let since = taint.time_added.as_ref().map_or(since, |added| added.0.max(since));
             let until = since.checked_add(SignedDuration::from_secs(seconds.max(0))).unwrap_or(Timestamp::MAX);
             end = Some(end.map_or(until, |end| end.min(until)));
         }
@@ -199,7 +217,7 @@ mod tests {
     #[test]
     fn tolerations_buy_time() {
         let taint: Taint =
-            serde_json::from_value(json!({"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": "1970-01-01T00:01:40Z"})).unwrap();
+            serde_json::from_value(json!({"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": "1970-01-01T00:00:01Z"})).unwrap();
         let toleration = |seconds: Option<i64>| Toleration {
             key: Some(UNREACHABLE.into()),
             operator: Some("Exists".into()),
@@ -215,8 +233,19 @@ mod tests {
             (vec![toleration(Some(300))], 400, Stay::Over),
             (vec![toleration(Some(0))], 100, Stay::Over),
         ] {
-            assert_eq!(stay(&tolerations, std::slice::from_ref(&taint), at(now)), expected);
+            assert_eq!(stay(&tolerations, std::slice::from_ref(&taint), at(100), at(now)), expected);
         }
-        assert_eq!(stay(&[], &[], at(0)), Stay::Forever);
+        let later = Taint { time_added: Some(Time(at(700))), ..taint };
+        assert_eq!(stay(&[toleration(Some(300))], &[later], at(100), at(700)), Stay::For(Duration::from_secs(300)));
+        assert_eq!(stay(&[], &[], at(0), at(0)), Stay::Forever);
+    }
+
+    #[test]
+    fn evictions_slow_down_or_stop_where_most_nodes_are_not_ready() {
+        for (not_ready, nodes, seconds) in
+            [(1, 2, Some(10)), (2, 3, Some(10)), (5, 10, Some(10)), (3, 4, None), (28, 50, None), (50, 51, Some(100))]
+        {
+            assert_eq!(eviction_gap(not_ready, nodes), seconds.map(Duration::from_secs), "{not_ready} of {nodes}");
+        }
     }
 }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tricorn_client::{Change, EventKind, Key, Next, Objects, Queue, Recorder, RequestError, Shared};
 
-use super::plan::{condition, readiness, silenced, taints};
+use super::plan::{condition, eviction_gap, is_evicted, readiness, silenced, taints};
 use crate::context::{Context, now};
 use crate::pods;
 use crate::supervise::Failure;
@@ -32,6 +32,8 @@ struct Controller {
     period: Duration,
     /// When each node last gave a sign of life.
     seen: Mutex<HashMap<String, Instant>>,
+    /// When the pods of a node were last told to leave.
+    evicted: Mutex<Option<Instant>>,
 }
 
 /// Runs the controller until shutdown.
@@ -44,6 +46,7 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
         grace: context.config.node_monitor_grace,
         period: context.config.node_monitor_period,
         seen: Mutex::default(),
+        evicted: Mutex::default(),
     });
     let leases = context.informers.of::<Lease>();
     controller.nodes.synced().await;
@@ -109,8 +112,9 @@ impl Controller {
             let text = format!("Node {} status is now: NodeNotReady", key.name);
             self.recorder.event(&node, EventKind::Normal, "NodeNotReady", text);
         }
-        // With no node ready at all, the fault is more likely here, and nothing would have a place to go.
-        let evict = readiness(&node) == "True" || self.nodes.all().iter().any(|other| readiness(other) == "True");
+        // One that is heard again says in a moment how it is.
+        let is_lost = readiness(&node) == "False" || (readiness(&node) != "True" && is_silent);
+        let evict = (is_lost || is_evicted(&node)) && self.may_evict(&node);
         let wanted = taints(&node, evict, now());
         let present = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
         if wanted != present {
@@ -120,8 +124,24 @@ impl Controller {
         if readiness(&node) != "True" {
             self.mark_pods_not_ready(&key.name).await?;
         }
-        let left = if is_silent { self.period } else { self.grace.saturating_sub(silence) };
+        let left = if is_silent || (is_lost && !evict) { self.period } else { self.grace.saturating_sub(silence) };
         Ok(Next::After(left.max(Duration::from_millis(50))))
+    }
+
+    /// Whether the pods of a node that is not ready may be told to leave, or stay so. A yes takes its turn from the next node.
+    fn may_evict(&self, node: &Node) -> bool {
+        let others: Vec<_> = self.nodes.all().into_iter().filter(|other| other.metadata.name != node.metadata.name).collect();
+        let ready = others.iter().filter(|other| readiness(other) == "True").count();
+        // With no node ready at all, nothing would have a place to go.
+        if ready == 0 || is_evicted(node) {
+            return ready > 0;
+        }
+        let (mut last, nodes) = (self.evicted.lock(), others.len() + 1);
+        let is_due = eviction_gap(nodes - ready, nodes).is_some_and(|gap| last.is_none_or(|last| last.elapsed() >= gap));
+        if is_due {
+            *last = Some(Instant::now());
+        }
+        is_due
     }
 
     /// Pods of a node that is not ready get no traffic.

@@ -12,8 +12,8 @@ use tricorn_client::{Change, Key, Queue, RequestError};
 
 use super::plan::{self, Counts};
 use crate::context::now;
-use crate::hands::Hands;
-use crate::owners::{Claim, adoption_patch, claim, controller_of, release_patch};
+use crate::hands::{Hands, adoption};
+use crate::owners::{Claim, claim, controller_of, release_patch};
 use crate::{pods, templates};
 
 /// What both kinds have in common.
@@ -104,7 +104,7 @@ impl Hands {
             match claim(&pod.metadata, uid, deleting, matches) {
                 Claim::Keep => owned.push(pod),
                 Claim::Adopt if pods::is_active(&pod) => {
-                    let patch = adoption_patch(&pod.metadata, &wish.reference);
+                    let patch = adoption(&self.objects, &pod.metadata, &wish.reference).await?;
                     owned.push(Arc::new(self.objects.merge::<Pod>(namespace, pods::name(&pod), patch).await?));
                 }
                 Claim::Release => {

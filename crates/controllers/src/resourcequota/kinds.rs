@@ -70,16 +70,18 @@ impl Counted {
         {
             return Ok(Some((watched.cache.clone(), watched.resource.clone())));
         }
-        let (served, _) = discovery::resources(&self.client).await?;
+        let (served, complete) = discovery::resources(&self.client).await?;
         let is_it = |found: &discovery::Found| found.resource.group == group && found.resource.plural == plural;
         let mut watched = self.watched.lock();
-        let before = watched.remove(&name);
-        let Some(found) = served.into_iter().find(|found| is_it(found) && found.namespaced && found.offers(&["list", "watch"])) else {
-            return Ok(None);
-        };
-        let same = before.filter(|before| before.resource == found.resource).map(|same| Watched { discovered: Instant::now(), ..same });
-        let entry = watched.entry(name).or_insert(same.unwrap_or_else(|| self.watch(&found)));
-        Ok(Some((entry.cache.clone(), entry.resource.clone())))
+        match served.into_iter().find(|found| is_it(found) && found.namespaced && found.offers(&["list", "watch"])) {
+            Some(found) => match watched.get_mut(&name).filter(|same| same.resource == found.resource) {
+                Some(same) => same.discovered = Instant::now(),
+                None => drop(watched.insert(name.clone(), self.watch(&found))),
+            },
+            None if complete => drop(watched.remove(&name)),
+            None => {}
+        }
+        Ok(watched.get(&name).map(|watched| (watched.cache.clone(), watched.resource.clone())))
     }
 
     fn watch(&self, found: &discovery::Found) -> Watched {

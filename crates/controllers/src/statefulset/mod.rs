@@ -13,7 +13,8 @@ use tricorn_client::{Change, Deletion, EventKind, Key, Next, Objects, Queue, Rec
 use self::plan::{Plan, Revisions, claim_name, new_pod, ordinal, plan, status};
 use crate::context::{Context, now};
 use crate::expectations::Expectations;
-use crate::owners::{Claim, adoption_patch, claim, controller_of, controller_reference, release_patch};
+use crate::hands::adoption;
+use crate::owners::{Claim, claim, controller_of, controller_reference, release_patch};
 use crate::supervise::Failure;
 use crate::{history, pods};
 
@@ -121,7 +122,7 @@ impl Controller {
             match claim(&pod.metadata, &uid, deleting, matches) {
                 Claim::Keep => owned.push(pod),
                 Claim::Adopt if pods::is_active(&pod) => {
-                    let patch = adoption_patch(&pod.metadata, &controller_reference(set));
+                    let patch = adoption(&self.objects, &pod.metadata, &controller_reference(set)).await?;
                     owned.push(Arc::new(self.objects.merge::<Pod>(key.namespace(), pods::name(&pod), patch).await?));
                 }
                 Claim::Release => {
@@ -147,7 +148,7 @@ impl Controller {
         }
         self.expectations.expect(key, plan.create.len(), &plan.delete, &self.pods);
         let present = set.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
-        let mut failure = None;
+        let (mut failure, mut taken) = (None, None);
         for (at, newest) in plan.create {
             // What has refused one, a quota perhaps, would refuse the rest.
             if failure.is_some() {
@@ -168,7 +169,10 @@ impl Controller {
                 }
                 Err(error) => {
                     self.expectations.created(key);
-                    if !error.is_already_exists() && !error.is_namespace_terminating() {
+                    if error.is_already_exists() {
+                        // The pod that has its name may be nobody's, and then nothing tells when it has gone.
+                        taken = Some(error);
+                    } else if !error.is_namespace_terminating() {
                         let text = format!("create Pod {name} in StatefulSet {} failed error: {}", key.name, error.message());
                         self.recorder.event(set, EventKind::Warning, "FailedCreate", text);
                         failure = Some(error);
@@ -189,7 +193,7 @@ impl Controller {
                 }
             }
         }
-        failure.map_or(Ok(()), Err)
+        failure.or(taken).map_or(Ok(()), Err)
     }
 
     /// The claims of a pod are made before it, and outlive it.

@@ -130,6 +130,7 @@ impl Keeper {
         if let Some((at, before)) = &self.written
             && *before == stripped
             && at.elapsed() < REPORT
+            && status::has_conditions(node.status.as_ref(), &made)
         {
             return Ok(());
         }

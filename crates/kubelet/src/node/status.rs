@@ -116,6 +116,13 @@ fn conditions(context: &Context, observed: &Observed, now: Timestamp, old: Optio
         .collect()
 }
 
+/// Whether a Node still says what was `made` of it: the controller calls its conditions unknown while it is not heard.
+pub fn has_conditions(status: Option<&NodeStatus>, made: &Value) -> bool {
+    let there = status.and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let is_there = |own: &Value| there.iter().any(|one| own["type"] == *one.type_ && own["status"] == *one.status);
+    made["conditions"].as_array().into_iter().flatten().all(is_there)
+}
+
 /// The status without its times: what has to differ for it to be written again.
 pub fn without_times(status: &Value) -> Value {
     let mut status = status.clone();

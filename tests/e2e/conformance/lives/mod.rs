@@ -74,6 +74,8 @@ pub fn all(api: &Api) -> Vec<(&'static str, LocalBoxFuture<'_, Case>)> {
         "endpoint slices" => services::slices,
         "ranges of addresses" => services::ranges,
         "stateful sets" => workloads::stateful,
+        "a name that is taken for a while" => workloads::taken,
+        "a taint without a time" => workloads::tainted,
         "disruption budgets" => budgets::life,
         "priority classes" => classes::priority,
         "runtime classes" => classes::runtime,

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{core, create, group, home};
+use super::{core, create, gone, group, home};
 use crate::conformance::api::{Api, MERGE};
 use crate::conformance::case::Case;
 
@@ -55,4 +55,33 @@ pub async fn stateful(api: &Api, case: &Case) {
     case.refused("its claims stay", &changed, 422, "Invalid", "updates to statefulset spec for fields other than");
     let scaled = api.patch(&format!("{sets}/s"), MERGE, &json!({"spec": {"replicas": 0}})).await;
     case.equal("its size does not", (scaled.code, scaled.body["spec"]["replicas"].as_i64()), (200, Some(0)));
+}
+
+/// Nobody owns the pod that has the name of a set's first one.
+pub async fn taken(api: &Api, case: &Case) {
+    let name = home(api, case, "life-taken").await;
+    let (sets, pods) = (group("apps", &name, "statefulsets"), core(&name, "pods"));
+    let spec = json!({"schedulerName": "nobody", "containers": [{"name": "c", "image": "i"}]});
+    create(api, case, &pods, &json!({"metadata": {"name": "s-0"}, "spec": spec})).await;
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": spec});
+    create(api, case, &sets, &json!({"metadata": {"name": "s"}, "spec": {"selector": {"matchLabels": {"a": "b"}}, "template": template}}))
+        .await;
+    let shows = async |path: String, pointer: &str| api.get(&path).await.body.pointer(pointer).map(drop).ok_or(path);
+    case.soon("the set has been looked at", async || shows(format!("{sets}/s"), "/status/observedGeneration").await).await;
+    api.delete(&format!("{pods}/s-0")).await;
+    case.soon("it has its own pod", async || shows(format!("{pods}/s-0"), "/metadata/ownerReferences").await).await;
+}
+
+/// As `kubectl taint` makes one.
+pub async fn tainted(api: &Api, case: &Case) {
+    let name = home(api, case, "life-tainted").await;
+    let taints = json!([{"key": "example.com/leave", "effect": "NoExecute"}]);
+    create(api, case, "/api/v1/nodes", &json!({"metadata": {"name": name}, "spec": {"taints": taints}})).await;
+    let spec = json!({
+        "nodeName": name, "terminationGracePeriodSeconds": 0, "containers": [{"name": "c", "image": "i"}],
+        "tolerations": [{"key": "example.com/leave", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}],
+    });
+    create(api, case, &core(&name, "pods"), &json!({"metadata": {"name": "a"}, "spec": spec})).await;
+    gone(api, case, &format!("{}/a", core(&name, "pods"))).await;
+    api.delete(&format!("/api/v1/nodes/{name}")).await;
 }
