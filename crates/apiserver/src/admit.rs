@@ -216,4 +216,16 @@ mod tests {
         other.server.registry.shutdown().await;
         world.stop().await;
     }
+
+    #[tokio::test]
+    async fn a_quota_that_counts_itself_is_there_already() {
+        let (world, quotas) = (World::start().await, "/api/v1/namespaces/default/resourcequotas");
+        let hard = json!({"resourcequotas": "5"});
+        let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
+        world.create(quotas, &quota).await;
+        let counted = json!({"status": {"hard": hard, "used": {"resourcequotas": "1"}}});
+        assert_eq!(world.patch(&format!("{QUOTA}/status"), &counted).await.0, 200);
+        assert_eq!(world.post(quotas, &quota).await.1["reason"], "AlreadyExists");
+        world.stop().await;
+    }
 }

@@ -6,6 +6,7 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use std::fmt::Display;
 use std::sync::Arc;
+use std::time::SystemTime;
 use tricorn_meta::{Status, Timestamp, UserInfo};
 use tricorn_pki::{Claims, TokenError};
 use tricorn_registry::{Object, Version};
@@ -27,25 +28,35 @@ pub(crate) fn account_named(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix("system:serviceaccount:")?.split_once(':')
 }
 
+/// What the certificate of a connection says. The connection may last longer than that is good.
+#[derive(Clone)]
+pub(crate) struct Certified {
+    pub user: Arc<UserInfo>,
+    pub until: SystemTime,
+}
+
+impl Certified {
+    pub(crate) fn has_expired(&self) -> bool {
+        SystemTime::now() > self.until
+    }
+}
+
 /// The user that a client certificate names.
-pub(crate) fn certificate_user(der: &[u8]) -> Result<UserInfo, Status> {
-    let subject = tricorn_pki::subject(der).map_err(|error| Status::unauthorized(error.to_string()))?;
+pub(crate) fn certificate_user(der: &[u8]) -> Result<Certified, Status> {
+    let unreadable = |error: tricorn_pki::Error| Status::unauthorized(error.to_string());
+    let (subject, until) = (tricorn_pki::subject(der).map_err(unreadable)?, tricorn_pki::not_after(der).map_err(unreadable)?);
     if subject.common_name.is_empty() {
         return Err(Status::unauthorized(""));
     }
     let mut groups = subject.organizations;
     groups.push(AUTHENTICATED.to_owned());
-    Ok(UserInfo::new(subject.common_name, groups))
+    Ok(Certified { user: Arc::new(UserInfo::new(subject.common_name, groups)), until })
 }
 
 /// The user of a request over the network.
-pub(crate) async fn authenticate(
-    server: &Server,
-    certificate: Option<Arc<UserInfo>>,
-    headers: &HeaderMap,
-) -> Result<Arc<UserInfo>, Status> {
-    if let Some(user) = certificate {
-        return Ok(user);
+pub(crate) async fn authenticate(server: &Server, certificate: Option<Certified>, headers: &HeaderMap) -> Result<Arc<UserInfo>, Status> {
+    if let Some(certified) = certificate {
+        return if certified.has_expired() { Err(Status::unauthorized("")) } else { Ok(certified.user) };
     }
     if let Some(token) = bearer(headers) {
         return match token_user(server, token, std::slice::from_ref(&server.config.issuer)).await {

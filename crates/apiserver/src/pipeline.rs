@@ -221,7 +221,8 @@ impl Server {
         let write = Write { target: Target { name: &name, ..write.target }, ..write };
         let mut held = Held::default();
         let created = async {
-            let mut request = self.finish_create(write, value, &mut held).await?;
+            let finished = self.finish_create(write, value, &mut held).await;
+            let mut request = self.give_up_unless(finished, &mut held).await?;
             let mut write = write;
             loop {
                 match self.store_new(write, &request).await {
@@ -343,7 +344,10 @@ impl Server {
                 let mut attempt = attempt.lock().await;
                 attempt.last = None;
                 match make(&old)? {
-                    Some(new) => self.finish_update(write, &old, new, &mut attempt).await,
+                    Some(new) => {
+                        let finished = self.finish_update(write, &old, new, &mut attempt).await;
+                        self.give_up_unless(finished, &mut attempt.held).await
+                    }
                     None => Ok(Step::Keep),
                 }
             });

@@ -4,7 +4,7 @@ mod place;
 mod requests;
 mod unread;
 
-use crate::authn;
+use crate::authn::{self, Certified};
 use crate::chain::{self, Caller};
 use crate::server::{ApiServer, Server};
 use axum::body::Body;
@@ -28,7 +28,6 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tricorn_client::streams::keep_alive;
-use tricorn_meta::UserInfo;
 use tricorn_store::outbox;
 
 /// A TLS handshake takes at most this long.
@@ -170,7 +169,7 @@ async fn connection(
     }
 }
 
-async fn converse<S>(server: Arc<Server>, stream: S, peer: SocketAddr, user: Option<Arc<UserInfo>>, stop: CancellationToken)
+async fn converse<S>(server: Arc<Server>, stream: S, peer: SocketAddr, user: Option<Certified>, stop: CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -178,7 +177,9 @@ where
     let go_away = stop.clone();
     let answer = move |mut request: Request<Body>| {
         let chance = server.config.goaway_chance;
-        if chance > 0.0 && request.version() == Version::HTTP_2 && rand::random::<f64>() < chance {
+        let is_drawn = chance > 0.0 && request.version() == Version::HTTP_2 && rand::random::<f64>() < chance;
+        // Who has a newer certificate shows it only on a new connection.
+        if is_drawn || user.as_ref().is_some_and(Certified::has_expired) {
             go_away.cancel();
         }
         if request.uri().path().starts_with(chain::OWN_ROUTES) {
@@ -237,10 +238,10 @@ where
 }
 
 /// The user that the client's certificate names; rustls has checked that the certificate is good.
-fn client(stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Result<Option<Arc<UserInfo>>, tricorn_meta::Status> {
+fn client(stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Result<Option<Certified>, tricorn_meta::Status> {
     let (_, session) = stream.get_ref();
     match session.peer_certificates().and_then(|chain| chain.first()) {
-        Some(certificate) => authn::certificate_user(certificate).map(|user| Some(Arc::new(user))),
+        Some(certificate) => authn::certificate_user(certificate).map(Some),
         None => Ok(None),
     }
 }

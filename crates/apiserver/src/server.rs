@@ -127,5 +127,6 @@ impl ApiServer {
         self.server.stop.cancel();
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
+        bootstrap::withdraw(&self.server).await;
     }
 }

@@ -48,6 +48,11 @@ pub fn subject(der: &[u8]) -> Result<Subject, Error> {
     parse(der).map(|certificate| subject_of(&certificate))
 }
 
+/// Until when the certificate `der` is good.
+pub fn not_after(der: &[u8]) -> Result<SystemTime, Error> {
+    parse(der).map(|certificate| instant(certificate.validity().not_after.timestamp()))
+}
+
 /// Reads the first certificate of a PEM document.
 pub fn certificate_info(pem: &str) -> Result<CertificateInfo, Error> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| Error::read("certificate", error))?;

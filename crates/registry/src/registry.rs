@@ -244,18 +244,26 @@ impl Registry {
         let (version, from) = (from.revision().map_or(from, |_| Version::Any), from.revision());
         let cache = self.cache_at(resource, version).await?;
         let scope = resource.scope(namespace);
-        let (position, history_until, seen) = {
+        let (from, until, ring, end) = {
             let state = cache.state.read();
-            let from = from.unwrap_or(state.revision());
-            match state.position_after(from) {
-                Some(position) => (position, None, from),
-                // It joins the ring at its end: its beginning moves on with every write, and would be gone before the history is told.
-                None => (state.end(), Some(state.revision()), from),
+            let (from, until) = (from.unwrap_or(state.revision()), state.complete_since());
+            if let Some(position) = state.position_after(from) {
+                drop(state);
+                return Ok(Watch::new(cache, position, VecDeque::new(), scope, predicate, from));
             }
+            // It takes the ring along: the beginning of that moves on with every write, and would be gone before the history is told.
+            let ring = state.position_after(until).and_then(|first| state.all_from(first)).into_iter().flatten();
+            (from, until, ring.filter(|change| change.object.key().starts_with(&scope)).cloned().collect::<Vec<_>>(), state.end())
         };
-        let Some(until) = history_until else { return Ok(Watch::new(cache, position, VecDeque::new(), scope, predicate, seen)) };
-        let (history, room) = self.history(resource, &scope, seen, until).await?;
-        Ok(Watch::new(cache, position, history, scope, predicate, seen).holding(room))
+        let (mut history, mut room) = self.history(resource, &scope, from, until).await?;
+        room.merge(self.room_for(ring.iter().map(|change| change.bytes()).sum()).ok_or_else(|| too_old(from, until))?);
+        history.extend(ring);
+        Ok(Watch::new(cache, end, history, scope, predicate, from).holding(room))
+    }
+
+    /// A share of the history that all watches may have, if there is so much left.
+    fn room_for(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        self.inner.histories.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok()
     }
 
     /// A watch that begins with the objects as they are, at least as fresh as `version` says: those objects, their revision, and the watch of what follows.
@@ -297,8 +305,7 @@ impl Registry {
         };
         let mut watcher = self.inner.store.watch(options);
         watcher.handle().request_progress();
-        let take = |bytes: usize| self.inner.histories.clone().try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
-        let (mut changes, mut room) = (VecDeque::new(), take(0).map_err(Status::internal)?);
+        let (mut changes, mut room) = (VecDeque::new(), self.room_for(0).ok_or_else(|| too_old(from, until))?);
         let read = async {
             loop {
                 match watcher.next().await {
@@ -311,7 +318,7 @@ impl Registry {
                         for event in events.iter() {
                             changes.extend(self.reader(resource).change(event).await.map_err(|_| too_old(from, revision))?.map(Arc::new));
                         }
-                        room.merge(take(events.bytes()).map_err(|_| too_old(from, revision))?);
+                        room.merge(self.room_for(events.bytes()).ok_or_else(|| too_old(from, revision))?);
                         if changes.len() > HISTORY_CHANGES || room.num_permits() > HISTORY_BYTES {
                             return Err(too_old(from, revision));
                         }

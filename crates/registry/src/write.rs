@@ -3,7 +3,7 @@
 
 use crate::beside::{Beside, unchanged};
 use crate::codec;
-use crate::error::store_error;
+use crate::error::write_error;
 use crate::keys::StoredResource;
 use crate::object::Object;
 use crate::registry::Registry;
@@ -234,14 +234,15 @@ impl Registry {
             failure: vec![RequestOp { request: Some(look) }],
         };
         request.compare.extend(beside.conditions().iter().map(|(_, condition)| condition.clone()));
-        for (resource, put) in beside.puts() {
+        // A quota that is made once more is charged to itself. That it is there already is the answer, not that one key is put twice.
+        for (resource, put) in beside.puts().iter().filter(|(_, put)| put.key != key.as_bytes()) {
             request.success.push(RequestOp { request: Some(self.sealed(resource, put.clone())?) });
         }
         let answer = self.store().txn(request, options.fence).await;
         if leased && answer.is_err() {
             self.leases().forget().await;
         }
-        let answer = answer.map_err(|error| store_error("write", key, &error))?;
+        let answer = answer.map_err(|error| write_error(key, &error))?;
         let at = answer.header.as_ref().map_or(0, |header| header.revision);
         if answer.succeeded {
             // A cache that starts later begins with all that has been written.

@@ -137,7 +137,7 @@ impl Server {
                 Err(refusal) => return Err(refusal),
             }
         }
-        Err(self.none_left("serviceIP", held).await)
+        Err(release::none_left("serviceIP"))
     }
 
     async fn take_address(&self, write: Write<'_>, new: &Value, wanted: &str, held: &mut Held) -> Result<(), Status> {

@@ -111,7 +111,7 @@ impl Server {
                 }
             }
         }
-        Err(self.none_left("nodePort", held).await)
+        Err(super::release::none_left("nodePort"))
     }
 
     async fn take_node_port(&self, write: Write<'_>, service: &Value, port: i64, held: &mut Held) -> Result<(), Status> {

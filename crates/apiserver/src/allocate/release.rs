@@ -20,6 +20,16 @@ fn owner(allocation: &Value) -> &str {
     allocation["metadata"]["labels"][OWNER].as_str().unwrap_or_default()
 }
 
+/// The refusal of a Service for which there is no more of `what`.
+pub(super) fn none_left(what: &str) -> Status {
+    Status::internal(format!("failed to allocate a {what}: range is full"))
+}
+
+/// Whether another Kubernetes has given an address to a Service: that does not say to which uid.
+fn is_inherited(allocation: &Value) -> bool {
+    owner(allocation).is_empty() && allocation["metadata"]["labels"]["ipaddress.kubernetes.io/managed-by"] == "ipallocator.k8s.io"
+}
+
 fn services() -> StoredResource {
     StoredResource::builtin("", "services", true)
 }
@@ -54,11 +64,12 @@ impl Server {
         self.drop_all(&held.surrender(), held.owner()).await;
     }
 
-    /// The refusal of a Service for which there is no more of `what`. What it has got so far is given back at once: its code does not tell that nothing
-    /// was written.
-    pub(super) async fn none_left(&self, what: &str, held: &mut Held) -> Status {
-        self.give_up(held).await;
-        Status::internal(format!("failed to allocate a {what}: range is full"))
+    /// The same where a request is refused before its write: whatever the code of that, nothing was written.
+    pub(crate) async fn give_up_unless<T>(&self, finished: Result<T, Status>, held: &mut Held) -> Result<T, Status> {
+        if finished.is_err() {
+            self.give_up(held).await;
+        }
+        finished
     }
 
     /// After a write: gives back what the Service no longer uses, and what an attempt that lost had allocated and the last one did not want.
@@ -109,6 +120,16 @@ impl Server {
         }
     }
 
+    /// Makes an inherited address one that goes with its Service.
+    async fn adopt(&self, address: &Object, service: &Object) -> Result<(), Status> {
+        let change = |current: Arc<Object>| async move {
+            let mut adopted = current.value().clone();
+            adopted["metadata"]["labels"][OWNER] = service.uid().into();
+            Ok(if current.revision() == address.revision() { Step::Put(adopted) } else { Step::Keep })
+        };
+        self.registry.update(&self.allocator.addresses, "", address.name(), WriteOptions::default(), change).await.map(drop)
+    }
+
     /// Gives back what a Service had that is gone. What others have made for it since they give back themselves, and the repair what nobody does.
     async fn release_owned(&self, service: &Object, held: &Held) {
         let mut all = held.unused(&[]);
@@ -144,6 +165,11 @@ pub(super) async fn repair_once(server: &Server, now: Timestamp) -> Result<(), S
             services.iter().map(|service| (service.uid(), server.allocator.of(service.value()))).collect();
         for one in &allocations {
             let allocation = Allocation::new(resource, one.name());
+            let uses = |service: &&Arc<Object>| in_use.get(service.uid()).is_some_and(|used| used.contains(&allocation));
+            if let Some(service) = is_inherited(one.value()).then(|| services.iter().find(uses)).flatten() {
+                server.adopt(one, service).await?;
+                continue;
+            }
             let used = in_use.get(owner(one.value())).is_some_and(|used| used.contains(&allocation));
             if is_orphan(one.value(), used, now) {
                 // The Service may have given it back since, and taken it anew.
@@ -162,10 +188,10 @@ pub(super) async fn repair_once(server: &Server, now: Timestamp) -> Result<(), S
     Ok(())
 }
 
-/// Whether an allocation is to be given back. One that names no owner is not ours: somebody made an IPAddress by hand.
+/// Whether an allocation is to be given back. One that nobody has given to a Service is not ours: somebody made an IPAddress by hand.
 fn is_orphan(allocation: &Value, used: bool, now: Timestamp) -> bool {
     let created = Timestamp::parse(stamp::text(allocation, "creationTimestamp")).unwrap_or(now);
-    !owner(allocation).is_empty() && !used && now.seconds_since(created) > ORPHAN_SECONDS
+    (!owner(allocation).is_empty() || is_inherited(allocation)) && !used && now.seconds_since(created) > ORPHAN_SECONDS
 }
 
 #[cfg(test)]

@@ -466,3 +466,23 @@ async fn people_are_told_once_of_a_default_range_that_is_another() {
     assert_eq!(said, [(&json!(found.uid()), &json!(words))]);
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn addresses_that_another_kubernetes_has_given_go_with_their_services() {
+    let world = World::start().await;
+    let (server, addresses) = (&world.server, &world.server.allocator.addresses);
+    let mut service = node_port("a", 30001);
+    service["spec"]["clusterIP"] = json!("10.43.0.7");
+    world.create(SERVICES, &service).await;
+    server.registry.update(addresses, "", "10.43.0.7", WriteOptions::default(), async |_| Ok(Step::Delete)).await.unwrap();
+    for (address, giver) in [("10.43.0.7", "ipallocator.k8s.io"), ("10.43.0.8", "ipallocator.k8s.io"), ("10.43.0.9", "hand")] {
+        let mut inherited = ip_address("default", "a", "", address);
+        inherited["metadata"]["labels"] = json!({"ipaddress.kubernetes.io/managed-by": giver});
+        server.registry.create(addresses, "", address, inherited, WriteOptions::default()).await.unwrap();
+    }
+    repair_once(server, stamp::now().plus_seconds(3600)).await.unwrap();
+    assert_eq!(allocated(&world, addresses).await, ["10.43.0.7", "10.43.0.9"]);
+    assert_eq!(world.delete(&format!("{SERVICES}/a")).await.0, 200);
+    assert_eq!(allocated(&world, addresses).await, ["10.43.0.9"]);
+    world.stop().await;
+}

@@ -79,7 +79,7 @@ impl Backend {
     }
 
     fn room(&self, event: &Bytes) -> (Arc<Semaphore>, u32) {
-        (self.rooms[usize::from(event.len() >= LARGE_BYTES)].clone(), event.len().try_into().unwrap_or(u32::MAX))
+        (self.rooms[usize::from(event.len() >= LARGE_BYTES)].clone(), event.len().min(QUEUE_BYTES).try_into().unwrap_or(u32::MAX))
     }
 
     fn push(&self, event: &Bytes, kept: Option<oneshot::Sender<bool>>, room: OwnedSemaphorePermit) -> bool {

@@ -21,6 +21,8 @@ use tricorn_meta::{Status, Timestamp, UserInfo};
 const MOST_LIST_BYTES: usize = 4 << 20;
 /// The same of anything else. As JSON, a byte of a request's body may take six.
 const MOST_OBJECT_BYTES: usize = 7 * crate::body::MAX_BODY_BYTES;
+/// A Status that is longer is told by its code and reason alone.
+const MOST_STATUS_BYTES: usize = 64 << 10;
 const MOST_URI_BYTES: usize = 4096;
 /// Of what anybody may put into a header, no more than this is written down.
 const MOST_HEADER_BYTES: usize = 1024;
@@ -186,6 +188,12 @@ impl Record {
     pub(crate) fn status(&self, status: &Value) {
         let mut short = status.clone();
         short.as_object_mut().into_iter().for_each(|fields| fields.retain(|field, _| field != "kind" && field != "apiVersion"));
+        // That of a patch shows the whole object as it would have been, with what was stored: a Secret's values, say.
+        let shows_object = tricorn_meta::json::list(&status["details"], "causes").iter().any(|cause| cause["field"] == "patch");
+        if (shows_object && self.wanted.level < Level::RequestResponse) || short.to_string().len() > MOST_STATUS_BYTES {
+            short.as_object_mut().into_iter().for_each(|fields| fields.retain(|field, _| field != "message" && field != "details"));
+            self.annotate("audit.k8s.io/truncated", "true");
+        }
         let mut event = self.event.lock();
         // What was to be answered before is not.
         (event.response_status, event.response_object) = (Some(short), None);

@@ -171,3 +171,19 @@ async fn a_webhook_is_asked_again_unless_it_has_refused() {
     let lists = std::iter::from_fn(|| told.try_recv().ok()).map(|list| format!("{} {}", list["kind"], list["items"]));
     assert_eq!(lists.collect::<Vec<_>>(), [r#""EventList" [1,2]"#, r#""EventList" [1,2]"#, r#""EventList" [1,2]"#, r#""EventList" [3]"#]);
 }
+
+#[tokio::test]
+async fn a_refusal_shows_no_secret_and_is_not_long() {
+    let audited = Audited::start("level: Metadata, omitStages: [RequestReceived]", AuditMode::Batch, true).await;
+    let (secrets, value) = ("/api/v1/namespaces/default/secrets", "aHVudGVyMg==");
+    audited.world.create(secrets, &json!({"metadata": {"name": "a"}, "data": {"a": value}})).await;
+    let (_, refusal) = audited.world.patch(&format!("{secrets}/a"), &json!({"metadata": {"labels": {"a": 1}}})).await;
+    assert!(refusal.to_string().contains(value), "{refusal}");
+    audited.world.post(secrets, &json!({"kind": "x".repeat(100_000)})).await;
+    let events = audited.events().await;
+    assert_eq!(events.iter().map(|event| &event["responseStatus"]["code"]).collect::<Vec<_>>(), [201, 422, 400]);
+    for event in events.iter().map(Value::to_string) {
+        assert!(!event.contains(value) && event.len() < 8000, "{event}");
+    }
+    audited.world.stop().await;
+}

@@ -13,6 +13,8 @@ use tricorn_registry::{Object, Step, StoredResource, WriteOptions};
 /// How often a server announces itself, and for how long that holds.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
 const ANNOUNCEMENT_LASTS: Duration = Duration::from_secs(25);
+/// A server that ends waits so long for its announcement to be taken back.
+const WITHDRAWAL: Duration = Duration::from_secs(1);
 
 fn announcements() -> StoredResource {
     let mut stored = StoredResource::internal("masterleases");
@@ -20,7 +22,7 @@ fn announcements() -> StoredResource {
     stored
 }
 
-/// Announces and writes down for as long as the server runs; at its end takes the announcement back.
+/// Announces and writes down for as long as the server runs.
 pub(super) async fn run(server: Arc<Server>) {
     let stored = announcements();
     let cache = server.registry.cache(&stored);
@@ -47,6 +49,13 @@ pub(super) async fn run(server: Arc<Server>) {
             tracing::debug!(%error, "the endpoints of the Service kubernetes could not be written");
         }
     }
+}
+
+/// Takes the announcement back, so that the others take this server from behind the Service now, and not when it runs out.
+pub(crate) async fn withdraw(server: &Server) {
+    let (stored, name) = (announcements(), server.config.advertise_address.to_string());
+    let withdrawn = server.registry.update(&stored, "", &name, WriteOptions::default(), |_| std::future::ready(Ok(Step::Delete)));
+    let _runs_out_anyway = tokio::time::timeout(WITHDRAWAL, withdrawn).await;
 }
 
 async fn announce_self(server: &Server, stored: &StoredResource) -> Result<(), Status> {
@@ -94,4 +103,23 @@ async fn write_down(server: &Server, announced: &[Arc<Object>]) -> Result<(), St
         "addressType": family, "endpoints": ready, "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
     });
     make(server, &slice, fields(&["endpoints", "ports"])).await
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::testing::{World, within};
+    use crate::{ApiServer, ApiServerConfig};
+
+    #[tokio::test]
+    async fn a_server_that_ends_is_announced_no_more() {
+        let world = World::start().await;
+        let config = ApiServerConfig::new([192, 0, 2, 1].into(), 6443, Arc::new(tricorn_pki::ServiceAccountKey::create().unwrap()));
+        let (api, cache) = (ApiServer::start(config, world.server.registry.clone()), world.server.registry.cache(&announcements()));
+        within(cache.changes().wait_for(|_| !cache.all().is_empty())).await.unwrap();
+        api.shutdown().await;
+        assert!(world.server.all(&announcements(), tricorn_registry::Version::Latest).await.unwrap().is_empty());
+        world.stop().await;
+    }
 }

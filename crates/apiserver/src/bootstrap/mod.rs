@@ -8,6 +8,8 @@ mod identity;
 mod objects;
 mod obsolete;
 
+pub(crate) use endpoints::withdraw;
+
 use crate::allocate;
 use crate::context::Context;
 use crate::endpoint::Endpoint;
@@ -30,10 +32,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How often objects of flow control that have been deleted or changed are put right.
 const FLOW_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The same for the system's namespaces and the Service `kubernetes`.
+const VITAL_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Starts the tasks.
 pub(crate) fn spawn(server: &Arc<Server>, tasks: &mut JoinSet<()>) {
     tasks.spawn(make_all(server.clone()));
     tasks.spawn(keep_flow(server.clone()));
+    tasks.spawn(keep_vital(server.clone()));
     tasks.spawn(endpoints::run(server.clone()));
     tasks.spawn(groups::follow(server.clone()));
     tasks.spawn(identity::renew(server.clone()));
@@ -82,6 +88,22 @@ async fn mend_flow(server: &Server) {
     for object in flow::all() {
         if let Err(error) = make(server, &object, flow::update).await {
             tracing::debug!(name = %object["metadata"]["name"], %error, "an object of flow control could not be looked after");
+        }
+    }
+}
+
+/// `kubectl delete all --all` takes the Service along by which pods find the API, and nodes are silent without the namespace of their Leases.
+async fn keep_vital(server: Arc<Server>) {
+    loop {
+        tokio::time::sleep(VITAL_INTERVAL).await;
+        mend_vital(&server).await;
+    }
+}
+
+async fn mend_vital(server: &Server) {
+    for object in objects::namespaces().into_iter().chain([objects::service(server)]) {
+        if let Err(error) = make(server, &object, |_, _| None).await {
+            tracing::debug!(kind = %object["kind"], name = %object["metadata"]["name"], %error, "it could not be looked after");
         }
     }
 }
@@ -167,6 +189,17 @@ mod tests {
         mend_flow(&world.server).await;
         for (path, precedence) in [(deleted, 2), (changed, 500)] {
             assert_eq!(world.get(&path, "").await.1["spec"]["matchingPrecedence"], precedence, "{path}");
+        }
+        world.stop().await;
+    }
+
+    #[tokio::test]
+    async fn what_no_cluster_can_do_without_comes_back() {
+        let world = World::start().await;
+        for _ in 0..2 {
+            mend_vital(&world.server).await;
+            assert_eq!(world.get("/api/v1/namespaces/kube-node-lease", "").await.0, 200);
+            assert_eq!(world.delete("/api/v1/namespaces/default/services/kubernetes").await.0, 200);
         }
         world.stop().await;
     }

@@ -8,8 +8,7 @@ const NAMESPACES: [&str; 4] = ["kube-system", "default", "kube-public", "kube-no
 
 /// All of them, in the order in which they depend on each other.
 pub(super) fn all(server: &Server) -> Vec<Value> {
-    let mut all: Vec<Value> =
-        NAMESPACES.iter().map(|name| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})).collect();
+    let mut all = namespaces();
     all.extend(tricorn_authz::bootstrap_objects());
     for (name, value, what) in [
         ("system-node-critical", 2_000_001_000, "Used for system critical pods that must not be moved from their current node."),
@@ -26,14 +25,23 @@ pub(super) fn all(server: &Server) -> Vec<Value> {
     }
     all.extend(flow::all());
     all.extend(groups::all(&server.endpoints.load()));
+    all.push(service(server));
+    all
+}
+
+pub(super) fn namespaces() -> Vec<Value> {
+    NAMESPACES.iter().map(|name| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})).collect()
+}
+
+/// The Service `kubernetes`.
+pub(super) fn service(server: &Server) -> Value {
     let address = server.allocator.first().to_string();
-    all.push(json!({
+    json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": "kubernetes", "namespace": "default", "labels": {"component": "apiserver", "provider": "kubernetes"}},
         "spec": {
             "type": "ClusterIP", "clusterIP": address, "clusterIPs": [address], "sessionAffinity": "None", "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack",
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": server.config.advertise_port}],
         },
-    }));
-    all
+    })
 }

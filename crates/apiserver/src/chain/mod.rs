@@ -33,7 +33,7 @@ use tricorn_meta::{Status, UserInfo};
 #[derive(Clone)]
 pub(crate) enum Caller {
     /// Somebody over the network, with the user that a client certificate named, if there was one.
-    Remote { peer: IpAddr, certificate: Option<Arc<UserInfo>> },
+    Remote { peer: IpAddr, certificate: Option<authn::Certified> },
     /// Somebody in this process.
     Local { user: Arc<UserInfo>, fence: Option<u64> },
 }
@@ -201,12 +201,7 @@ async fn queued(server: Arc<Server>, context: &Context, request: Request<Body>, 
         Ok(place) => admitted(server, context, request, place, timeout.map(|timeout| timeout.saturating_sub(waited))).await,
         Err(refusal) => Err(refusal),
     };
-    let mut response = answer.unwrap_or_else(|refusal| {
-        if refusal.code() >= 500 {
-            tracing::warn!(verb = %context.info.verb, path = %context.info.path, user = %context.user.name, error = %refusal, "request failed");
-        }
-        respond::refusal(Some(context), &refusal)
-    });
+    let mut response = answer.unwrap_or_else(|refusal| refused(context, &refusal));
     if !waited.is_zero() {
         response.extensions_mut().insert(Waited(waited));
     }
@@ -221,6 +216,13 @@ async fn queued(server: Arc<Server>, context: &Context, request: Request<Body>, 
     response
 }
 
+fn refused(context: &Context, refusal: &Status) -> Response<Body> {
+    if refusal.code() >= 500 {
+        tracing::warn!(verb = %context.info.verb, path = %context.info.path, user = %context.user.name, error = %refusal, "request failed");
+    }
+    respond::refusal(Some(context), refusal)
+}
+
 async fn admitted(server: Arc<Server>, context: &Context, request: Request<Body>, place: Place, timeout: Option<Duration>) -> Answer {
     let work: BoxFuture<'_, Answer> = if context.info.path.starts_with(OWN_ROUTES) {
         own(&server, context, request).boxed()
@@ -231,7 +233,10 @@ async fn admitted(server: Arc<Server>, context: &Context, request: Request<Body>
     let answer = match timeout {
         None => work.await,
         Some(timeout) => tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(late())),
-    }?;
+    };
+    // A refusal may be as long as any answer: it tells what was wrong. It is no stream, even if one was asked for.
+    let timeout = timeout.or(answer.is_err().then_some(server.config.request_timeout));
+    let answer = answer.unwrap_or_else(|refusal| refused(context, &refusal));
     Ok(match place.for_answer(context.info.is_long_running()) {
         Some(place) => place::keep(answer, place, timeout),
         None => answer,

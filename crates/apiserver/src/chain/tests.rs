@@ -163,6 +163,18 @@ async fn a_panic_costs_one_answer() {
 }
 
 #[tokio::test]
+async fn a_long_refusal_keeps_its_place_until_it_is_taken() {
+    let world = World::with(|config| (config.priority_and_fairness, config.max_mutating_requests) = (false, 1)).await;
+    world.allow_eve(&json!([{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["*"]}]));
+    let ask = || world.eve(Request::post("/api/v1/namespaces"), json!({"kind": "x".repeat(200_000)}).to_string());
+    let untaken = ask().await;
+    assert_eq!((untaken.status().as_u16(), ask().await.status().as_u16()), (400, 429));
+    drop(untaken);
+    assert_eq!(ask().await.status(), 400);
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn without_priority_and_fairness_who_finds_all_places_taken_is_told_when_to_come_back() {
     let world = World::with(|config| config.priority_and_fairness = false).await;
     world.allow_eve(&json!([{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["*"]}]));

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tricorn_meta::Status;
+use tricorn_meta::{Reason, Status, StatusDetails};
 use tricorn_registry::{Object, Predicate, Version};
 
 /// A request waits so long for the definitions, and then goes by those that are known.
@@ -53,7 +53,8 @@ impl Server {
             let _maybe_behind = tokio::time::timeout(PATIENCE, known).await;
         }
         let why = "the request has been made before all known HTTP paths have been installed, please try again";
-        if self.published.is_ready() { Ok(()) } else { Err(Status::service_unavailable(why)) }
+        let later = || Some(StatusDetails { retry_after_seconds: 1, ..StatusDetails::default() });
+        if self.published.is_ready() { Ok(()) } else { Err(Status::custom(503, Reason::ServiceUnavailable, why, later())) }
     }
 }
 

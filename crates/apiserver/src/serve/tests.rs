@@ -5,6 +5,7 @@ use futures::future::join;
 use http::StatusCode;
 use http::header::{CONNECTION, UPGRADE};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::SystemTime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -21,6 +22,10 @@ async fn word(request: Request<Body>) -> Response<Body> {
         Ok::<_, io::Error>("word")
     };
     Response::new(Body::from_stream(futures::stream::once(word)))
+}
+
+fn admin(until: SystemTime) -> Certified {
+    Certified { user: Arc::new(tricorn_meta::UserInfo::new("admin", ["system:masters"])), until }
 }
 
 /// Whether a connection that began then ended when it had been idle for long enough, after so much work.
@@ -144,7 +149,7 @@ async fn a_client_that_is_told_to_go_away_gets_its_answer_first() {
 #[tokio::test]
 async fn a_watch_goes_on_when_its_client_is_told_to_go_away() {
     let world = crate::testing::World::with(|config| config.goaway_chance = 1.0).await;
-    let ((client, server), admin) = (duplex(1 << 16), Arc::new(UserInfo::new("admin", ["system:masters"])));
+    let ((client, server), admin) = (duplex(1 << 16), admin(SystemTime::now() + LONG));
     tokio::spawn(converse(world.server.clone(), server, SocketAddr::from(([127, 0, 0, 1], 1)), Some(admin), CancellationToken::new()));
     let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client)).await.unwrap();
     tokio::spawn(connection);
@@ -154,5 +159,17 @@ async fn a_watch_goes_on_when_its_client_is_told_to_go_away() {
     world.create("/api/v1/namespaces", &serde_json::json!({"metadata": {"name": "late"}})).await;
     let event = within(http_body_util::BodyExt::frame(&mut watch)).await.unwrap().unwrap().into_data().unwrap();
     assert!(event.starts_with(br#"{"type":"ADDED""#), "{event:?}");
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_connection_is_of_no_use_beyond_its_certificate() {
+    let world = crate::testing::World::start().await;
+    let ((mut client, server), expired) = (duplex(1 << 16), admin(SystemTime::now() - LONG));
+    tokio::spawn(converse(world.server.clone(), server, SocketAddr::from(([127, 0, 0, 1], 1)), Some(expired), CancellationToken::new()));
+    client.write_all(b"GET /api/v1/namespaces HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+    let mut answer = String::new();
+    within(client.read_to_string(&mut answer)).await.unwrap();
+    assert!(answer.starts_with("HTTP/1.1 401"), "{answer}");
     world.stop().await;
 }

@@ -19,6 +19,8 @@ use tricorn_registry::{ListQuery, Object, Paged, Step};
 
 /// Evicted pods that a budget remembers until its controller has seen them go; upstream's number.
 const UNCONFIRMED_PODS: usize = 2000;
+/// How often a pod that keeps changing while it starts is looked at; upstream's number.
+const TRIES: usize = 20;
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
     let mut parameters = WriteParameters::parse(context)?;
@@ -34,25 +36,25 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
     }
     // Before the budget is charged: who may not evict the pod is not to use up what others may.
     admitted(server, context, target, eviction, parameters.dry_run).await?;
-    let pod = server.registry.read(&endpoint.stored, target.namespace, target.name).await?;
-    if deletion.uid.is_none() {
-        deletion.uid = Some(pod.uid().to_owned());
-    }
-    let spared = if needs_budget(pod.value()) { charge(server, context, &pod, parameters.dry_run).await? } else { None };
-    let unsure = spared.filter(|_| deletion.resource_version.is_none());
-    if unsure.is_some() {
-        // By now the pod may be ready, and would have to be charged.
-        deletion.resource_version = Some(pod.revision().to_string());
-    }
     // By this a Job's policy tells a drained node from a failure of its own.
     deletion.condition =
         Some(json!({"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting"}));
-    let target = Target { subresource: "", ..target };
-    match (delete_object(server, context, target, &deletion).await, unsure) {
-        (Err(refusal), Some(budget)) if refusal.is_conflict() => return Err(refuse(in_process(&budget))),
-        (deleted, _) => deleted?,
-    };
-    respond::status(context, StatusCode::CREATED, &Status::success(None))
+    let (target, may_pin, mut tries) = (Target { subresource: "", ..target }, deletion.resource_version.is_none(), 1..TRIES);
+    loop {
+        let pod = server.registry.read(&endpoint.stored, target.namespace, target.name).await?;
+        deletion.uid.get_or_insert_with(|| pod.uid().to_owned());
+        let spared = if needs_budget(pod.value()) { charge(server, context, &pod, parameters.dry_run).await? } else { None };
+        let is_starting = pod.value()["status"]["phase"] == "Pending" && !stamp::is_terminating(pod.value());
+        if may_pin {
+            // By now the pod may be ready, and would have to be charged.
+            deletion.resource_version = (spared.is_some() || is_starting).then(|| pod.revision().to_string());
+        }
+        match (delete_object(server, context, target, &deletion).await, spared) {
+            (Err(refusal), Some(budget)) if may_pin && refusal.is_conflict() => return Err(refuse(in_process(&budget))),
+            (Err(refusal), None) if may_pin && refusal.is_conflict() && is_starting && tries.next().is_some() => {}
+            (deleted, _) => return deleted.and_then(|_| respond::status(context, StatusCode::CREATED, &Status::success(None))),
+        }
+    }
 }
 
 /// A pod that does not run, or is going already, disturbs nobody by leaving.

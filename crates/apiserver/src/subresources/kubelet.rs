@@ -10,6 +10,7 @@ use crate::pipeline::Target;
 use crate::server::Server;
 use axum::body::Body;
 use form_urlencoded::Serializer;
+use http::header::CONTENT_TYPE;
 use http::{Request, StatusCode};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
@@ -85,9 +86,18 @@ pub(super) async fn log(server: &Server, context: &Context, endpoint: &Endpoint,
     let metadata = &pod["metadata"];
     let (namespace, name) = (metadata["namespace"].as_str().unwrap_or_default(), metadata["name"].as_str().unwrap_or_default());
     let path = format!("/containerLogs/{namespace}/{name}/{container}?{}", log_query(context));
-    let answer = forward(server, kubelet_of(server, &node).await?, &path, request, Some(HEAD_DEADLINE)).await?;
-    let code = answer.status();
-    if code.is_client_error() || code.is_server_error() { Err(refusal(code, answer.into_body()).await) } else { Ok(answer) }
+    let answer = ask_kubelet(server, kubelet_of(server, &node).await?, &path, request).await?;
+    if !answer.status().is_success() {
+        return Err(refusal(answer.status(), answer.into_body()).await);
+    }
+    // Text, whatever the node says that it is.
+    http::Response::builder().header(CONTENT_TYPE, "text/plain").body(answer.into_body()).map_err(Status::internal)
+}
+
+/// A node is trusted less than who asks: a client that followed its redirect would hand it a token.
+async fn ask_kubelet(server: &Server, kubelet: Upstream, path: &str, request: Request<Body>) -> Answer {
+    let answer = forward(server, kubelet, path, request, Some(HEAD_DEADLINE)).await?;
+    if answer.status().is_redirection() { Err(Status::internal("redirects forbidden")) } else { Ok(answer) }
 }
 
 fn check_log_options(context: &Context) -> Result<(), Status> {
@@ -167,7 +177,7 @@ pub(super) async fn stream(server: &Arc<Server>, context: &Context, endpoint: &E
     } else if action != "portforward" && websocket::wants_channels(&context.headers) {
         websocket::command(server, kubelet, path, wanted, request).await
     } else {
-        forward(server, kubelet, &path, request, Some(HEAD_DEADLINE)).await
+        ask_kubelet(server, kubelet, &path, request).await
     }
 }
 
@@ -223,4 +233,24 @@ fn options(context: &Context, action: &str, container: &str) -> Value {
         options.insert("command".to_owned(), json!(context.query.all("command")));
     }
     Value::Object(options)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[tokio::test]
+    async fn a_node_sends_nobody_elsewhere() {
+        use crate::testing::{World, within};
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let tls = Arc::new(tricorn_pki::unverified_client_config().unwrap());
+        let world = World::start().await;
+        let kubelet = Upstream { host: "127.0.0.1".into(), port, tls: Some(tls) };
+        let asked = ask_kubelet(&world.server, kubelet, "/containerLogs/n/p/c", Request::default());
+        let refusal = within(futures::future::join(asked, crate::subresources::proxy::tests::redirect_one(listener))).await.0.unwrap_err();
+        assert!(refusal.message().ends_with("redirects forbidden"), "{refusal}");
+        world.stop().await;
+    }
 }

@@ -223,13 +223,17 @@ pub(super) async fn forward(
     mut request: Request<Body>,
     deadline: Option<Duration>,
 ) -> Answer {
-    let ours = hyper::upgrade::on(&mut request);
+    let (ours, is_upgrade) = (hyper::upgrade::on(&mut request), request.headers().contains_key(UPGRADE));
     let mut answer = ask(server, &upstream, outgoing(path, request)?, deadline).await?;
     if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
         let theirs = hyper::upgrade::on(&mut answer);
         drop(tokio::spawn(until(server.stop.child_token(), pipe(ours, theirs))));
         let (parts, _) = answer.into_parts();
         return Ok(Response::from_parts(parts, Body::empty()));
+    }
+    // A client would follow a redirect with its own rights, to a command in another pod, say (CVE-2020-8559).
+    if is_upgrade && answer.status() < StatusCode::BAD_REQUEST {
+        return Err(Status::internal(format!("invalid upgrade response: status code {}", answer.status().as_u16())));
     }
     let (mut parts, body) = answer.into_parts();
     for name in [CONNECTION, HeaderName::from_static("keep-alive"), http::header::TRANSFER_ENCODING] {
@@ -289,7 +293,7 @@ async fn pipe(ours: OnUpgrade, theirs: OnUpgrade) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::testing::{World, within};
@@ -301,7 +305,7 @@ mod tests {
     use tricorn_pki::{Authority, ClientAuth, Profile, RotatingIdentity, server_config};
 
     /// Answers one request, over TLS by an authority that nobody knows, with a redirect to `/login`; what was asked.
-    async fn redirect_one(listener: TcpListener) -> String {
+    pub(in crate::subresources) async fn redirect_one(listener: TcpListener) -> String {
         let (now, day) = (SystemTime::now(), Duration::from_secs(86400));
         let authority = Authority::create("nobody", now, day).unwrap();
         let identity = authority.issue(&Profile::server("pod", vec!["pod".to_owned()], day), now).unwrap();
@@ -337,6 +341,18 @@ mod tests {
         assert_eq!((answer.status(), answer.headers()[LOCATION].to_str().unwrap()), (StatusCode::FOUND, &*format!("{proxy}/login")));
         let asked = within(site).await.unwrap();
         assert!(asked.starts_with("GET /a%2Fb/?c=%64 HTTP/1.1\r\n"), "{asked}");
+        world.stop().await;
+    }
+
+    #[tokio::test]
+    async fn who_wants_a_stream_is_not_sent_elsewhere() {
+        let world = World::start().await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (port, tls) = (listener.local_addr().unwrap().port(), Some(Arc::new(unverified_client_config().unwrap())));
+        let request = Request::post("/").header(UPGRADE, "SPDY/3.1").body(Body::empty()).unwrap();
+        let asked = forward(&world.server, Upstream { host: "127.0.0.1".into(), port, tls }, "/", request, None);
+        let refusal = within(futures::future::join(asked, redirect_one(listener))).await.0.unwrap_err();
+        assert!(refusal.message().ends_with("invalid upgrade response: status code 302"), "{refusal}");
         world.stop().await;
     }
 

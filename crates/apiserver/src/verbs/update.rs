@@ -45,9 +45,31 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
                 return Err(refusal);
             }
             chain::authorize_creation(server, context)?;
-            let object = server.create_object(write, stamp::unversioned(value)).await?;
-            respond::object(context, endpoint, StatusCode::CREATED, &object)
+            match server.create_object(write, stamp::unversioned(value.clone())).await {
+                // Somebody else has put it there meanwhile.
+                Err(refusal) if refusal.is_already_exists() => {
+                    respond::object(context, endpoint, StatusCode::OK, &*server.update_object(write, make).await?)
+                }
+                created => respond::object(context, endpoint, StatusCode::CREATED, &*created?),
+            }
         }
         Err(refusal) => Err(refusal),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::World;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn of_those_who_put_what_is_not_there_one_makes_it_and_the_others_change_it() {
+        let world = World::start().await;
+        let object = json!({"metadata": {"name": "a"}});
+        let puts = (0..4).map(|_| world.put("/api/v1/namespaces/default/endpoints/a", &object));
+        let mut codes: Vec<u16> = futures::future::join_all(puts).await.into_iter().map(|(code, _)| code).collect();
+        codes.sort_unstable();
+        assert_eq!(codes, [200, 200, 200, 201]);
+        world.stop().await;
     }
 }
