@@ -178,7 +178,9 @@ impl Node {
         {
             let _order = self.marking.read().await;
             match self.write_marks(&[Lease { remaining: 0, ..lease }], leadership.term).await {
-                Err(Error::Refused(tricorn_mvcc::Error::Fenced { .. }) | Error::LeaderChanged) => return Err(Error::NotLeader),
+                Err(Error::Fenced { .. } | Error::Refused(tricorn_mvcc::Error::Fenced { .. }) | Error::LeaderChanged) => {
+                    return Err(Error::NotLeader);
+                }
                 cleared => cleared?,
             }
         }
