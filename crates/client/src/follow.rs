@@ -45,10 +45,11 @@ where
             match events.try_next().await {
                 Ok(None) => return,
                 Ok(Some(event)) => {
-                    if failures > 0 {
+                    // Every try at a list begins with `Init`, which is no success yet.
+                    if failures > 0 && !matches!(event, Event::Init) {
                         debug!(%what, failures, "watch recovered");
+                        failures = 0;
                     }
-                    failures = 0;
                     match event {
                         Event::Init => take(Event::Init),
                         Event::InitDone => take(Event::InitDone),

@@ -26,6 +26,7 @@ pub async fn all(k: &Kubectl) {
 
 async fn talker(k: &Kubectl) {
     k.says("wait --for=condition=Ready pod/talker --timeout=60s", &["pod/talker condition met"]).await;
+    k.is("get pod talker -o jsonpath={.status.conditions[*].reason}", "").await;
     k.says("get pod talker", &["NAME READY STATUS RESTARTS AGE talker 2/2 Running 0"]).await;
     k.says("get pod talker -o wide", &["IP NODE NOMINATED NODE READINESS GATES", "10.42.", " w"]).await;
     let described =

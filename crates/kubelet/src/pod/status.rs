@@ -88,6 +88,12 @@ pub fn patch(status: &PodStatus, before: Option<&PodStatus>) -> serde_json::Resu
             }
         }
     }
+    // Conditions are merged too: one that holds would keep the reason why it did not.
+    for condition in fields.get_mut("conditions").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut) {
+        for key in ["reason", "message"] {
+            condition.entry(key).or_insert(Value::Null);
+        }
+    }
     Ok(fields)
 }
 
@@ -233,6 +239,7 @@ fn waiting_state(reason: &str, message: &str) -> ContainerState {
     }
 }
 
+/// The kubelet's own. Those of others (readiness gates, DisruptionTarget) are not told: what is known of them here may be old.
 fn conditions(input: &Input<'_>, status: &PodStatus, old: &PodStatus, phase: &str) -> Vec<PodCondition> {
     let mut made = Vec::new();
     let sandboxed =
@@ -255,12 +262,6 @@ fn conditions(input: &Input<'_>, status: &PodStatus, old: &PodStatus, phase: &st
             _ => time(input.now),
         };
         condition.observed_generation = input.pod.metadata.generation;
-    }
-    // Conditions of others (readiness gates, DisruptionTarget) stay as they are.
-    for other in old.conditions.iter().flatten() {
-        if !made.iter().any(|condition| condition.type_ == other.type_) {
-            made.push(other.clone());
-        }
     }
     made
 }
@@ -360,5 +361,14 @@ mod tests {
         let addresses = json!([{"$patch": "replace"}, {"ip": "10.42.0.15"}]);
         assert_eq!(patch(&at("10.42.0.15"), Some(&before)).unwrap(), json!({"podIPs": addresses, "reason": null}));
         assert_eq!(patch(&at("10.42.0.15"), None).unwrap(), json!({"podIPs": [{"ip": "10.42.0.15"}]}));
+    }
+
+    #[test]
+    fn a_condition_that_holds_loses_the_reason_why_it_did_not() {
+        let status = PodStatus { conditions: Some(vec![condition("Ready", true, None)]), ..PodStatus::default() };
+        assert_eq!(
+            patch(&status, None).unwrap()["conditions"],
+            json!([{"type": "Ready", "status": "True", "reason": null, "message": null}])
+        );
     }
 }

@@ -550,9 +550,13 @@ impl Worker {
 
     /// Brings volumes that show API objects up to date now and then.
     async fn refresh(&mut self, pod: &Pod, plan: &Plan) {
-        let due = self.refreshed.is_none_or(|refreshed| refreshed.elapsed() >= REFRESH);
+        if self.refreshed.is_some_and(|refreshed| refreshed.elapsed() < REFRESH) {
+            return;
+        }
         let quiet = plan.over || self.memory.forgotten || pod.metadata.deletion_timestamp.is_some();
-        if !due || quiet || !self.observed.containers.iter().any(super::observed::Instance::running) {
+        if quiet || !self.observed.containers.iter().any(super::observed::Instance::running) {
+            // It is due when something runs again, and no reason to look before that.
+            self.refreshed = None;
             return;
         }
         self.refreshed = Some(Instant::now());

@@ -40,15 +40,14 @@ pub fn failed(volume: &str, error: impl std::fmt::Display) -> Error {
     Error::Invalid(format!("MountVolume.SetUp failed for volume \"{volume}\" : {error}"))
 }
 
-/// Makes all volumes, or brings those with contents up to date.
+/// Makes all volumes, or brings those with contents up to date. One that fails is the error, and keeps none of the others from it: a token would run out.
 pub async fn set_up(pod: &Pod, pod_dir: &Path, objects: &dyn Objects, facts: &Facts) -> Result<Paths> {
-    let (mut paths, mut room) = (Paths::new(), Room::FILES);
-    let Some(pod_spec) = &pod.spec else { return Ok(paths) };
+    let (mut paths, mut room) = (Vec::new(), Room::FILES);
+    let Some(pod_spec) = &pod.spec else { return Ok(Paths::new()) };
     for volume in pod_spec.volumes.iter().flatten() {
-        let path = set_up_one(pod, pod_dir, volume, objects, facts, &mut room).await?;
-        paths.insert(volume.name.clone(), path);
+        paths.push(set_up_one(pod, pod_dir, volume, objects, facts, &mut room).await.map(|path| (volume.name.clone(), path)));
     }
-    Ok(paths)
+    paths.into_iter().collect()
 }
 
 async fn set_up_one(pod: &Pod, pod_dir: &Path, volume: &Volume, objects: &dyn Objects, facts: &Facts, room: &mut Room) -> Result<PathBuf> {
@@ -228,5 +227,16 @@ mod tests {
         let removing = std::thread::Builder::new().stack_size(64 << 10).spawn(move || remove(&tree).map(|()| tree.exists()));
         assert!(!removing.unwrap().join().unwrap().unwrap());
         assert!(other.join("kept").exists());
+    }
+
+    #[tokio::test]
+    async fn a_volume_that_fails_keeps_none_behind_it() {
+        let away = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>(std::io::Error::other("away")));
+        let (objects, dir) = (crate::objects::ApiObjects::new(kube::Client::new(away, "default")), tempfile::tempdir().unwrap());
+        let volumes = json!([{"name": "first", "configMap": {"name": "m"}}, {"name": "last", "emptyDir": {}}]);
+        let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [], "volumes": volumes}})).unwrap();
+        let error = set_up(&pod, dir.path(), &objects, &Facts::default()).await.unwrap_err();
+        assert!(error.to_string().contains(r#"volume "first""#), "{error}");
+        assert!(dir.path().join("volumes/kubernetes.io~empty-dir/last").is_dir());
     }
 }
