@@ -38,8 +38,9 @@ const VITAL_INTERVAL: Duration = Duration::from_secs(10);
 /// Starts the tasks.
 pub(crate) fn spawn(server: &Arc<Server>, tasks: &mut JoinSet<()>) {
     tasks.spawn(make_all(server.clone()));
-    tasks.spawn(keep_flow(server.clone()));
-    tasks.spawn(keep_vital(server.clone()));
+    // Without its schema, whoever it was for would be served among those who are not known.
+    tasks.spawn(keep(server.clone(), flow::all(), FLOW_INTERVAL));
+    tasks.spawn(keep(server.clone(), objects::vital(server), VITAL_INTERVAL));
     tasks.spawn(endpoints::run(server.clone()));
     tasks.spawn(groups::follow(server.clone()));
     tasks.spawn(identity::renew(server.clone()));
@@ -76,34 +77,18 @@ async fn make_all(server: Arc<Server>) {
     }
 }
 
-/// Without its schema, whoever it was for would be served among those who are not known.
-async fn keep_flow(server: Arc<Server>) {
+/// Puts these right again and again.
+async fn keep(server: Arc<Server>, objects: Vec<Value>, interval: Duration) {
     loop {
-        tokio::time::sleep(FLOW_INTERVAL).await;
-        mend_flow(&server).await;
+        tokio::time::sleep(interval).await;
+        mend(&server, &objects).await;
     }
 }
 
-async fn mend_flow(server: &Server) {
-    for object in flow::all() {
-        if let Err(error) = make(server, &object, flow::update).await {
-            tracing::debug!(name = %object["metadata"]["name"], %error, "an object of flow control could not be looked after");
-        }
-    }
-}
-
-/// `kubectl delete all --all` takes the Service along by which pods find the API, and nodes are silent without the namespace of their Leases.
-async fn keep_vital(server: Arc<Server>) {
-    loop {
-        tokio::time::sleep(VITAL_INTERVAL).await;
-        mend_vital(&server).await;
-    }
-}
-
-async fn mend_vital(server: &Server) {
-    for object in objects::namespaces().into_iter().chain([objects::service(server)]) {
-        if let Err(error) = make(server, &object, |_, _| None).await {
-            tracing::debug!(kind = %object["kind"], name = %object["metadata"]["name"], %error, "it could not be looked after");
+async fn mend(server: &Server, objects: &[Value]) {
+    for object in objects {
+        if let Err(error) = make(server, object, updated).await {
+            tracing::debug!(kind = %object["kind"], name = %object["metadata"]["name"], %error, "a bootstrap object could not be looked after");
         }
     }
 }
@@ -182,11 +167,11 @@ mod tests {
     #[tokio::test]
     async fn flow_schemas_that_were_deleted_or_changed_are_put_right() {
         let world = World::start().await;
-        mend_flow(&world.server).await;
+        mend(&world.server, &flow::all()).await;
         let [deleted, changed] = ["probes", "system-nodes"].map(|name| format!("/apis/{}/v1/flowschemas/{name}", crate::flow::GROUP));
         assert_eq!(world.delete(&deleted).await.0, 200);
         assert_eq!(world.patch(&changed, &json!({"spec": {"matchingPrecedence": 7}})).await.0, 200);
-        mend_flow(&world.server).await;
+        mend(&world.server, &flow::all()).await;
         for (path, precedence) in [(deleted, 2), (changed, 500)] {
             assert_eq!(world.get(&path, "").await.1["spec"]["matchingPrecedence"], precedence, "{path}");
         }
@@ -197,7 +182,7 @@ mod tests {
     async fn what_no_cluster_can_do_without_comes_back() {
         let world = World::start().await;
         for _ in 0..2 {
-            mend_vital(&world.server).await;
+            mend(&world.server, &objects::vital(&world.server)).await;
             assert_eq!(world.get("/api/v1/namespaces/kube-node-lease", "").await.0, 200);
             assert_eq!(world.delete("/api/v1/namespaces/default/services/kubernetes").await.0, 200);
         }

@@ -29,12 +29,18 @@ pub(super) fn all(server: &Server) -> Vec<Value> {
     all
 }
 
-pub(super) fn namespaces() -> Vec<Value> {
+/// What no cluster can do without: `kubectl delete all --all` takes the Service along by which pods find the API, and nodes are silent without the
+/// namespace of their Leases.
+pub(super) fn vital(server: &Server) -> Vec<Value> {
+    namespaces().into_iter().chain([service(server)]).collect()
+}
+
+fn namespaces() -> Vec<Value> {
     NAMESPACES.iter().map(|name| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})).collect()
 }
 
 /// The Service `kubernetes`.
-pub(super) fn service(server: &Server) -> Value {
+fn service(server: &Server) -> Value {
     let address = server.allocator.first().to_string();
     json!({
         "apiVersion": "v1", "kind": "Service",
