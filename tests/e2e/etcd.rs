@@ -407,7 +407,11 @@ async fn wrong_flags_get_an_answer_that_helps() {
     let looked_up = ["etcd", "--data-dir", data.to_str().unwrap(), "--discovery-srv", "example.com"];
     run(binary(), &looked_up, &[]).await.fails(1, &["--discovery-srv", "--initial-cluster"]);
     run(binary(), &["etcd", "--proxy", "on"], &[]).await.fails(2, &["--proxy", "off"]);
+    run(binary(), &["etcd", "--force-new-cluster="], &[]).await.fails(2, &["--force-new-cluster", "true or false"]);
     assert!(!data.exists(), "a directory was made before the flags were understood");
+    std::fs::create_dir_all(data.join("member/snap")).unwrap();
+    std::fs::write(data.join("member/snap/db"), "").unwrap();
+    run(binary(), &etcd[..5], &[]).await.fails(1, &["the data of an etcd", "tricorn snapshot restore"]);
     let said = run(binary(), &["etcd", "--version"], &[]).await.ok();
     assert!(said.starts_with("etcd Version: 3."), "{said}");
     // Called by etcd's name it is etcd.

@@ -191,12 +191,11 @@ pub fn has_ranges(txn: &TxnRequest) -> bool {
         })
 }
 
-/// Whether every read in it is content with what this member has.
+/// Whether every read in it is content with what this member has. As with etcd, a transaction within it never is.
 #[must_use]
 pub fn is_serializable(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
         Some(Request::RequestRange(range)) => range.serializable,
-        Some(Request::RequestTxn(inner)) => is_serializable(inner),
         _ => false,
     })
 }

@@ -114,7 +114,7 @@ pub fn main() -> ExitCode {
         Ok(line) => line,
         Err(error) => return failed(&error, WRONG_USAGE),
     };
-    let command = command.mut_subcommand("etcd", |etcd| etcd.mut_args(|flag| commands::etcd_flags::as_etcd_reads(flag, line.from_file)));
+    let command = command.mut_subcommand("etcd", |etcd| etcd.mut_args(|flag| commands::etcd_flags::as_etcd_reads(flag, &line)));
     let parsed = command.try_get_matches_from(line.arguments).and_then(|matches| Cli::from_arg_matches(&matches));
     let cli = match parsed {
         Ok(cli) => cli,

@@ -6,6 +6,7 @@ use prost::Message;
 use std::cell::RefCell;
 use tricorn_mvcc::{
     Cursor, Error, HistoryLimits, LeaseChange, Limits, Machine, Pending, Place, Reader, Span, Table, View, check_command, check_range,
+    is_serializable,
 };
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -14,7 +15,7 @@ use tricorn_proto::etcdserverpb::request_op::Request;
 use tricorn_proto::etcdserverpb::response_op::Response;
 use tricorn_proto::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, Compare, DeleteRangeRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, PutRequest, RangeRequest,
+    LeaseRevokeRequest, PutRequest, RangeRequest, TxnRequest,
 };
 use tricorn_proto::mvccpb::Event;
 use tricorn_proto::peer::Command;
@@ -633,4 +634,10 @@ fn keys_with_zero_bytes_keep_their_order() {
     let found: Vec<String> = host.range("a", "\0", 7).unwrap().into_iter().map(|(key, _)| key).collect();
     assert_eq!(found, keys);
     assert_eq!(host.range("a\0", "a\0\0\0", 7).unwrap().len(), 2);
+}
+
+#[test]
+fn conditions_within_conditions_are_not_judged_by_an_old_state() {
+    let inner = TxnRequest { compare: vec![Compare::default()], ..TxnRequest::default() };
+    assert!(!is_serializable(&TxnRequest { success: vec![op(Request::RequestTxn(inner))], ..TxnRequest::default() }));
 }

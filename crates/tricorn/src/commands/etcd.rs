@@ -18,7 +18,7 @@ use tricorn_store::{AuthConfig, AutoCompaction, Bootstrap, InitialMember, PeerLi
 use checks::CheckArgs;
 use clients::ClientArgs;
 
-use super::etcd_tls::{Named, TlsArgs};
+use super::etcd_tls::{Named, TlsArgs, is_secure};
 use crate::logging::{self, Logging};
 use crate::server::close_store;
 use crate::{lock, open_files, signals};
@@ -174,6 +174,13 @@ impl Args {
         let members = initial_members(&self.initial_cluster)?;
         // How a group begins is not looked at any more when it has begun.
         if !Store::has_begun(dir) {
+            // It would begin empty and without users, and look healthy.
+            if dir.join("member/snap/db").exists() {
+                bail!(
+                    "{0} holds the data of an etcd, which is not read here: restore a snapshot of it with `tricorn snapshot restore --data-dir {0}`",
+                    dir.display()
+                );
+            }
             self.check_beginning(&members)?;
         }
         config.bootstrap = match self.initial_cluster_state.as_str() {
@@ -321,7 +328,10 @@ async fn resolve(urls: &[String], flag: &str) -> Result<Vec<SocketAddr>> {
     let mut found = Vec::new();
     for url in urls {
         let uri: http::Uri = url.parse().with_context(|| format!("{flag} {url}"))?;
-        let (Some(host), Some(port)) = (uri.host(), uri.port_u16()) else { bail!("{flag} {url}: want http://HOST:PORT") };
+        // Whatever else was meant, it was no open port without TLS.
+        let (true, Some(host), Some(port)) = (url.starts_with("http://") || is_secure(url), uri.host(), uri.port_u16()) else {
+            bail!("{flag} {url}: want http://HOST:PORT or https://HOST:PORT")
+        };
         let host = host.trim_matches(['[', ']']);
         if let Ok(ip) = host.parse::<IpAddr>() {
             found.push(SocketAddr::new(ip, port));

@@ -28,8 +28,11 @@ const TIMES: [&str; 6] = [
     "corrupt-check-time",
     "compact-hash-check-time",
 ];
-/// What Go reads as "off".
-const NO: [&str; 6] = ["false", "False", "FALSE", "f", "F", "0"];
+/// What Go's flags, or the YAML of etcd's file, read as "on" and as "off", in small letters.
+const YES: [&str; 6] = ["true", "t", "1", "yes", "y", "on"];
+const NO: [&str; 6] = ["false", "f", "0", "no", "n", "off"];
+/// Flags for which etcd takes 0 as it does an empty value: for the usual one.
+const USUAL_AT_ZERO: [&str; 3] = ["snapshot-count", "max-concurrent-streams", "watch-progress-notify-interval"];
 /// What stands before the name of a flag that etcd still tries out. Some have lost it since.
 const TRIED: &str = "experimental-";
 
@@ -38,7 +41,9 @@ pub struct Line {
     /// The arguments, the program's name first.
     pub arguments: Vec<OsString>,
     /// They come from a file, and variables do not count.
-    pub from_file: bool,
+    from_file: bool,
+    /// Flags that are switched off or set to nothing: they are not among the arguments, and their variables do not count.
+    unset: Vec<String>,
 }
 
 /// The command line of `tricorn etcd` with etcd's `-flag` written as `--flag`, and without the flags of etcd's that are not there: they are
@@ -50,7 +55,7 @@ pub fn tolerant(arguments: impl Iterator<Item = OsString>) -> Result<Line> {
         all.insert(1, "etcd".into());
     }
     if all.get(1).is_none_or(|verb| verb != "etcd") {
-        return Ok(Line { arguments: all, from_file: false });
+        return Ok(Line { arguments: all, from_file: false, unset: Vec::new() });
     }
     let command = crate::cli::Cli::command();
     let etcd = command.find_subcommand("etcd").context("there is no command etcd")?;
@@ -64,14 +69,14 @@ pub fn tolerant(arguments: impl Iterator<Item = OsString>) -> Result<Line> {
         Some(file) => configured(Path::new(file))?,
         None => variables(etcd, std::env::vars_os()).into_iter().chain(given).collect(),
     };
-    let (kept, others) = sorted(&given, |name| Takes::of(etcd, name));
+    let Sorted { kept, unset, others } = sorted(&given, |name| Takes::of(etcd, name))?;
     let level = value_of(&given, "log-level").or_else(|| std::env::var_os("ETCD_LOG_LEVEL"));
     let is_talkative = level.is_some_and(|level| level == "debug");
     for word in others.iter().filter_map(|(flag, value)| word(flag, value, is_talkative)) {
         eprintln!("tricorn: {word}");
     }
     all.extend(kept);
-    Ok(Line { arguments: all, from_file: file.is_some() })
+    Ok(Line { arguments: all, from_file: file.is_some(), unset })
 }
 
 /// What is said of a flag that is passed over.
@@ -84,10 +89,11 @@ fn word(flag: &str, value: &str, is_talkative: bool) -> Option<String> {
 }
 
 /// etcd takes an empty variable for none, and 1 for true. None counts beside a configuration file.
-pub fn as_etcd_reads(flag: Arg, from_file: bool) -> Arg {
+pub fn as_etcd_reads(flag: Arg, line: &Line) -> Arg {
     let flag = if matches!(flag.get_action(), ArgAction::SetTrue) { flag.value_parser(BoolishValueParser::new()) } else { flag };
     let empty = flag.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
-    if from_file || empty { flag.env(Resettable::Reset) } else { flag }
+    let is_unset = line.unset.iter().any(|name| flag.get_long() == Some(name));
+    if line.from_file || empty || is_unset { flag.env(Resettable::Reset) } else { flag }
 }
 
 #[allow(clippy::print_stdout)]
@@ -142,6 +148,7 @@ fn read(text: &str) -> Result<Vec<String>> {
     for (key, value) in &file {
         let key = key.as_str().context("a key is no word")?;
         match SECTIONS.iter().find(|(section, _)| *section == key) {
+            Some(_) if value.is_null() => {}
             Some((_, before)) => {
                 for (inner, value) in value.as_mapping().with_context(|| format!("key {key}: want a mapping"))? {
                     let inner = inner.as_str().with_context(|| format!("key {key}: a key is no word"))?;
@@ -206,9 +213,19 @@ impl Takes {
     }
 }
 
-/// The arguments that the parser knows, and the other flags with their values. As etcd has it, the last of several counts.
-fn sorted(given: &[OsString], takes: impl Fn(&str) -> Option<Takes>) -> (Vec<OsString>, Vec<(String, String)>) {
-    let (mut kept, mut others) = (Vec::<(String, OsString)>::new(), Vec::new());
+/// The flags of a command line.
+struct Sorted {
+    /// Those that the parser is to see.
+    kept: Vec<OsString>,
+    /// The names of those that are off, or say nothing.
+    unset: Vec<String>,
+    /// Those that the parser does not know, with their values.
+    others: Vec<(String, String)>,
+}
+
+/// As etcd has it, the last of several counts. An error: a switch that is neither on nor off.
+fn sorted(given: &[OsString], takes: impl Fn(&str) -> Option<Takes>) -> Result<Sorted> {
+    let (mut kept, mut unset, mut others) = (Vec::<(String, OsString)>::new(), Vec::new(), Vec::new());
     let mut rest = given.iter().peekable();
     while let Some(argument) = rest.next() {
         let text = argument.to_string_lossy();
@@ -229,13 +246,19 @@ fn sorted(given: &[OsString], takes: impl Fn(&str) -> Option<Takes>) -> (Vec<OsS
             continue;
         };
         kept.retain(|(known, _)| known != name);
-        let value = match (value, behind) {
+        let value: Option<OsString> = value.map(Into::into).or_else(|| rest.next_if(|_| behind == Takes::Value).cloned());
+        let (is_set, value) = match (value.as_ref().map(|value| value.to_string_lossy().to_lowercase()).as_deref(), behind) {
             // The parser's switches are on, or not there.
-            (Some(value), Takes::Nothing) if NO.contains(&value) => continue,
-            (_, Takes::Nothing) | (None, Takes::Choice) => None,
-            (Some(value), _) => Some(value.into()),
-            (None, Takes::Value) => rest.next().cloned(),
+            (Some(word), Takes::Nothing) if YES.contains(&word) || NO.contains(&word) => (YES.contains(&word), None),
+            (Some(word), Takes::Nothing) => bail!("--{name}={word}: want true or false"),
+            (Some(""), Takes::Value) => (false, None),
+            (Some(word), _) if USUAL_AT_ZERO.contains(&name) && word.trim_end_matches(char::is_alphabetic) == "0" => (false, None),
+            _ => (true, value),
         };
+        if !is_set {
+            unset.push(name.to_owned());
+            continue;
+        }
         let mut argument = OsString::from(format!("--{name}"));
         if let Some(value) = value {
             argument.push("=");
@@ -243,7 +266,7 @@ fn sorted(given: &[OsString], takes: impl Fn(&str) -> Option<Takes>) -> (Vec<OsS
         }
         kept.push((name.to_owned(), argument));
     }
-    (kept.into_iter().map(|(_, argument)| argument).collect(), others)
+    Ok(Sorted { kept: kept.into_iter().map(|(_, argument)| argument).collect(), unset, others })
 }
 
 #[cfg(test)]
@@ -256,7 +279,7 @@ mod tests {
         let command = crate::cli::Cli::command();
         let etcd = command.find_subcommand("etcd").unwrap();
         let given: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-        let (kept, others) = sorted(&given, |name| Takes::of(etcd, name));
+        let Sorted { kept, others, .. } = sorted(&given, |name| Takes::of(etcd, name)).unwrap();
         let kept: Vec<String> = kept.into_iter().map(|argument| argument.into_string().unwrap()).collect();
         let parsed = command.clone().try_get_matches_from(["tricorn", "etcd"].into_iter().chain(kept.iter().map(String::as_str)));
         assert!(parsed.is_ok(), "{line}: {:?}", parsed.err().map(|error| error.to_string()));
@@ -274,6 +297,8 @@ mod tests {
                 "--enable-grpc-gateway --name=a --snapshot-catchup-entries=7",
             ),
             ("--enable-grpc-gateway=false", "--enable-grpc-gateway=false"),
+            ("--force-new-cluster=no --auto-tls=Off --peer-auto-tls=yes", "--peer-auto-tls"),
+            ("--wal-dir= --cert-file= --snapshot-count 0 --watch-progress-notify-interval=0ns --max-learners=0", "--max-learners=0"),
             ("--max-wals 5 --pre-vote --experimental-max-learners=2 --enable-v2=false --unsafe-no-fsync", "--max-learners=2"),
         ] {
             let (kept, said) = taken(line);
@@ -351,7 +376,7 @@ mod tests {
             "--socket-reuse-port=false",
         ];
         assert_eq!(read(text).unwrap(), expected);
-        assert_eq!(read("").unwrap(), Vec::<String>::new());
+        assert_eq!([read("").unwrap(), read("client-transport-security:").unwrap()], [[""; 0]; 2]);
         for (wrong, named) in
             [("- a", "mapping"), ("name: {a: b}", "key name"), ("client-transport-security: 7", "client-transport-security")]
         {

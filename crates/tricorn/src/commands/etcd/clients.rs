@@ -89,7 +89,9 @@ impl ClientArgs {
 
 /// The addresses that URLs mean. Those where no TLS is spoken are noted, too.
 async fn listen(urls: &[String], flag: &str, without_tls: &mut Vec<SocketAddr>) -> Result<Vec<SocketAddr>> {
-    let addresses = resolve(urls, flag).await?;
+    // kubeadm names 127.0.0.1 twice where that is the address of the host.
+    let urls: Vec<String> = urls.iter().enumerate().filter(|(at, url)| !urls[..*at].contains(url)).map(|(_, url)| url.clone()).collect();
+    let addresses = resolve(&urls, flag).await?;
     without_tls.extend(urls.iter().zip(&addresses).filter(|(url, _)| !is_secure(url)).map(|(_, address)| *address));
     Ok(addresses)
 }
@@ -135,6 +137,14 @@ mod tests {
             ("--grpc-keepalive-timeout 0", None),
         ] {
             assert_eq!(parsed(flags).config().await.unwrap().ping_interval, expected, "{flags}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_url_counts_once_and_no_other_scheme_is_taken_for_http() {
+        assert_eq!(parsed("--listen-client-urls http://127.0.0.1:1,http://127.0.0.1:1").config().await.unwrap().listen.len(), 1);
+        for scheme in ["unixs", "htps", "HTTPS"] {
+            assert!(parsed(&format!("--listen-client-urls {scheme}://127.0.0.1:1")).config().await.is_err(), "{scheme}");
         }
     }
 }
