@@ -19,8 +19,8 @@ const FAREWELL_SECONDS: i64 = 60;
 /// A further way to accept bearer tokens.
 #[async_trait::async_trait]
 pub trait TokenAuthenticator: Send + Sync {
-    /// Who holds this token; `None`: not one of these tokens, or not a good one.
-    async fn authenticate(&self, token: &str) -> Option<UserInfo>;
+    /// Who holds this token; `None`: not one of these tokens, or not a good one. An error says why that cannot be told just now.
+    async fn authenticate(&self, token: &str) -> Result<Option<UserInfo>, Status>;
 }
 
 /// The namespace and name of the service account that a user's name stands for, if it does.
@@ -97,7 +97,7 @@ pub(crate) async fn token_user(server: &Server, token: &str, audiences: &[String
     let here = &server.config.issuer;
     if audiences.contains(here)
         && let Some(further) = &server.config.token_authenticator
-        && let Some(mut user) = further.authenticate(token).await
+        && let Some(mut user) = further.authenticate(token).await?
     {
         if !user.in_group(AUTHENTICATED) {
             user.groups.push(AUTHENTICATED.to_owned());
@@ -184,8 +184,8 @@ mod tests {
 
     #[async_trait::async_trait]
     impl TokenAuthenticator for Joiners {
-        async fn authenticate(&self, token: &str) -> Option<UserInfo> {
-            (token == "join").then(|| UserInfo::new("joiner", ["joiners"]))
+        async fn authenticate(&self, token: &str) -> Result<Option<UserInfo>, Status> {
+            Ok((token == "join").then(|| UserInfo::new("joiner", ["joiners"])))
         }
     }
 

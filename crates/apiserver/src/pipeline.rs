@@ -378,7 +378,8 @@ impl Server {
         if !context.is_patch() {
             single_owners(context, &mut new, "");
         }
-        self.prepare(write, Some(&endpoint.as_read(old.value())), &mut new);
+        let before = endpoint.as_read(old.value());
+        self.prepare(write, Some(&before), &mut new);
         // What the server writes down itself is nobody's.
         endpoint.date(&mut new, old.value(), target.subresource, stamp::now());
         let mut request = self.admission_request(context, target, Operation::Update, parameters.dry_run);
@@ -391,7 +392,7 @@ impl Server {
         self.check_rules(context, target, Some(old.value()), &new).await?;
         self.allocate(write, Some(old.value()), &mut new, &mut attempt.held).await?;
         endpoint.normalize(&mut new);
-        let mut errors = endpoint.validate_update(&new, old.value(), target.subresource);
+        let mut errors = endpoint.validate_update(&new, &before, target.subresource);
         errors.extend(self.out_of_place(target, Some(old.value()), &new).await?);
         if !errors.is_empty() {
             return Err(invalid(target, errors));

@@ -6,12 +6,18 @@ use std::sync::Arc;
 use tricorn_meta::{FieldSelector, LabelSelector, Status};
 use tricorn_registry::{Object, Predicate};
 
+const MAX_REQUIREMENTS: usize = 128;
+
 /// Which objects the request selects.
 pub(crate) fn predicate(context: &Context, endpoint: &Arc<Endpoint>) -> Result<Predicate, Status> {
     let labels = match context.query.get("labelSelector") {
         None => LabelSelector::everything(),
         Some(text) => LabelSelector::parse(text).map_err(Status::bad_request)?,
     };
+    // Each is looked for among all labels of each object, while the cache is held.
+    if labels.requirements().len() > MAX_REQUIREMENTS {
+        return Err(Status::bad_request(format!("a labelSelector may have {MAX_REQUIREMENTS} requirements at most")));
+    }
     let fields = match context.query.get("fieldSelector") {
         None => FieldSelector::everything(),
         Some(text) => FieldSelector::parse(text).map_err(|error| Status::bad_request(error.to_string()))?,
@@ -67,6 +73,16 @@ mod tests {
             let (code, refusal) = world.get(&path, "").await;
             let why = "fieldSelector metadata.name doesn't match requested name";
             assert_eq!((code, refusal["message"].as_str()), (400, Some(why)), "{selector}");
+        }
+        world.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_selector_has_only_so_many_requirements() {
+        let world = World::start().await;
+        for (count, code) in [(128, 200), (129, 400)] {
+            let keys: Vec<String> = (0..count).map(|number| format!("k{number}")).collect();
+            assert_eq!(world.get(&format!("/api/v1/configmaps?labelSelector={}", keys.join(",")), "").await.0, code);
         }
         world.stop().await;
     }

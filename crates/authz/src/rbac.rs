@@ -1,6 +1,6 @@
 //! Roles and bindings, indexed so that a decision looks only at bindings of the user and the user's groups.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -177,7 +177,11 @@ impl Rbac {
     pub fn authorize(&self, request: &Attributes<'_>) -> Decision {
         let mut missing = Vec::new();
         let namespace = if request.resource_request { request.namespace } else { "" };
-        for binding in self.bindings_of(request.user, namespace) {
+        // A binding comes once for each of the user's groups that it names, and a review may name thousands. Most requests need no such care.
+        let mut seen = HashSet::new();
+        for (_, binding) in
+            self.bindings_of(request.user, namespace).enumerate().filter(|(at, one)| *at < 16 || seen.insert(Arc::as_ptr(one)))
+        {
             match self.rules_of_role(&binding.role, &binding.namespace) {
                 Some(rules) if rules.iter().any(|rule| rule.allows(request)) => {
                     return Decision::Allow(binding.reason(request.user).into());

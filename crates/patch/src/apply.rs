@@ -1,5 +1,7 @@
 //! Server-side apply.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value, json};
 use tricorn_meta::json::equal;
 use tricorn_meta::{GroupVersionKind, Reason, Status};
@@ -57,8 +59,11 @@ pub fn apply<'a>(
     let mut let_go = last.clone();
     let_go.subtract(&set);
     if !let_go.is_empty() {
+        // To translate takes the whole object, and there may be thousands of entries.
+        let mut by_version = BTreeMap::<&str, FieldSet>::new();
+        entries.iter().for_each(|e| by_version.entry(&e.api_version).or_default().union(e.fields.clone()));
         let mut owned = FieldSet::default();
-        entries.iter().for_each(|e| owned.union(translated(e.fields.clone(), &e.api_version)));
+        by_version.into_iter().for_each(|(api_version, fields)| owned.union(translated(fields, api_version)));
         // Most fields of custom kinds may not be null.
         let emptied = if writer.builtin { Emptied::BecomesNull } else { Emptied::Stays };
         // What pruning has emptied is empty again where the configuration asks for that.

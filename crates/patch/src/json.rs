@@ -10,6 +10,16 @@ pub const MAX_JSON_PATCH_OPERATIONS: usize = 10_000;
 /// What the copies of one JSON patch may come to, in bytes of JSON: each of them could double the object.
 const MAX_COPIED_BYTES: usize = 3 << 20;
 
+/// Values that one JSON patch may move, or push aside in their lists and objects: each of its operations could do so with all there are.
+const MAX_MOVED_VALUES: usize = 1 << 26;
+
+/// What the operations of a patch have taken so far.
+#[derive(Default)]
+struct Spent {
+    copied_bytes: usize,
+    moved_values: usize,
+}
+
 /// Applies a JSON patch (RFC 6902). On an error `target` is as it was.
 ///
 /// Where upstream's library is not as the RFC has it, this goes with the library, since clients count on it: a member that is not there can be
@@ -27,9 +37,9 @@ pub fn json_patch(target: &mut Value, patch: &Value) -> Result<(), Status> {
         return Err(Status::too_large(message));
     }
     let mut changed = target.clone();
-    let mut copied = 0;
+    let mut spent = Spent::default();
     for (number, operation) in operations.iter().enumerate() {
-        operate(&mut changed, operation, &mut copied).map_err(|why| rejected(&format!("operation '/{number}' failed: {why}")))?;
+        operate(&mut changed, operation, &mut spent).map_err(|why| rejected(&format!("operation '/{number}' failed: {why}")))?;
     }
     *target = changed;
     Ok(())
@@ -42,30 +52,42 @@ fn rejected(why: &str) -> Status {
     Status::custom(422, Reason::Invalid, "the server rejected our request due to an error in our request", Some(details))
 }
 
-/// Carries out one operation. `copied` counts the bytes of all copies.
-fn operate(document: &mut Value, operation: &Value, copied: &mut usize) -> Result<(), String> {
+/// Carries out one operation.
+fn operate(document: &mut Value, operation: &Value, spent: &mut Spent) -> Result<(), String> {
+    if spent.moved_values > MAX_MOVED_VALUES {
+        return Err(format!("a patch may not move more than {MAX_MOVED_VALUES} values"));
+    }
     let text = |key: &str| operation.get(key).and_then(Value::as_str).ok_or_else(|| format!("it has no {key:?}"));
     let value = || operation.get("value").cloned().unwrap_or_default();
     let path = text("path")?;
     match text("op")? {
-        "add" => add(document, path, value()),
-        "remove" => take(document, path).map(drop),
+        "add" => add(document, path, value(), spent),
+        "remove" => take(document, path, spent).map(drop),
         "replace" => replace(document, path, value()),
         "move" => {
-            let moved = take(document, text("from")?)?;
-            add(document, path, moved)
+            let moved = take(document, text("from")?, spent)?;
+            spent.moved_values += values_in(&moved);
+            add(document, path, moved, spent)
         }
         "copy" => {
             let value = find(document, text("from")?)?.clone();
-            *copied += value.to_string().len();
-            if *copied > MAX_COPIED_BYTES {
+            spent.copied_bytes += value.to_string().len();
+            if spent.copied_bytes > MAX_COPIED_BYTES {
                 return Err(format!("the copies of a patch may not come to more than {MAX_COPIED_BYTES} bytes"));
             }
-            add(document, path, value)
+            add(document, path, value, spent)
         }
         "test" if *find(document, path)? == value() => Ok(()),
         "test" => Err(format!("{path:?} has another value")),
         other => Err(format!("there is no operation {other:?}")),
+    }
+}
+
+fn values_in(value: &Value) -> usize {
+    1 + match value {
+        Value::Object(object) => object.values().map(values_in).sum(),
+        Value::Array(list) => list.iter().map(values_in).sum(),
+        _ => 0,
     }
 }
 
@@ -120,7 +142,7 @@ fn check_depth(path: &str, value: &Value) -> Result<(), String> {
     if nests_deeper(value, left) { Err(format!("{path:?} would nest deeper than {MAX_DEPTH} levels")) } else { Ok(()) }
 }
 
-fn add(document: &mut Value, path: &str, value: Value) -> Result<(), String> {
+fn add(document: &mut Value, path: &str, value: Value, spent: &mut Spent) -> Result<(), String> {
     check_depth(path, &value)?;
     let (holder, name) = place(document, path)?;
     match holder {
@@ -130,6 +152,7 @@ fn add(document: &mut Value, path: &str, value: Value) -> Result<(), String> {
         Value::Array(list) if name == "-" => list.push(value),
         Value::Array(list) => {
             let at = index(&name, list.len() + 1).ok_or_else(|| nowhere(path))?;
+            spent.moved_values += list.len() - at;
             list.insert(at, value);
         }
         _ => return Err(nowhere(path)),
@@ -152,11 +175,11 @@ fn replace(document: &mut Value, path: &str, value: Value) -> Result<(), String>
     Ok(())
 }
 
-fn take(document: &mut Value, path: &str) -> Result<Value, String> {
+fn take(document: &mut Value, path: &str, spent: &mut Spent) -> Result<Value, String> {
     let (holder, name) = place(document, path)?;
     let taken = match holder {
-        Value::Object(object) => object.shift_remove(&name),
-        Value::Array(list) => index(&name, list.len()).map(|at| list.remove(at)),
+        Value::Object(object) => object.shift_remove(&name).inspect(|_| spent.moved_values += object.len()),
+        Value::Array(list) => index(&name, list.len()).inspect(|at| spent.moved_values += list.len() - at).map(|at| list.remove(at)),
         _ => None,
     };
     taken.ok_or_else(|| nowhere(path))

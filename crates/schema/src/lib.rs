@@ -23,4 +23,4 @@ pub use catalog::{Catalog, Resource, Subresource, catalog, definition_name, defi
 pub use mismatch::{Mismatch, mismatch, mismatch_of_custom};
 pub use node::{Definitions, Kind, ListType, MapType, Node, PatchStrategies, Rooted, Written};
 pub use normal::{blank, normalize, normalize_builtin, normalize_custom, normalize_metadata};
-pub use structure::prune;
+pub use structure::{prune, prune_unknown};

@@ -12,6 +12,11 @@ pub fn prune(node: Node<'_>, value: &mut Value) -> Vec<String> {
     unknown.paths
 }
 
+/// The same, but nulls stay, for whoever refuses them.
+pub fn prune_unknown(node: Node<'_>, value: &mut Value) {
+    prune_at(node, value, &Trail::Root, &mut Unknown { keeps_nulls: true, ..Unknown::default() });
+}
+
 /// Bytes of paths after which no more are told: below a long name each is long.
 const MAX_TOLD_BYTES: usize = 1 << 20;
 
@@ -20,6 +25,7 @@ const MAX_TOLD_BYTES: usize = 1 << 20;
 struct Unknown {
     paths: Vec<String>,
     bytes: usize,
+    keeps_nulls: bool,
 }
 
 impl Unknown {
@@ -69,7 +75,7 @@ fn prune_object(node: Node<'_>, map: &mut Map<String, Value>, trail: &Trail<'_>,
         };
         // Null is a value of the built-in types that hold any JSON; in a map it is where a default is still to go.
         let may_be_null = || of.nullable() || (of.kind() == Kind::Any && of.type_name().is_some());
-        if value.is_null() && !may_be_null() && node.additional().is_none_or(|of| of.default_value().is_none()) {
+        if value.is_null() && !unknown.keeps_nulls && !may_be_null() && node.additional().is_none_or(|of| of.default_value().is_none()) {
             // A map of a built-in type keeps the key: `name:` in YAML is an empty text to it.
             *value = crate::normal::zero(of);
             return node.written() != Written::Set && node.additional().is_some();

@@ -105,6 +105,33 @@ def versions():
         yield "PATCH", f"{path}?dryRun=All", {"spec": spec}, MERGE
 
 
+def outgrown():
+    """A schema loses a field, gains a default and a rule, and a version is no longer served: what an old object is then to those who write it."""
+    path, ours = f"{DEFINITIONS}/punts.example.net", f"/apis/example.net/v1/{SPACE}/punts"
+    scaled = {"subresources": {"scale": {"specReplicasPath": ".spec.n", "statusReplicasPath": ".status.n"}}}
+    older, first = version("v1beta1", n=NUMBER, b=TEXT, gone=TEXT), version("v1", True, n=NUMBER, b=TEXT, gone=TEXT) | scaled
+    later = version("v1", True, n=NUMBER, b=TEXT, came=NUMBER | {"default": 1}, must=TEXT) | scaled
+    later["schema"]["openAPIV3Schema"]["properties"]["spec"]["required"] = ["must"]
+
+    def punt(name, api, **spec):
+        return {"apiVersion": f"example.net/{api}", "kind": "Punt", "metadata": {"name": name, "finalizers": ["example.net/held"]}, "spec": spec}
+
+    yield "POST", DEFINITIONS, definition("punts", "Punt", [older, first])
+    yield says("punts.example.net", Established="True")
+    yield answers(ours)
+    yield "PATCH", f"{ours.replace('v1', 'v1beta1')}/owned?fieldManager=one", punt("owned", "v1beta1", a="1", b="1"), APPLY
+    for name in ["scaled", "deleted", "labelled"]:
+        yield "POST", ours, punt(name, "v1", n=1, gone="x", **({"must": "x"} if name == "scaled" else {}))
+    yield "PATCH", path, {"spec": {"versions": [later | {"name": "v1beta1", "served": False, "storage": False}, later]}}, MERGE
+    yield Asked("GET", f"{ours}/scaled", until=lambda answer: "came" in answer["body"]["spec"])
+    yield "PATCH", f"{ours}/labelled", {"metadata": {"labels": {"a": "b"}}}, MERGE
+    yield "PATCH", f"{ours}/owned?fieldManager=two", punt("owned", "v1", a="2", must="x"), APPLY
+    yield "PATCH", f"{ours}/owned?fieldManager=one", punt("owned", "v1", a="1", must="x"), APPLY
+    yield "DELETE", f"{ours}/deleted"
+    yield "PATCH", f"{ours}/scaled/scale", {"spec": {"replicas": 2}}, MERGE
+    yield from (("GET", f"{ours}/{name}") for name in ["scaled", "deleted"])
+
+
 def names():
     """Two kinds want the same name, and one of them ends."""
     boats = f"/apis/example.net/v1/{SPACE}/boats"
@@ -408,4 +435,4 @@ def questions(servers):
     for server in servers:
         server.send("POST", "/api/v1/namespaces", named("courses"))
         server.send("POST", f"/api/v1/{SPACE}/serviceaccounts", named("default"))
-    yield from steps(versions, names, scaling, spaces, twins, reviews, waiting, classes, volumes, addresses, pages, edges)
+    yield from steps(versions, outgrown, names, scaling, spaces, twins, reviews, waiting, classes, volumes, addresses, pages, edges)

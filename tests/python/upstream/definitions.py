@@ -88,6 +88,7 @@ SHAPES = {
     "map": ({"type": "object", "additionalProperties": PAIR}, {"k": {"a": "1"}}, {"k": {"b": "2"}, "l": {}}),
     "list": ({"type": "array", "items": PAIR}, [{"a": "1"}], [{"b": "2"}]),
     "set": ({"type": "array", "items": NUMBER, "x-kubernetes-list-type": "set"}, [2, 1], [3, 2]),
+    "bare": ({"type": "object"}, {"a": "1"}, {"b": "2"}),
     "keyed": (
         {
             "type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["a", "n"],

@@ -122,6 +122,9 @@ def applying():
     for spec in [{"imagePullSecrets": [{}]}, {"imagePullSecrets": [{"name": ""}]}, {"initContainers": [{"image": "i"}]}]:
         yield apply("two&dryRun=All", {}, **spec)
     yield apply("", {})
+    exported = {"apiVersion": "v1", "kind": "PodTemplate", "metadata": {"name": "new", "resourceVersion": "5"}, "template": apply("", {"image": "i"})[2]["template"]}
+    yield "PATCH", f"{TEMPLATES}/new?fieldManager=one", exported, APPLY
+    yield "DELETE", f"{TEMPLATES}/new"
     yield apply("two", {"image": "i", "ports": [{"containerPort": 1, "protocol": "UDP"}]}, securityContext={})
     yield apply("two&force=true", {"image": "j", "resources": {"limits": {"cpu": 1}}}, nodeSelector={"c": "d"})
     yield "PATCH", f"{TEMPLATES}/b?fieldManager=zed", {"template": {"spec": {"hostname": "h"}}}, MERGE

@@ -144,17 +144,19 @@ fn check(request: &Request<'_>, quota: &Value, wanted: &Amounts) -> Result<Optio
     {
         return Err(request.forbidden(format!("failed quota: {}: {missing}", name(quota))));
     }
-    let concerned: Amounts =
+    let mut concerned: Amounts =
         wanted.iter().filter(|(name, amount)| hard.contains_key(*name) && !amount.is_zero()).map(|(n, a)| (n.clone(), *a)).collect();
-    if concerned.is_empty() {
-        return Ok(None);
-    }
     if request.subresource == "resize"
         && request.stored().pointer("/spec/nodeName").is_some()
         && concerned.values().any(|more| *more < Quantity::ZERO)
     {
         // Its containers would keep what the quota gives to others then.
         return Err(request.forbidden(format!("failed quota: {}: making a pod on a node smaller is not implemented", name(quota))));
+    }
+    // Only the controller gives back: it may have left this object out of its count already.
+    concerned.retain(|_, more| *more > Quantity::ZERO);
+    if concerned.is_empty() {
+        return Ok(None);
     }
     let unknown: Vec<&str> = concerned.keys().filter(|name| !used.contains_key(*name)).map(String::as_str).collect();
     if !unknown.is_empty() {
@@ -164,8 +166,7 @@ fn check(request: &Request<'_>, quota: &Value, wanted: &Amounts) -> Result<Optio
     let mut exceeded = Vec::new();
     for (name, amount) in &concerned {
         let sum = used.get(name).map_or(*amount, |used| *used + *amount);
-        let over = hard.get(name).is_some_and(|hard| sum > *hard);
-        if over && *amount > Quantity::ZERO {
+        if hard.get(name).is_some_and(|hard| sum > *hard) {
             exceeded.push(name.as_str());
         }
         new_used.insert(name.clone(), sum.to_string().into());

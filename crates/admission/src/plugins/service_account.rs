@@ -105,7 +105,8 @@ impl Plugin for ServiceAccount {
         }
         let account = find(request, objects, &name).await?;
         let enforced = account.pointer("/metadata/annotations").and_then(|a| a.get(ENFORCE_SECRETS)).and_then(Value::as_str);
-        if enforced == Some("true") { limit_secrets(request, &account, &name) } else { Ok(()) }
+        // What Go reads as true.
+        if matches!(enforced, Some("1" | "t" | "T" | "true" | "True" | "TRUE")) { limit_secrets(request, &account, &name) } else { Ok(()) }
     }
 }
 
@@ -200,7 +201,8 @@ fn mount_token(spec: &mut Map<String, Value>, suffix: fn() -> String) {
     let existing = volumes
         .filter(|v| v.get("projected").is_some())
         .map(|v| text(v, "/name"))
-        .find(|name| name.starts_with(VOLUME_PREFIX))
+        // A longer one is refused later, and would be copied into every container first.
+        .find(|name| name.starts_with(VOLUME_PREFIX) && name.len() <= 63)
         .map(str::to_owned);
     let has_volume = existing.is_some();
     let volume = existing.unwrap_or_else(|| format!("{VOLUME_PREFIX}{}", suffix()));

@@ -107,7 +107,7 @@ fn an_account_must_exist() {
 #[test]
 fn an_account_may_limit_the_secrets_of_its_pods() {
     let world = World::new();
-    let metadata = json!({"name": "default", "namespace": "a", "annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}});
+    let metadata = json!({"name": "default", "namespace": "a", "annotations": {"kubernetes.io/enforce-mountable-secrets": "True"}});
     world.put("", "serviceaccounts", json!({"metadata": metadata, "secrets": [{"name": "own"}]}));
     let container = |secret: &str, way: &str| match way {
         "env" => json!({"name": "c", "env": [{"name": "E", "valueFrom": {"secretKeyRef": {"name": secret, "key": "k"}}}]}),
@@ -312,6 +312,7 @@ fn no_update_gets_round_a_quota() {
     let shrinks = |field| told(&world, Ask::update("", "pods", "resize", with("2", field, "w1".into()), with("1", field, "w1".into())));
     assert!(shrinks("nodeName").ends_with("not implemented"));
     assert_eq!(shrinks("hostname"), "");
+    assert_eq!(world.read("", "resourcequotas", "a", "lasting").unwrap()["status"]["used"], json!({"requests.cpu": "2"}));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Whatever is sent, the chain answers; and what it has admitted it admits again without a change.
 
-use crate::world::{Ask, World, admit_with, pod};
+use crate::world::{Ask, World, admit, admit_with, pod};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use tricorn_admission::{Chain, Operation};
@@ -149,4 +149,12 @@ proptest! {
             prop_assert_eq!(twice, once);
         }
     }
+}
+
+#[test]
+fn a_name_that_is_too_long_is_not_copied_into_every_container() {
+    let mut sent = pod("p");
+    let volume = json!({"name": format!("kube-api-access-{}", "x".repeat(100_000)), "projected": {}});
+    sent["spec"] = json!({"volumes": [volume], "containers": vec![json!({}); 100]});
+    assert!(admit(&World::new(), Ask::create("", "pods", sent)).unwrap().0.to_string().len() < 200_000);
 }

@@ -5,6 +5,7 @@ use crate::pipeline::Write;
 use crate::server::Server;
 use crate::stamp;
 use serde_json::{Value, json};
+use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
 use tricorn_meta::{FieldError, FieldPath, Status};
 use tricorn_registry::{Beside, Version};
@@ -22,19 +23,20 @@ impl Server {
         new: &mut Value,
         held: &mut Held,
     ) -> Result<(), Status> {
-        let mine = old.map(wants::used_ports).unwrap_or_default();
+        let mine = old.into_iter().flat_map(wants::used_ports).collect();
         // Those that were chosen first, so that no random one takes them.
         self.take_chosen_ports(write, new, mine, held).await?;
+        let used = &mut wants::used_ports(new).into_iter().collect();
         if wants::needs_ports(new) {
-            self.fill_in_ports(write, old.is_none(), new, held).await?;
+            self.fill_in_ports(write, old.is_none(), new, used, held).await?;
         }
         if wants::needs_health_port(new) && new["spec"]["healthCheckNodePort"].as_i64().unwrap_or(0) == 0 {
-            new["spec"]["healthCheckNodePort"] = json!(self.random_port(write, new, held).await?);
+            new["spec"]["healthCheckNodePort"] = json!(self.random_port(write, new, used, held).await?);
         }
         Ok(())
     }
 
-    async fn take_chosen_ports(&self, write: Write<'_>, new: &Value, mut mine: Vec<i64>, held: &mut Held) -> Result<(), Status> {
+    async fn take_chosen_ports(&self, write: Write<'_>, new: &Value, mut mine: HashSet<i64>, held: &mut Held) -> Result<(), Status> {
         let ports = new["spec"]["ports"].as_array().into_iter().flatten().enumerate();
         let mut chosen: Vec<(FieldPath, i64)> = ports
             .map(|(index, port)| (FieldPath::new("spec.ports").index(index).child("nodePort"), port["nodePort"].as_i64().unwrap_or(0)))
@@ -43,32 +45,38 @@ impl Server {
             chosen.push((FieldPath::new("spec.healthCheckNodePort"), new["spec"]["healthCheckNodePort"].as_i64().unwrap_or(0)));
         }
         for (path, wanted) in chosen {
-            if wanted != 0 && !mine.contains(&wanted) {
+            if wanted != 0 && mine.insert(wanted) {
                 self.take_port(write, new, wanted, &path, held).await?;
-                mine.push(wanted);
             }
         }
         Ok(())
     }
 
-    async fn fill_in_ports(&self, write: Write<'_>, is_new: bool, new: &mut Value, held: &mut Held) -> Result<(), Status> {
+    async fn fill_in_ports(
+        &self,
+        write: Write<'_>,
+        is_new: bool,
+        new: &mut Value,
+        used: &mut HashSet<i64>,
+        held: &mut Held,
+    ) -> Result<(), Status> {
         let count = new["spec"]["ports"].as_array().map_or(0, Vec::len);
-        let mut by_port: Vec<(i64, i64)> = Vec::new();
+        let mut by_port = HashMap::new();
         for index in 0..count {
             let port = &new["spec"]["ports"][index];
             let (number, current) = (port["port"].as_i64().unwrap_or(0), port["nodePort"].as_i64().unwrap_or(0));
             if current != 0 {
-                by_port.push((number, current));
+                by_port.entry(number).or_insert(current);
                 continue;
             }
             // The same port over TCP and UDP has the same node port in a new Service. A change gives each its own, as upstream does.
-            let shared = by_port.iter().find(|(other, _)| is_new && *other == number).map(|(_, node_port)| *node_port);
-            let node_port = match shared {
-                Some(node_port) => node_port,
-                None => self.random_port(write, new, held).await?,
+            let node_port = match by_port.get(&number).filter(|_| is_new) {
+                Some(shared) => *shared,
+                None => self.random_port(write, new, used, held).await?,
             };
             new["spec"]["ports"][index]["nodePort"] = json!(node_port);
-            by_port.push((number, node_port));
+            by_port.entry(number).or_insert(node_port);
+            used.insert(node_port);
         }
         Ok(())
     }
@@ -89,10 +97,10 @@ impl Server {
         }
     }
 
-    async fn random_port(&self, write: Write<'_>, service: &Value, held: &mut Held) -> Result<i64, Status> {
-        let (ports, used) = (&self.allocator.ports, wants::used_ports(service));
-        let names: Vec<String> = used.iter().map(i64::to_string).collect();
-        if let Some(spare) = held.spare(ports, &names).and_then(|name| name.parse().ok()) {
+    /// A port that is none of those that the Service has `used` so far.
+    async fn random_port(&self, write: Write<'_>, service: &Value, used: &HashSet<i64>, held: &mut Held) -> Result<i64, Status> {
+        let ports = &self.allocator.ports;
+        if let Some(spare) = held.taken(ports).filter_map(|name| name.parse().ok()).find(|port| !used.contains(port)) {
             return Ok(spare);
         }
         let taken = self.registry.cache(ports);

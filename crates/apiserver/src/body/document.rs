@@ -4,6 +4,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use serde_json::map::Entry;
 use serde_json::{Map, Value};
 use std::fmt;
+use std::time::{Duration, Instant};
 
 /// Nobody is told of more fields that are there twice.
 const MAX_TWICE: usize = 100;
@@ -15,6 +16,12 @@ const MAX_SAID: usize = super::MAX_BODY_BYTES;
 /// only read if it is JSON, in which nothing nests deeply.
 const MAX_BRACKETS: usize = 10_000;
 const MAX_DIRECTIVES: usize = 100;
+/// It copies what a directive says for each use of it.
+const MAX_DIRECTIVE_BYTES: usize = 256;
+/// It reads a number again for each alias, and does not tell how long it was: only time shows that.
+const YAML_PATIENCE: Duration = Duration::from_secs(5);
+/// Maps in lists. `{}` is all that one takes, and it is given defaults, and errors.
+const MAX_ITEMS: usize = 200_000;
 
 /// A document, and what it says twice. The last one counts.
 pub(crate) struct Document {
@@ -50,7 +57,7 @@ impl Document {
     }
 
     pub(super) fn json(bytes: &[u8]) -> Result<Self, serde_json::Error> {
-        let (mut fields, mut left) = (Vec::new(), MAX_SAID);
+        let (mut fields, mut left) = (Vec::new(), Left::ALL);
         let mut deserializer = serde_json::Deserializer::from_slice(bytes);
         let value = Reader { twice: &mut fields, left: &mut left, yaml: None }.deserialize(&mut deserializer)?;
         deserializer.end()?;
@@ -68,10 +75,10 @@ impl Document {
         if is_slow(text) && !is_json {
             return Err(Error::custom("the document has too many brackets or directives to be read as YAML; send it as JSON"));
         }
-        let (mut paths, mut left) = (Vec::new(), MAX_SAID);
         let first = serde_yaml_ng::Deserializer::from_str(text)
             .next()
             .ok_or_else(|| <serde_yaml_ng::Error as Error>::custom("there is no document"))?;
+        let (mut paths, mut left) = (Vec::new(), Left { until: Some(Instant::now() + YAML_PATIENCE), ..Left::ALL });
         let mut value = Reader { twice: &mut paths, left: &mut left, yaml: Some(text) }.deserialize(first)?;
         merge_keys(&mut value);
         let complaint = |path: &String| {
@@ -121,7 +128,11 @@ fn as_yaml_1_1(text: &str, word: &str) -> Option<Value> {
 
 /// Whether a document in YAML may take a long time to read.
 fn is_slow(text: &str) -> bool {
-    text.matches(['[', '{']).nth(MAX_BRACKETS).is_some() || text.matches("%TAG").nth(MAX_DIRECTIVES).is_some()
+    let directives = text
+        .split_inclusive(['\n', '\r', '\u{85}', '\u{2028}', '\u{2029}'])
+        .filter(|line| line.trim_start_matches('\u{feff}').starts_with("%TAG"));
+    text.matches(['[', '{']).nth(MAX_BRACKETS).is_some()
+        || directives.enumerate().any(|(number, line)| number >= MAX_DIRECTIVES || line.len() > MAX_DIRECTIVE_BYTES)
 }
 
 /// The line, from 1 on, in which a key is set again in the same block. Nothing for keys within one line.
@@ -147,11 +158,21 @@ fn second_line(text: &str, key: &str) -> Option<usize> {
     None
 }
 
+/// What a document may still take.
+struct Left {
+    said: usize,
+    items: usize,
+    until: Option<Instant>,
+}
+
+impl Left {
+    const ALL: Self = Self { said: MAX_SAID, items: MAX_ITEMS, until: None };
+}
+
 /// Reads any value, and notes the paths of fields that come again.
 struct Reader<'a> {
     twice: &'a mut Vec<String>,
-    /// What may still be said.
-    left: &'a mut usize,
+    left: &'a mut Left,
     /// The whole document, if it is YAML.
     yaml: Option<&'a str>,
 }
@@ -159,7 +180,9 @@ struct Reader<'a> {
 impl Reader<'_> {
     /// Counts what is said.
     fn count<E: Error>(&mut self, said: usize) -> Result<(), E> {
-        *self.left = self.left.checked_sub(said).ok_or_else(|| E::custom("document contains excessive aliasing"))?;
+        let is_in_time = self.left.until.is_none_or(|until| Instant::now() < until);
+        self.left.said =
+            self.left.said.checked_sub(said).filter(|_| is_in_time).ok_or_else(|| E::custom("document contains excessive aliasing"))?;
         Ok(())
     }
 
@@ -237,6 +260,9 @@ impl<'de> Visitor<'de> for Reader<'_> {
             let before = self.twice.len();
             let item = items.next_element_seed(Reader { twice: &mut *self.twice, left: &mut *self.left, yaml: self.yaml })?;
             let Some(item) = item else { return Ok(Value::Array(list)) };
+            let items = self.left.items.checked_sub(item.is_object().into());
+            self.left.items =
+                items.ok_or_else(|| Error::custom(format_args!("the lists of a document may hold {MAX_ITEMS} objects at most")))?;
             if self.twice.len() > before {
                 self.prefix(before, &format!("[{}]", list.len()));
             }
@@ -313,10 +339,12 @@ mod tests {
         assert!(Document::yaml(aliases(10_000).as_bytes()).is_err_and(|error| error.to_string().contains("excessive aliasing")));
         let many = |what: &str| what.repeat(MAX_BRACKETS + 1);
         let directives: String = (0..=MAX_DIRECTIVES).map(|number| format!("%TAG !{number}! x\n")).collect();
-        for slow in [many("{a: "), format!("a: '{}'", many("]{")), directives + "---\n{}"] {
+        for slow in [many("{a: "), format!("a: '{}'", many("]{")), directives + "---\n{}", format!("%TAG ! {}\n---\n{{}}", many("x"))] {
             assert!(Document::yaml(slow.as_bytes()).is_err_and(|error| error.to_string().contains("send it as JSON")));
         }
         assert!(Document::yaml(format!("[{}0]", many("[],")).as_bytes()).is_ok(), "JSON does not nest deeply");
+        let items = |count: usize| Document::json(format!("[{}0]", "{},".repeat(count)).as_bytes()).is_ok();
+        assert_eq!([MAX_ITEMS, MAX_ITEMS + 1].map(items), [true, false]);
     }
 
     #[test]

@@ -9,9 +9,9 @@ use crate::stamp;
 use serde_json::Value;
 use std::sync::Arc;
 use tricorn_meta::json::printed;
-use tricorn_meta::{FieldError, GroupVersionKind, Timestamp};
+use tricorn_meta::{FieldError, GroupVersionKind, Timestamp, gvk};
 use tricorn_registry::Object;
-use tricorn_schema::{Node, Resource, Subresource, custom, kinds, normalize_metadata, prune};
+use tricorn_schema::{Node, Resource, Subresource, custom, kinds, normalize_metadata, prune, prune_unknown};
 
 /// What can be done with custom objects.
 pub(crate) const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
@@ -40,6 +40,12 @@ impl CustomKind {
         self.schema.node()
     }
 
+    /// The type of another version, served or not.
+    pub(crate) fn node_in(&self, api_version: &str) -> Option<Node<'_>> {
+        let is_of_group = gvk::split_api_version(api_version).0 == self.schema.resource.group;
+        self.schemas.iter().find(|schema| is_of_group && schema.is_of(api_version)).map(|schema| schema.node())
+    }
+
     /// The whole type, for OpenAPI.
     pub(crate) fn definition(&self) -> Value {
         self.schema.definition()
@@ -59,6 +65,13 @@ impl CustomKind {
         }
         if self.forgets && !is_held {
             prune(self.node(), value);
+        }
+    }
+
+    /// Takes out what an apply has put into an object that has no fields by the schema: the merge lets that through.
+    pub(crate) fn prune_applied(&self, value: &mut Value) {
+        if self.forgets {
+            prune_unknown(self.node(), value);
         }
     }
 

@@ -11,7 +11,7 @@ use tricorn_meta::{Status, gvk};
 use tricorn_patch::{Versioned, Versions, Writer, apply, reset_custom_fields, reset_fields, track_update};
 use tricorn_schema::Node;
 
-/// The versions in which the kind of an endpoint is served.
+/// The versions that the kind of an endpoint has. Who wrote in one that is no longer served still owns their fields.
 struct Served<'a> {
     endpoint: &'a Endpoint,
     all: Arc<Endpoints>,
@@ -19,7 +19,10 @@ struct Served<'a> {
 
 impl Versions for Served<'_> {
     fn node(&self, api_version: &str) -> Option<Node<'_>> {
-        self.all.sibling(self.endpoint, api_version).map(Endpoint::node)
+        match self.endpoint.custom_kind() {
+            Some(kind) => kind.node_in(api_version),
+            None => self.all.sibling(self.endpoint, api_version).map(Endpoint::node),
+        }
     }
 
     fn convert(&self, object: &Value, api_version: &str) -> Value {
@@ -88,7 +91,10 @@ impl Server {
     ) -> Result<Value, Status> {
         let served = self.served(target.endpoint);
         let kind = Versioned::new(target.endpoint.node(), &served);
-        let new = target.as_writer(parameters, |writer| apply(kind, live, configuration, writer, parameters.force))?;
+        let mut new = target.as_writer(parameters, |writer| apply(kind, live, configuration, writer, parameters.force))?;
+        if let Some(kind) = target.endpoint.custom_kind() {
+            kind.prune_applied(&mut new);
+        }
         // To the merge every number is as good as another, and every text.
         match target.endpoint.mismatch(&new) {
             Some(wrong) => Err(super::cannot_be_handled(&target.endpoint.kind, &target.endpoint.version, &wrong.reason)),

@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::server::Server;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use tricorn_authz::{Attributes, Decision};
 use tricorn_meta::json::get;
 use tricorn_meta::{FieldError, FieldPath, Status, UserInfo};
@@ -54,7 +54,9 @@ pub(super) fn check(kind: &str, namespace: &str, spec: &Value) -> Result<(), Sta
 pub(super) fn subject(server: &Server, spec: &Value) -> Value {
     let extra: BTreeMap<String, Vec<String>> =
         spec["extra"].as_object().into_iter().flatten().map(|(key, values)| (key.to_lowercase(), words(values))).collect();
-    let user = UserInfo { name: text(spec, "user").to_owned(), uid: text(spec, "uid").to_owned(), groups: words(&spec["groups"]), extra };
+    let (mut groups, mut seen) = (words(&spec["groups"]), HashSet::new());
+    groups.retain(|group| seen.insert(group.clone()));
+    let user = UserInfo { name: text(spec, "user").to_owned(), uid: text(spec, "uid").to_owned(), groups, extra };
     decide(server, &user, spec)
 }
 

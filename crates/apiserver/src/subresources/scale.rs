@@ -26,7 +26,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
     match context.info.verb.as_str() {
         "get" => {
             let object = server.registry.read(&endpoint.stored, target.namespace, target.name).await?;
-            respond::unstored(context, endpoint, StatusCode::OK, &scale(&paths, object.value()))
+            respond::unstored(context, endpoint, StatusCode::OK, &scale(&paths, &endpoint.as_read(object.value())))
         }
         "update" | "patch" => {
             let bytes = body::read(request).await?;
@@ -55,12 +55,12 @@ async fn write(server: &Server, context: &Context, target: Target<'_>, paths: &S
         Sent::Patch(patch, complaints)
     };
     let make = |old: &Object| {
-        let mut before = scale(paths, old.value());
+        let mut new = target.endpoint.as_read(old.value()).into_owned();
+        let mut before = scale(paths, &new);
         let path: Vec<&str> = paths.spec_replicas.iter().map(String::as_str).collect();
         let managed = old.value()["metadata"].get("managedFields");
         before["metadata"]["managedFields"] = to_scale(managed, &path)?.into();
         let after = wanted(context, target, &parameters, &before, &sent)?;
-        let mut new = old.value().clone();
         apply_to(target, paths, &mut new, &after)?;
         let managed = from_scale(managed, after["metadata"].get("managedFields"), &path, &target.endpoint.api_version())?;
         if let Some(metadata) = stamp::metadata(&mut new) {

@@ -63,7 +63,7 @@ pub(crate) async fn delete_object(
         request.old_object = Some(old.shared());
         server.admission.mutate(&mut request, &server.admission_objects()).await?;
         server.validate_admission(context, &mut request).await?;
-        let step = match plan(endpoint, old.value(), parameters) {
+        let step = match plan(endpoint, &endpoint.as_read(old.value()), parameters) {
             Step::Delete => server.end(target, &old).await?,
             step => step,
         };

@@ -193,7 +193,7 @@ async fn serve_apply(server: &Server, context: &Context, target: Target<'_>, mut
         named.clone()?;
         chain::authorize_creation(server, context)?;
         let value = endpoint.to_stored(server.applied(target, None, applied, parameters)?);
-        match server.create_object(write, value).await {
+        match server.create_object(write, stamp::unversioned(value)).await {
             Err(refusal) if refusal.is_already_exists() => {}
             created => return respond::object(context, endpoint, StatusCode::CREATED, &*created?),
         }

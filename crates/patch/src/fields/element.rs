@@ -11,8 +11,10 @@ pub(crate) fn field(name: &str) -> String {
     step
 }
 
-/// The step to an element of a set.
+/// The step to an element of a set, whatever the order of its fields.
 pub(crate) fn value(element: &Value) -> String {
+    let mut element = element.clone();
+    element.sort_all_objects();
     format!("v:{element}")
 }
 
@@ -24,9 +26,8 @@ pub(crate) fn index_of_keys(keys: &mut [(&str, &Value)]) -> String {
         if i > 0 {
             step.push(',');
         }
-        step.push('"');
-        step.push_str(name);
-        step.push_str("\":");
+        step.push_str(&serde_json::to_string(name).unwrap_or_default());
+        step.push(':');
         step.push_str(&value.to_string());
     }
     step.push('}');

@@ -174,5 +174,7 @@ mod tests {
         assert_eq!(set.to_fields_v1(), json!({"f:ports": {"k:{\"port\":80,\"protocol\":\"TCP\"}": {".": {}, "f:port": {}}}}));
         assert_eq!(set.paths(), [r#".ports[port=80,protocol="TCP"]"#, r#".ports[port=80,protocol="TCP"].port"#]);
         assert!(FieldSet::from_fields_v1(&json!({"x:a": {}})).is_err());
+        let quoted = json!({r#"k:{"a\"b":1}"#: {}});
+        assert_eq!(FieldSet::from_fields_v1(&quoted).unwrap().to_fields_v1(), quoted);
     }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::apps::{app, applied, at, created, object, updated, writer};
 use serde_json::{Value, json};
-use tricorn_patch::{merge_patch, strategic_merge, track_update};
+use tricorn_patch::{json_patch, merge_patch, strategic_merge, track_update};
 use tricorn_schema::Definitions;
 
 const ITEMS: usize = 50_000;
@@ -103,5 +103,16 @@ fn refusals_are_short_however_much_is_wrong() {
     for (wrong, why) in [(others, "conflict"), (spec("nope"), "not declared")] {
         let refused = applied(Some(&live), "me", 2, wrong, false).unwrap_err();
         assert!(refused.message().contains(why) && refused.message().len() < 4 << 20, "{}", refused.message().len());
+    }
+}
+
+#[test]
+fn a_json_patch_does_not_move_everything_again_and_again() {
+    let moves = [json!({"op": "move", "from": "/a", "path": "/b"}), json!({"op": "move", "from": "/b", "path": "/a"})];
+    let shifts = [json!({"op": "add", "path": "/a/0", "value": 0}), json!({"op": "remove", "path": "/a/0"})];
+    let appends = [json!({"op": "add", "path": "/a/-", "value": 0}), json!({"op": "remove", "path": "/a/-1"})];
+    for (pair, is_done) in [(moves, false), (shifts, false), (appends, true)] {
+        let patch = pair.into_iter().cycle().take(10_000).collect();
+        assert_eq!(json_patch(&mut json!({"a": vec![0; ITEMS]}), &patch).is_ok(), is_done);
     }
 }

@@ -119,10 +119,10 @@ pub(super) fn joined<S: AsRef<str>>(items: impl IntoIterator<Item = S>) -> Strin
     if items.is_empty() { NONE.to_owned() } else { items.join(",") }
 }
 
-/// The first three, and how many more there are; `nothing` where that is no text at all.
-pub(super) fn first_three(items: &[String], nothing: &str) -> String {
+/// The first three of `count` items, and how many more there are; `nothing` where that is no text at all.
+pub(super) fn first_three(items: &[String], count: usize, nothing: &str) -> String {
     let shown = items.get(..3).unwrap_or(items).join(",");
-    match items.len() {
+    match count {
         n if n > 3 => format!("{shown} + {} more...", n - 3),
         _ if shown.is_empty() => nothing.to_owned(),
         _ => shown,

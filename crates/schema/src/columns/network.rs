@@ -95,18 +95,20 @@ fn address(ip: &str, port: i64) -> String {
 
 fn endpoints(object: &Value) -> String {
     let subsets = list(object, "subsets");
-    let mut all = Vec::new();
+    // Addresses times ports may be a billion.
+    let (mut first, mut count) = (Vec::new(), 0);
     for subset in subsets {
         let addresses = list(subset, "addresses");
         let ports = list(subset, "ports");
+        count += addresses.len() * ports.len().max(1);
         if ports.is_empty() {
-            all.extend(addresses.iter().map(|a| text(a, "ip").to_owned()));
+            first.extend(addresses.iter().take(3).map(|a| text(a, "ip").to_owned()));
         }
-        for port in ports {
-            all.extend(addresses.iter().map(|a| address(text(a, "ip"), int(port, "port").unwrap_or(0))));
+        for port in ports.iter().take(3) {
+            first.extend(addresses.iter().take(3).map(|a| address(text(a, "ip"), int(port, "port").unwrap_or(0))));
         }
     }
-    first_three(&all, if subsets.is_empty() { NONE } else { "" })
+    first_three(&first, count, if subsets.is_empty() { NONE } else { "" })
 }
 
 fn slice_ports(slice: &Value) -> String {
@@ -115,13 +117,13 @@ fn slice_ports(slice: &Value) -> String {
         (None, name) => name.unwrap_or("*").to_owned(),
     };
     let ports: Vec<String> = list(slice, "ports").iter().map(port).collect();
-    first_three(&ports, "<unset>")
+    first_three(&ports, ports.len(), "<unset>")
 }
 
 fn slice_addresses(slice: &Value) -> String {
     let all: Vec<String> =
         list(slice, "endpoints").iter().flat_map(|e| list(e, "addresses")).filter_map(|a| a.as_str().map(str::to_owned)).collect();
-    first_three(&all, "<unset>")
+    first_three(&all, all.len(), "<unset>")
 }
 
 /// The first three hosts. How many more there are is counted in rules, also in those that have no host.

@@ -9,7 +9,11 @@ use tricorn_meta::{FieldError, FieldPath};
 fn identity(schema: &Value, item: &Value) -> Option<Value> {
     let keys = schema["x-kubernetes-list-map-keys"].as_array().into_iter().flatten().filter_map(Value::as_str);
     match schema["x-kubernetes-list-type"].as_str() {
-        Some("set") => Some(item.clone()),
+        Some("set") => {
+            let mut item = item.clone();
+            item.sort_all_objects();
+            Some(item)
+        }
         Some("map") => Some(keys.map(|key| (key.to_owned(), item[key].clone())).collect()),
         _ => None,
     }

@@ -221,15 +221,16 @@ fn wrong_type(schema: &Value, value: &Value) -> Option<&'static str> {
     (!fits).then_some(wanted)
 }
 
+/// Whether Go can read it as an integer. Else one such object would keep an operator from listing any.
 fn is_whole(value: &Value) -> bool {
-    value.is_i64() || value.is_u64() || value.as_f64().is_some_and(|number| number.fract() == 0.0)
+    value.is_i64() || value.as_f64().is_some_and(|number| number.fract() == 0.0 && number.abs() < 2_f64.powi(53))
 }
 
 fn type_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",
-        Value::Number(number) if !number.is_f64() => "integer",
+        Value::Number(number) if number.is_i64() => "integer",
         Value::Number(_) => "number",
         Value::String(_) => "string",
         Value::Array(_) => "array",
@@ -267,6 +268,13 @@ fn most(schema: &Value, key: &str, number: usize) -> Option<usize> {
 }
 
 fn numbers(schema: &Value, number: f64, path: &FieldPath, value: &Value, errors: &mut Vec<FieldError>) {
+    // Since 1.36.
+    let beyond = match (schema["type"].as_str(), schema["format"].as_str()) {
+        (Some("integer"), Some("int32")) if number < i32::MIN.into() || number > i32::MAX.into() => Some("integer with format int32"),
+        (Some("number"), Some("float")) if number.abs() > f32::MAX.into() => Some("number with format float"),
+        _ => None,
+    };
+    errors.extend(beyond.map(|kind| FieldError::invalid(path, value.clone(), format!("Checked value must be of type {kind} in {path}"))));
     let mut refuse = |words: String| errors.push(FieldError::invalid(path, value.clone(), format!("{path} in body should be {words}")));
     if let Some(minimum) = schema["minimum"].as_f64() {
         let exclusive = schema["exclusiveMinimum"] == true;

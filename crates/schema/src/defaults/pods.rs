@@ -116,13 +116,13 @@ pub(super) fn as_a_whole(pod: &mut Value) {
     }
     let is_huge = |name: &str| name.starts_with("hugepages-");
     let is_plain = |name: &str| matches!(name, "cpu" | "memory");
-    for (name, amount) in containers_total(pod, "limits") {
+    for (name, amount) in containers_total(&pod["spec"], "limits") {
         if is_huge(&name) && !requests.contains_key(&name) {
             missing(&mut limits, &name, || amount.to_string().into());
         }
     }
     if !limits.is_empty() {
-        for (name, amount) in containers_total(pod, "requests").iter().filter(|(name, _)| is_plain(name)) {
+        for (name, amount) in containers_total(&pod["spec"], "requests").iter().filter(|(name, _)| is_plain(name)) {
             missing(&mut requests, name, || amount.to_string().into());
         }
         for (name, amount) in limits.iter().filter(|(name, _)| is_plain(name) || is_huge(name)) {

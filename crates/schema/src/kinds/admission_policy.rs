@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use tricorn_meta::field::beginning;
 use tricorn_meta::{FieldError, names};
 
 use super::check::{At, Errors};
@@ -169,7 +170,7 @@ fn validations(at: &At<'_>, spec: &At<'_>, errors: &mut Errors) {
     let mut seen = HashSet::new();
     for note in notes.items() {
         let (key, expression) = (note.get("key"), note.get("valueExpression"));
-        let whole = format!("{}/{}", at.at("metadata.name").text(), key.text());
+        let whole = format!("{}/{}", beginning(at.at("metadata.name").text(), names::DNS_SUBDOMAIN_MAX + 1), key.text());
         names::qualified_name(&whole).into_iter().for_each(|wrong| errors.push(FieldError::invalid(&key.path, whole.as_str(), wrong)));
         key.unique(&mut seen, errors);
         if expression.text().trim().is_empty() {

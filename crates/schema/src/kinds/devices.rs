@@ -160,9 +160,9 @@ fn wanted(at: &At<'_>, errors: &mut Errors) {
 /// The names by which a claim's requests can be referred to. One of several choices has its own behind that of the request.
 fn requested(devices: &At<'_>) -> Vec<String> {
     let mut known = Vec::new();
-    for request in devices.get("requests").items() {
+    for request in devices.get("requests").items().take(REQUESTS_MAX) {
         let name = name_of(&request);
-        known.extend(request.get("firstAvailable").items().map(|choice| format!("{name}/{}", choice.get("name").text())));
+        known.extend(request.get("firstAvailable").items().take(CHOICES_MAX).map(|choice| format!("{name}/{}", choice.get("name").text())));
         known.push(name);
     }
     known

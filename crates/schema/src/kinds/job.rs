@@ -186,7 +186,8 @@ fn indexes(spec: &At<'_>, errors: &mut Errors) {
 fn failures(spec: &At<'_>, errors: &mut Errors) {
     let rules = spec.at("podFailurePolicy.rules");
     rules.at_most_items(20, errors);
-    for rule in rules.items() {
+    // Each is looked for among all containers, and too many are refused already.
+    for rule in rules.items().take(100) {
         let (action, codes, conditions) = (rule.get("action"), rule.get("onExitCodes"), rule.get("onPodConditions"));
         match action.text() {
             "" => action.required("valid values: [\"Count\" \"FailIndex\" \"FailJob\" \"Ignore\"]", errors),

@@ -1,6 +1,9 @@
 //! The rules of `metadata`, which all kinds share but for what their names may be.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
+use tricorn_meta::field::beginning;
 use tricorn_meta::{FieldError, LabelSelector, names};
 
 use super::addresses::canonical_ip;
@@ -193,7 +196,7 @@ fn owners(owners: &At<'_>, errors: &mut Errors) {
                         format!("Only one reference can have Controller set to true. Found \"true\" in references for {other} and {name}");
                     owners.invalid(words, errors);
                 }
-                None => controller = Some(name),
+                None => controller = Some(beginning(name, names::DNS_SUBDOMAIN_MAX)),
             }
         }
     }
@@ -210,7 +213,7 @@ pub(crate) fn update(group: &str, kind: &str, new: &Value, old: &Value, errors: 
         generation.invalid("must not be decremented", errors);
     }
     if before.get("deletionTimestamp").is_set() {
-        let had: Vec<&str> = before.get("finalizers").items().map(|f| f.text()).collect();
+        let had: HashSet<&str> = before.get("finalizers").items().map(|f| f.text()).collect();
         let added: Vec<String> =
             metadata.get("finalizers").items().map(|f| f.text()).filter(|f| !had.contains(f)).map(|f| format!("{f:?}")).collect();
         if !added.is_empty() {

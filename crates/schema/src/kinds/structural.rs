@@ -310,6 +310,11 @@ fn items_of_lists(schema: &At<'_>, errors: &mut Errors) {
         return kind.invalid_as(kind.text(), "must be object if parent array's x-kubernetes-list-type is map", errors);
     }
     let (keys, mut seen) = (schema.get("x-kubernetes-list-map-keys"), HashSet::new());
+    // They are spelled out for each item, and an item may be `{}`.
+    let spelled = |key: &str| key.len() + items.value["properties"][key]["default"].as_str().map_or(0, str::len);
+    if keys.items().map(|key| spelled(key.text())).sum::<usize>() > 512 {
+        keys.forbidden("must not come to more than 512 bytes, with their defaults", errors);
+    }
     for key in keys.items().map(|key| key.text()) {
         if !seen.insert(key) {
             keys.invalid("must not contain duplicate entries", errors);

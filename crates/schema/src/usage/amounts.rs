@@ -37,14 +37,14 @@ pub(super) fn whole_bytes(amount: Quantity) -> Quantity {
     if whole == amount { amount } else { whole }
 }
 
-/// What a pod's containers ask for together, or its largest init container if that is more. `part` is `requests` or `limits`.
-pub fn containers_total(pod: &Value, part: &str) -> Amounts {
+/// What the containers of a pod's spec ask for together, or its largest init container if that is more. `part` is `requests` or `limits`.
+pub fn containers_total(spec: &Value, part: &str) -> Amounts {
     let of = |container: &Value| amounts(container.pointer(&format!("/resources/{part}")));
     let mut total = Amounts::new();
-    list(pod, "spec.containers").iter().for_each(|c| add(&mut total, &of(c)));
+    list(spec, "containers").iter().for_each(|c| add(&mut total, &of(c)));
     // Init containers run one after another, next to those sidecars that have been started before.
     let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
-    for container in list(pod, "spec.initContainers") {
+    for container in list(spec, "initContainers") {
         let mut now = of(container);
         if container.get("restartPolicy").and_then(Value::as_str) == Some("Always") {
             add(&mut total, &now);
@@ -61,7 +61,7 @@ pub fn containers_total(pod: &Value, part: &str) -> Amounts {
 
 /// What a pod asks for in all: what it does as a whole or else its containers do, and its overhead. `part` is `requests` or `limits`.
 pub fn pod_total(pod: &Value, part: &str) -> Amounts {
-    let mut total = containers_total(pod, part);
+    let mut total = containers_total(&pod["spec"], part);
     for (name, amount) in amounts(pod.pointer(&format!("/spec/resources/{part}"))) {
         total.insert(name, amount);
     }

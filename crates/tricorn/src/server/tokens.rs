@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use tricorn_apiserver::TokenAuthenticator;
-use tricorn_meta::UserInfo;
+use tricorn_meta::{Status, UserInfo};
 use tricorn_pki::{JoinToken, Role, new_secret, same_secret, sha256_hex};
 use tricorn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use tricorn_registry::{Store, prefix_end};
@@ -92,24 +92,17 @@ impl Tokens {
 
 #[async_trait::async_trait]
 impl TokenAuthenticator for Tokens {
-    async fn authenticate(&self, token: &str) -> Option<UserInfo> {
-        let token: JoinToken = token.parse().ok()?;
-        let records = match self.records().await {
-            Ok(records) => records,
-            Err(error) => {
-                tracing::warn!(error = format!("{error:#}"), "a join token could not be checked");
-                return None;
-            }
-        };
+    async fn authenticate(&self, token: &str) -> Result<Option<UserInfo>, Status> {
+        let Ok(token) = token.parse::<JoinToken>() else { return Ok(None) };
+        // Who is told that a token is bad gives up.
+        let records = self.records().await.map_err(|error| Status::service_unavailable(format!("{error:#}")))?;
         let (digest, now) = (sha256_hex(token.secret.as_bytes()), seconds_now());
-        let known = records.iter().find(|record| same_secret(&record.secret_sha256, &digest))?;
-        if known.info.role != token.role.as_str() || known.info.expires.is_some_and(|end| end <= now) {
-            return None;
-        }
+        let known = records.iter().find(|record| same_secret(&record.secret_sha256, &digest));
+        let good = known.filter(|known| known.info.role == token.role.as_str() && known.info.expires.is_none_or(|end| end > now));
         let group = match token.role {
             Role::Server => SERVER_JOINERS,
             Role::Agent => AGENT_JOINERS,
         };
-        Some(UserInfo::new(format!("tricorn:joiner:{}", known.info.id), [group]))
+        Ok(good.map(|good| UserInfo::new(format!("tricorn:joiner:{}", good.info.id), [group])))
     }
 }

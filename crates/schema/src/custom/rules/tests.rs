@@ -137,3 +137,20 @@ fn many_errors_below_a_long_name_take_little_room() {
     assert_eq!(said.len(), FieldError::TOLD_MAX);
     assert!(said.iter().all(|error| error.len() < 3000));
 }
+
+#[test]
+fn numbers_fit_the_types_that_clients_read_them_into() {
+    for (kind, format, most, more) in [
+        ("integer", "", json!(i64::MAX), json!(u64::MAX)),
+        ("integer", "int64", json!(1e15), json!(1e30)),
+        ("integer", "int32", json!(i32::MIN), json!(1_i64 << 31)),
+        ("number", "float", json!(3e38), json!(-4e38)),
+    ] {
+        assert_eq!([most, more].map(|value| said(json!({"type": kind, "format": format}), value).len()), [0, 1], "{kind} {format}");
+    }
+}
+
+#[test]
+fn objects_in_a_set_are_the_same_in_any_order_of_their_fields() {
+    assert_eq!(said(json!({"x-kubernetes-list-type": "set"}), json!([{"a": 1, "b": 2}, {"b": 2, "a": 1}])).len(), 1);
+}

@@ -1,5 +1,8 @@
 //! Environment variables and where they come from; files and variables that tell a container of itself.
 
+use std::cell::LazyCell;
+use std::collections::HashMap;
+
 use tricorn_meta::{FieldError, Quantity, names};
 
 use super::all_containers;
@@ -69,14 +72,20 @@ fn file_ref(file: &At<'_>, errors: &mut Errors) {
 
 /// Files that hold variables are written by the pod itself, so they are in a volume that begins empty.
 pub(super) fn files(spec: &At<'_>, errors: &mut Errors) {
-    let volumes = spec.get("volumes");
+    let volumes = LazyCell::new(|| {
+        let mut is_empty_dir = HashMap::new();
+        for volume in spec.get("volumes").items() {
+            is_empty_dir.entry(volume.get("name").text()).or_insert(volume.get("emptyDir").is_set());
+        }
+        is_empty_dir
+    });
     let variables = all_containers(spec).flat_map(|container| container.get("env").items());
     for file in variables.map(|variable| variable.at("valueFrom.fileKeyRef")).filter(At::is_set) {
         let name = file.get("volumeName");
-        match volumes.items().find(|volume| volume.get("name").text() == name.text()) {
+        match volumes.get(name.text()) {
             None => name.not_found(errors),
-            Some(volume) if !volume.get("emptyDir").is_set() => name.invalid("referenced volume must be of type emptyDir", errors),
-            Some(_) => {}
+            Some(false) => name.invalid("referenced volume must be of type emptyDir", errors),
+            Some(true) => {}
         }
     }
 }

@@ -1,5 +1,8 @@
 //! What annotations mean to pods. Confinement was asked for by them before there were fields for it; both may be there as long as they agree.
 
+use std::cell::LazyCell;
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 use tricorn_meta::FieldError;
 
@@ -34,11 +37,12 @@ pub(super) fn rules(notes: &At<'_>, spec: &At<'_>, errors: &mut Errors) {
     {
         errors.push(FieldError::invalid(&notes.path.key(COST), value, "must be a 32bit integer"));
     }
+    let containers = LazyCell::new(|| all_containers(spec).map(|container| container.get("name").text()).collect::<HashSet<_>>());
     for (key, note) in notes.entries() {
         if key == SECCOMP_OF_POD || key.starts_with(SECCOMP) {
             seccomp(&note.told_at(notes.path.child(key)), errors);
         } else if let Some(container) = key.strip_prefix(APP_ARMOR) {
-            app_armor(&note, container, spec, errors);
+            app_armor(&note, container, &containers, errors);
         }
     }
 }
@@ -53,8 +57,8 @@ fn seccomp(note: &At<'_>, errors: &mut Errors) {
     }
 }
 
-fn app_armor(note: &At<'_>, container: &str, spec: &At<'_>, errors: &mut Errors) {
-    if !all_containers(spec).any(|c| c.get("name").text() == container) {
+fn app_armor(note: &At<'_>, container: &str, containers: &HashSet<&str>, errors: &mut Errors) {
+    if !containers.contains(container) {
         note.invalid_as(container, "container not found", errors);
     }
     let profile = note.text();
@@ -109,7 +113,8 @@ pub(super) fn app_armor_profile(note: &str) -> Option<Value> {
         UNCONFINED => json!({"type": "Unconfined"}),
         DEFAULT => json!({"type": "RuntimeDefault"}),
         _ => {
-            let name = note.strip_prefix(LOCAL)?;
+            // No longer one is a path, and it would be copied for every container that has the same name.
+            let name = note.strip_prefix(LOCAL).filter(|name| name.len() < 4096)?;
             json!({"type": "Localhost", "localhostProfile": name})
         }
     };

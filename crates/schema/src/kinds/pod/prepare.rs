@@ -1,6 +1,6 @@
 //! What the server fills into a new pod because something else in it asks for that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use serde_json::{Value, json};
 use tricorn_meta::json::{get, list, object, set, strings, text};
@@ -37,7 +37,9 @@ fn items<'a>(of: &'a mut Value, pointer: &str) -> impl Iterator<Item = &'a mut V
 
 /// Labels that are to be equal to the pod's own, or not to be, go into the selector beside them: whoever reads selectors need not know of them.
 fn label_keys(pod: &mut Value) {
-    let labels = strings(pod, "metadata.labels");
+    let mut labels = strings(pod, "metadata.labels");
+    // Longer ones are refused later. By then a megabyte would have been copied for each mention of its key.
+    labels.retain(|_, value| value.len() <= 63);
     for constraint in items(pod, "/spec/topologySpreadConstraints") {
         select_own(constraint, &labels);
     }
@@ -65,7 +67,8 @@ fn select_own(at: &mut Value, labels: &BTreeMap<String, String>) {
         *expressions = json!([]);
     }
     if let Some(expressions) = expressions.as_array_mut() {
-        own.retain(|requirement| !expressions.contains(requirement));
+        let there: HashSet<&Value> = expressions.iter().collect();
+        own.retain(|requirement| !there.contains(requirement));
         expressions.extend(own);
     }
 }
@@ -90,7 +93,7 @@ pub(in crate::kinds) fn old_profiles(pod: &Value) -> Vec<String> {
 
 /// What an old annotation asks for goes where the kubelet looks for it.
 fn app_armor(pod: &mut Value) {
-    let old = old_profiles(pod);
+    let old: HashSet<String> = old_profiles(pod).into_iter().collect();
     if old.is_empty() {
         return;
     }

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde_json::Value;
+use tricorn_meta::field::beginning;
 use tricorn_meta::{FieldError, Quantity, names};
 
 use crate::kinds::check::{At, Errors};
+use crate::usage::containers_total;
 
 const OF_CONTAINERS: [&str; 3] = ["cpu", "ephemeral-storage", "memory"];
 const COUNTED: [&str; 9] = [
@@ -169,7 +171,7 @@ fn claimed(list: &At<'_>, claims: &BTreeSet<&str>, errors: &mut Errors) {
         seen.insert((name, request));
         if !claims.contains(&name) {
             let mut error = FieldError::not_found(&item.path, name);
-            let known: Vec<&str> = claims.iter().copied().take(CLAIMS_NAMED).collect();
+            let known: Vec<&str> = claims.iter().map(|name| beginning(name, 63)).take(CLAIMS_NAMED).collect();
             let rest = if known.is_empty() { " which is empty".to_owned() } else { format!(": {}", known.join(", ")) };
             error.detail = format!("must be one of the names in pod.spec.resourceClaims{rest}");
             errors.push(error);
@@ -191,16 +193,17 @@ pub(super) fn of_pod(spec: &At<'_>, claims: &BTreeSet<&str>, errors: &mut Errors
     }
     requirements(&at, Whose::Pod, errors);
     claimed(&at.get("claims"), claims, errors);
+    let [requests, limits] = ["requests", "limits"].map(|part| containers_total(spec.value, part));
     for (name, pod) in at.get("requests").entries() {
-        let (Some(pod_amount), sum) = (Quantity::from_json(pod.value), together(spec, "requests", name)) else { continue };
-        if !sum.is_zero() && sum > pod_amount {
+        let (Some(pod_amount), Some(sum)) = (Quantity::from_json(pod.value), requests.get(name)) else { continue };
+        if !sum.is_zero() && *sum > pod_amount {
             let words = format!("must be greater than or equal to aggregate container requests of {sum}");
             pod.invalid_as(pod_amount.to_string(), words, errors);
         }
     }
     // Huge pages are never promised twice.
     for (name, pod) in at.get("limits").entries().filter(|(name, _)| is_huge(name)) {
-        let sum = together(spec, "limits", name);
+        let sum = limits.get(name).copied().unwrap_or(Quantity::ZERO);
         if let Some(limit) = Quantity::from_json(pod.value).filter(|limit| sum > *limit) {
             pod.invalid_as(limit.to_string(), format!("must be greater than or equal to aggregate container limits of {sum}"), errors);
         }
@@ -216,22 +219,6 @@ pub(super) fn of_pod(spec: &At<'_>, claims: &BTreeSet<&str>, errors: &mut Errors
             }
         }
     }
-}
-
-/// What the containers of a pod ask for, or are limited to, at most at one time.
-fn together(spec: &At<'_>, part: &str, name: &str) -> Quantity {
-    let request = |c: &At<'_>| in_map(&c.get("resources").get(part), name).unwrap_or(Quantity::ZERO);
-    let (mut beside, mut most) = (Quantity::ZERO, Quantity::ZERO);
-    for container in spec.get("initContainers").items() {
-        if container.get("restartPolicy").text() == "Always" {
-            beside += request(&container);
-            most = most.max(beside);
-        } else {
-            most = most.max(beside + request(&container));
-        }
-    }
-    let ordinary: Quantity = spec.get("containers").items().map(|c| request(&c)).sum();
-    most.max(ordinary + beside)
 }
 
 /// The amount in a map of resources.

@@ -228,7 +228,7 @@ fn twice(keys: &At<'_>, selector: &At<'_>, told: &FieldPath, errors: &mut Errors
 }
 
 fn spread(list: &At<'_>, errors: &mut Errors) {
-    let kinds: Vec<(&str, &str)> = list.items().map(|c| (c.get("topologyKey").text(), c.get("whenUnsatisfiable").text())).collect();
+    let last: HashMap<_, _> = list.items().map(|c| (c.get("topologyKey").text(), c.get("whenUnsatisfiable").text())).zip(0..).collect();
     for (i, constraint) in list.items().enumerate() {
         let (skew, key, action) = (constraint.get("maxSkew"), constraint.get("topologyKey"), constraint.get("whenUnsatisfiable"));
         if skew.int().unwrap_or(0) <= 0 {
@@ -238,7 +238,7 @@ fn spread(list: &At<'_>, errors: &mut Errors) {
             key.required("can not be empty", errors);
         }
         action.always_one_of(&["DoNotSchedule", "ScheduleAnyway"], errors);
-        if kinds[i + 1..].contains(&kinds[i]) {
+        if last.get(&(key.text(), action.text())) != Some(&i) {
             let path = constraint.path.child("{topologyKey, whenUnsatisfiable}");
             errors.push(FieldError::duplicate(&path, format!("{{{}, {}}}", key.text(), action.text())));
         }

@@ -11,6 +11,8 @@ enum Items {
     Distinct,
     /// And nothing that one field names is what another names.
     Strangers,
+    /// The same, but the first has texts that grow with the list, and every switch is on.
+    Wordy,
 }
 
 struct Maker {
@@ -28,9 +30,9 @@ impl Maker {
         let mark = match self.items {
             Items::Alike => 1,
             Items::Distinct => index + 1,
-            Items::Strangers => self.made,
+            Items::Strangers | Items::Wordy => self.made,
         };
-        let is_rich = index == 0 && depth < self.levels;
+        let (is_rich, is_wordy) = (index == 0 && depth < self.levels, matches!(self.items, Items::Wordy));
         Some(match (node.kind(), node.items(), node.additional()) {
             (Kind::Array, Some(item), _) if is_rich => (0..self.length).filter_map(|index| self.value(item, index, depth + 1)).collect(),
             (Kind::Object, _, Some(entry)) if is_rich => {
@@ -42,6 +44,10 @@ impl Maker {
                 let names = node.field_names().filter(|name| *name != "managedFields");
                 names.filter_map(|name| Some((name, self.value(node.field(name)?, index, below)?))).collect()
             }
+            (Kind::String, ..) if node.format().is_none() && is_wordy && index == 0 => {
+                format!("n{mark}{}", "x".repeat(self.length * 50)).into()
+            }
+            (Kind::Boolean, ..) if is_wordy => true.into(),
             (Kind::String, ..) if node.format().is_none() => format!("n{mark}").into(),
             (Kind::Integer | Kind::IntOrString, ..) => mark.into(),
             (Kind::Quantity, ..) => mark.to_string().into(),
@@ -79,7 +85,7 @@ fn said_for_each_byte(resource: &crate::Resource, items: Items, length: usize) -
 fn what_is_said_of_long_lists_grows_no_faster_than_they_do() {
     let mut wrong = Vec::new();
     for resource in catalog().resources().filter(|resource| resource.has_verb("create") && resource.schema().is_some()) {
-        for items in [Items::Alike, Items::Distinct, Items::Strangers] {
+        for items in [Items::Alike, Items::Distinct, Items::Strangers, Items::Wordy] {
             let (short, long) = (said_for_each_byte(resource, items, 40), said_for_each_byte(resource, items, 160));
             if long > short * 1.25 {
                 wrong.push(format!("{} {items:?}: {short:.1} bytes for each, and {long:.1} at four times the length", resource.kind));
@@ -87,4 +93,21 @@ fn what_is_said_of_long_lists_grows_no_faster_than_they_do() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn a_label_that_is_too_long_is_not_copied_into_selectors() {
+    let mut new = pod(json!({"topologySpreadConstraints": [{"labelSelector": {}, "matchLabelKeys": vec!["a"; 100]}]}));
+    new["metadata"]["labels"] = json!({"a": "x".repeat(100_000)});
+    prepare_for_create("", "Pod", &mut new);
+    assert!(new.to_string().len() < 200_000);
+}
+
+#[test]
+fn a_pod_has_only_so_many_parts() {
+    let is_refused = |sources: usize| {
+        let new = pod(json!({"volumes": [{"name": "v", "projected": {"sources": vec![json!({}); sources]}}]}));
+        texts(&validate_create("", "Pod", true, &new)).concat().contains("in all its lists")
+    };
+    assert_eq!([9_990, 10_000].map(is_refused), [false, true]);
 }

@@ -8,12 +8,15 @@ pub(super) mod persistent;
 use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
+use tricorn_meta::field::beginning;
 use tricorn_meta::{FieldError, names};
 
 use super::check::{At, Errors};
 
 /// The rules for a pod's volumes; gives those that are right, by name. `pod` is the name of the Pod, `None` in a template.
 pub(super) fn volumes<'a>(list: &At<'a>, pod: Option<&str>, errors: &mut Errors) -> HashMap<&'a str, At<'a>> {
+    // It is repeated for each volume. So much of it is too long all the same.
+    let pod = pod.map(|name| beginning(name, names::DNS_SUBDOMAIN_MAX));
     let ephemeral = list.items().filter(|volume| volume.get("ephemeral").is_set());
     let made = |volume: At<'_>| Some(format!("{}-{}", pod.filter(|name| !name.is_empty())?, volume.get("name").text()));
     let made: HashSet<String> = ephemeral.filter_map(made).collect();

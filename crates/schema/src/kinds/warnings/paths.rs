@@ -1,15 +1,20 @@
 //! Files of a volume that stand in each other's way: the later one is written over the earlier, or the volume cannot be made at all.
 
+use tricorn_meta::field::beginning;
+
 use super::Said;
 use crate::kinds::check::At;
 
 /// So many paths of a volume are held against each other: it is only advice, and takes the square of their number.
 const COMPARED: usize = 128;
+/// No more is told once so much has been said, and names and paths are told up to so many bytes.
+const ENOUGH: usize = 64;
+const TOLD_BYTES: usize = 512;
 
 /// Says which files of the volumes overlap.
 pub(super) fn overlapping(volumes: &At<'_>, said: &mut Said) {
     for volume in volumes.items() {
-        let name = volume.get("name").text();
+        let name = beginning(volume.get("name").text(), TOLD_BYTES);
         for (key, what, named) in
             [("configMap", "ConfigMap", "name"), ("secret", "Secret", "secretName"), ("downwardAPI", "DownwardAPI", "")]
         {
@@ -22,7 +27,7 @@ pub(super) fn overlapping(volumes: &At<'_>, said: &mut Said) {
 
 /// A source as it is told of: `Secret "s"`, or its sort alone where it has no name.
 fn titled(what: &str, name: &str, named: &str) -> String {
-    if named.is_empty() { what.to_owned() } else { format!("{what} {name:?}") }
+    if named.is_empty() { what.to_owned() } else { format!("{what} {:?}", beginning(name, TOLD_BYTES)) }
 }
 
 /// The paths of a source's items.
@@ -74,7 +79,8 @@ fn collisions(paths: &[&str], title: &str, said: &mut Said) {
         let hit = seen
             .iter()
             .find(|other| !path.is_empty() && !other.is_empty() && (**other == path || below(other, path) || below(path, other)));
-        if let Some(other) = hit {
+        if let Some(other) = hit.filter(|_| said.len() < ENOUGH) {
+            let [path, other] = [path, other].map(|path| beginning(path, TOLD_BYTES));
             let text = format!("{title}: overlapping paths: {path:?} with {other:?}");
             if !said.contains(&text) {
                 said.push(text);
@@ -118,5 +124,16 @@ mod tests {
             overlapping(&At::root(&volumes), &mut said);
             assert_eq!(said.join("|"), expected);
         }
+    }
+
+    #[test]
+    fn little_is_said_of_many_long_paths_in_many_sources() {
+        let paths: Vec<String> = (1..100).map(|depth| "a/".repeat(depth * 100)).collect();
+        let first = json!({"downwardAPI": {"items": items(&paths.iter().map(String::as_str).collect::<Vec<_>>())}});
+        let others = (0..100).map(|number| json!({"secret": {"name": number.to_string(), "items": items(&["z"])}}));
+        let sources: Value = [first].into_iter().chain(others).collect();
+        let (volumes, mut said) = (json!([{"projected": {"sources": sources}}]), Said::new());
+        overlapping(&At::root(&volumes), &mut said);
+        assert!(said.concat().len() < 100_000);
     }
 }
