@@ -5,13 +5,13 @@ use std::sync::Arc;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use kube::Api;
 use kube::core::{ApiResource, DynamicObject, GroupVersionKind, Status};
-use tricorn_client::{Context as _, Deletion, EventKind, Key, Objects, Recorder, RequestError, Shared};
+use kube::{Api, ResourceExt};
+use tricorn_client::{Context as _, Deletion, EventKind, Key, Kind, Objects, Recorder, RequestError, Shared};
 
 use crate::context::Context;
 use crate::expectations::Expectations;
-use crate::owners::adoption_patch;
+use crate::owners::{Claim, adoption_patch, claim, controller_reference, release_patch};
 use crate::pods;
 
 /// Pods asked for at once at first; doubled while all goes well, so that a refused template costs one request.
@@ -115,6 +115,29 @@ impl Hands {
         }
         failure.map_or(Ok(()), Err)
     }
+}
+
+/// What `owner` controls among `all` once it has adopted what `matches` and is nobody's, and let go of what no longer does.
+pub(crate) async fn claim_all<K: Kind, O: Kind>(
+    objects: &Objects,
+    all: &Shared<K>,
+    owner: &O,
+    matches: impl Fn(&K) -> bool,
+) -> Result<Vec<Arc<K>>, RequestError> {
+    let (reference, namespace) = (controller_reference(owner), owner.meta().namespace.as_deref());
+    let mut owned = Vec::new();
+    for one in all.controlled_by(&reference.uid).into_iter().chain(all.uncontrolled_in(namespace.unwrap_or_default())) {
+        match claim(one.meta(), &reference.uid, owner.meta().deletion_timestamp.is_some(), matches(&one)) {
+            Claim::Keep => owned.push(one),
+            Claim::Adopt => {
+                let patch = adoption(objects, one.meta(), &reference).await?;
+                owned.push(Arc::new(objects.merge(namespace, &one.name_any(), patch).await?));
+            }
+            Claim::Release => drop(objects.merge::<K>(namespace, &one.name_any(), release_patch(one.meta(), &reference.uid)).await?),
+            Claim::Ignore => {}
+        }
+    }
+    Ok(owned)
 }
 
 /// The patch that makes `owner` the controller of an object. An owner that is deleted without its dependents has given them up, and a cache may not

@@ -1,5 +1,6 @@
 //! The revisions of a pod template that DaemonSets and StatefulSets keep, as ControllerRevision objects.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::ControllerRevision;
@@ -7,19 +8,25 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use kube::ResourceExt;
+use kube::core::{Selector, SelectorExt};
 use serde_json::{Value, json};
-use tricorn_client::{Deletion, Objects, RequestError, Shared};
+use tricorn_client::{Deletion, Kind, Objects, RequestError, Shared};
 
+use crate::hands::claim_all;
 use crate::templates;
 
 /// Label: the revision that a pod was made from.
 pub(crate) const HASH: &str = "controller-revision-hash";
+
+/// Annotation: why a revision was made, for `kubectl rollout history`.
+const CAUSE: &str = "kubernetes.io/change-cause";
 
 /// Whose history it is.
 pub(crate) struct Owner<'a> {
     pub(crate) namespace: &'a str,
     pub(crate) reference: OwnerReference,
     pub(crate) template: &'a PodTemplateSpec,
+    pub(crate) annotations: &'a BTreeMap<String, String>,
     pub(crate) collisions: Option<i32>,
 }
 
@@ -46,11 +53,16 @@ pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec>
     serde_json::from_value(data.pointer("/spec/template")?.clone()).ok()
 }
 
-/// The owned revisions, oldest first.
-pub(crate) fn owned(revisions: &Shared<ControllerRevision>, uid: &str) -> Vec<Arc<ControllerRevision>> {
-    let mut all = revisions.controlled_by(uid);
+/// The revisions of `set`, oldest first. Those that an earlier one with its selector has left behind become its own.
+pub(crate) async fn owned(
+    objects: &Objects,
+    revisions: &Shared<ControllerRevision>,
+    set: &impl Kind,
+    selector: &Selector,
+) -> Result<Vec<Arc<ControllerRevision>>, RequestError> {
+    let mut all = claim_all(objects, revisions, set, |revision| selector.matches(revision.labels())).await?;
     all.sort_by_key(|revision| revision.revision);
-    all
+    Ok(all)
 }
 
 /// Makes sure that the present template has a revision, the highest one.
@@ -60,18 +72,20 @@ pub(crate) async fn record(objects: &Objects, owner: &Owner<'_>, known: &[Arc<Co
     let highest = known.last().map_or(0, |revision| revision.revision);
     if let Some(present) = known.iter().find(|revision| revision.name_any() == name) {
         if present.revision < highest {
-            let patch = json!({"metadata": {"resourceVersion": present.metadata.resource_version}, "revision": highest + 1});
+            let patch = json!({"metadata": {"resourceVersion": present.metadata.resource_version}, "revision": highest.saturating_add(1)});
             objects.merge::<ControllerRevision>(Some(owner.namespace), &name, patch).await?;
         }
         return Ok(());
     }
-    let mut revision = ControllerRevision { data: Some(RawExtension(data(owner.template))), revision: highest + 1, ..Default::default() };
+    let mut revision =
+        ControllerRevision { data: Some(RawExtension(data(owner.template))), revision: highest.saturating_add(1), ..Default::default() };
     revision.metadata.name = Some(name);
     revision.metadata.namespace = Some(owner.namespace.to_owned());
     revision.metadata.owner_references = Some(vec![owner.reference.clone()]);
     let mut labels = owner.template.metadata.as_ref().and_then(|meta| meta.labels.clone()).unwrap_or_default();
     labels.insert(HASH.to_owned(), hash);
     revision.metadata.labels = Some(labels);
+    revision.metadata.annotations = owner.annotations.get(CAUSE).map(|cause| [(CAUSE.to_owned(), cause.clone())].into());
     match objects.create(&revision).await {
         Err(error) if !error.is_already_exists() && !error.is_namespace_terminating() => Err(error),
         _ => Ok(()),

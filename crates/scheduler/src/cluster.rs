@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tricorn_client::Key;
 
-use crate::pod_info::{HostPort, PodInfo};
+use crate::pod_info::{PodInfo, TakenPorts};
 use crate::resources::{Resources, scaled};
 use crate::terms::Namespaces;
 
@@ -22,7 +22,7 @@ pub(crate) struct NodeInfo {
     pub(crate) pods: Vec<Arc<PodInfo>>,
     /// Those of the pods that have affinity terms of any kind.
     pub(crate) caring: Vec<Arc<PodInfo>>,
-    pub(crate) ports: Vec<HostPort>,
+    pub(crate) ports: TakenPorts,
     /// Sizes of the images that are there, in bytes, by name.
     pub(crate) images: HashMap<String, i64>,
 }
@@ -54,7 +54,7 @@ impl NodeInfo {
     pub(crate) fn add(&mut self, pod: Arc<PodInfo>) {
         self.requested.add(&pod.requests);
         self.estimated.add(&pod.estimate);
-        self.ports.extend(pod.ports.iter().cloned());
+        pod.ports.iter().for_each(|port| self.ports.take(port));
         if pod.cares_for_others() {
             self.caring.push(pod.clone());
         }
@@ -65,19 +65,10 @@ impl NodeInfo {
     pub(crate) fn remove(&mut self, pod: &PodInfo) {
         let same = |other: &Arc<PodInfo>| other.namespace() == pod.namespace() && other.name() == pod.name();
         let Some(at) = self.pods.iter().position(same) else { return };
-        let known = self.pods.swap_remove(at);
-        self.caring.retain(|other| !same(other));
+        self.pods.swap_remove(at);
         // Summed anew: a sum that has reached the largest number does not come back by taking away.
-        (self.requested, self.estimated) = Default::default();
-        for pod in &self.pods {
-            self.requested.add(&pod.requests);
-            self.estimated.add(&pod.estimate);
-        }
-        for port in &known.ports {
-            if let Some(at) = self.ports.iter().position(|taken| taken == port) {
-                self.ports.swap_remove(at);
-            }
-        }
+        (self.requested, self.estimated, self.ports, self.caring) = Default::default();
+        std::mem::take(&mut self.pods).into_iter().for_each(|pod| self.add(pod));
     }
 
     /// The node's name.

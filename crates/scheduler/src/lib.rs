@@ -12,6 +12,7 @@ mod queue;
 mod resources;
 mod run;
 mod score;
+mod state;
 mod terms;
 
 pub use run::{Context, run};

@@ -27,7 +27,14 @@ pub(crate) struct Chance {
 #[derive(Clone, Debug)]
 pub(crate) struct NoFit {
     pub(crate) error: FitError,
-    pub(crate) by_node: BTreeMap<String, Rejection>,
+    by_node: BTreeMap<String, Rejection>,
+}
+
+impl NoFit {
+    /// Whether a node might say otherwise with fewer pods on it.
+    pub(crate) fn pods_could_yield(&self, info: &NodeInfo) -> bool {
+        self.by_node.get(info.name()).is_some_and(|rejection| rejection.pods_could_yield)
+    }
 }
 
 /// The name of the best node for `pod`.

@@ -134,6 +134,20 @@ fn hard_spread_keeps_zones_even() {
 }
 
 #[test]
+fn soft_spread_counts_no_pods_where_this_one_cannot_go() {
+    let mut nodes = json!([zoned("a1", "a"), zoned("b1", "b"), zoned("old", "a")]);
+    (0..2).for_each(|at| nodes[at]["metadata"]["labels"]["pool"] = json!("new"));
+    let cluster = cluster(nodes, json!([web("x", Some("old")), web("y", Some("old")), web("z", Some("b1"))]));
+    let mut pod = web("p", None);
+    pod["spec"]["nodeSelector"] = json!({"pool": "new"});
+    pod["spec"]["topologySpreadConstraints"] = json!([{"topologyKey": "zone", "maxSkew": 1, "whenUnsatisfiable": "ScheduleAnyway",
+        "labelSelector": {"matchLabels": {"app": "web"}}}]);
+    assert_eq!(placed(pod.clone(), &cluster).unwrap(), "a1");
+    pod["spec"]["topologySpreadConstraints"][0]["nodeAffinityPolicy"] = json!("Ignore");
+    assert_eq!(placed(pod, &cluster).unwrap(), "b1");
+}
+
+#[test]
 fn siblings_are_spread_by_default() {
     let cluster = cluster(json!([node("w1"), node("w2")]), json!([web("x", Some("w1"))]));
     let selector: Selector = [("app", "web")].into_iter().collect();
@@ -201,10 +215,11 @@ fn removing_a_pod_gives_back_what_it_took() {
         "containers": [{"name": "a", "ports": [{"containerPort": 1, "hostPort": 1}], "resources": {"requests": {"cpu": "3"}}}]}});
     let mut cluster = cluster(json!([node("w1")]), json!([pod]));
     assert!(placed(asking("2"), &cluster).is_err());
+    let port = cluster.nodes().next().unwrap().pods[0].ports[0].clone();
     assert!(cluster.remove_pod(&tricorn_client::Key::new("default", "b")));
     assert_eq!(placed(asking("4"), &cluster).unwrap(), "w1");
     let info = cluster.nodes().next().unwrap();
-    assert!(info.ports.is_empty() && info.pods.is_empty());
+    assert!(!info.ports.clash_with(&port) && info.pods.is_empty());
     assert_eq!(info.requested.milli_cpu, 0);
 }
 
@@ -216,4 +231,10 @@ fn pods_that_ask_for_more_than_can_be_summed_leave_no_room_behind_that_is_not_th
         assert!(cluster.remove_pod(&tricorn_client::Key::new("default", name)));
     }
     assert_eq!(cluster.nodes().next().unwrap().requested.memory, 1 << 30);
+}
+
+#[test]
+fn a_node_that_is_full_beyond_counting_does_not_look_empty() {
+    let huge = json!({"metadata": {"name": "a"}, "spec": {"nodeName": "w1", "containers": [{"name": "a", "resources": {"requests": {"memory": "8Ei"}}}]}});
+    assert_eq!(placed(web("p", None), &cluster(json!([node("w1"), node("w2")]), json!([huge]))).unwrap(), "w2");
 }

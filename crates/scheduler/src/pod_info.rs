@@ -1,6 +1,7 @@
 //! A pod with everything that placement asks of it, worked out once.
 
 use std::collections::BTreeMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, WeightedPodAffinityTerm};
@@ -17,13 +18,20 @@ pub(crate) struct HostPort {
     pub(crate) port: i32,
 }
 
-impl HostPort {
-    /// Whether both cannot be had on one host.
-    pub(crate) fn clashes(&self, other: &Self) -> bool {
-        let anywhere = |address: &str| address == "0.0.0.0";
-        self.port == other.port
-            && self.protocol == other.protocol
-            && (self.address == other.address || anywhere(&self.address) || anywhere(&other.address))
+/// The addresses at which ports of a host are taken, by number and protocol.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TakenPorts(HashMap<(i32, String), HashSet<String>>);
+
+impl TakenPorts {
+    pub(crate) fn take(&mut self, port: &HostPort) {
+        self.0.entry((port.port, port.protocol.clone())).or_default().insert(port.address.clone());
+    }
+
+    /// Whether `port` cannot be had beside them.
+    pub(crate) fn clash_with(&self, port: &HostPort) -> bool {
+        const ANYWHERE: &str = "0.0.0.0";
+        let taken = self.0.get(&(port.port, port.protocol.clone()));
+        taken.is_some_and(|taken| port.address == ANYWHERE || taken.contains(ANYWHERE) || taken.contains(&port.address))
     }
 }
 
@@ -85,6 +93,11 @@ impl PodInfo {
     /// The pod's name.
     pub(crate) fn name(&self) -> &str {
         self.pod.metadata.name.as_deref().unwrap_or("")
+    }
+
+    /// The node on which room is being made for it, as its status tells.
+    pub(crate) fn nominated(&self) -> Option<&str> {
+        self.pod.status.as_ref()?.nominated_node_name.as_deref()
     }
 
     /// The pod's namespace.

@@ -21,25 +21,24 @@ pub(crate) struct Preemption {
     pub(crate) victims: Vec<Arc<PodInfo>>,
 }
 
+/// Whether less important pods are on their way out of the node that `pod` is nominated for, and their going can still help it.
+pub(crate) fn awaits_room(pod: &PodInfo, cluster: &Cluster, no_fit: &NoFit) -> bool {
+    let is_leaving = |other: &Arc<PodInfo>| other.priority < pod.priority && other.pod.metadata.deletion_timestamp.is_some();
+    cluster.nodes().any(|info| pod.nominated() == Some(info.name()) && no_fit.pods_could_yield(info) && info.pods.iter().any(is_leaving))
+}
+
 /// The cheapest way to make room for `pod` after `no_fit`, or why there is none, in upstream's words.
 pub(crate) fn preempt(pod: &PodInfo, cluster: &Cluster, no_fit: &NoFit) -> Result<Preemption, String> {
     if pod.pod.spec.as_ref().and_then(|spec| spec.preemption_policy.as_deref()) == Some("Never") {
         return Err("preemption: not eligible due to preemptionPolicy=Never.".to_owned());
     }
     let nodes: Vec<&Arc<NodeInfo>> = cluster.nodes().collect();
-    let nominated = pod.pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
-    if let Some(info) = nodes.iter().find(|info| nominated == Some(info.name()))
-        && info.pods.iter().any(|other| other.priority < pod.priority && other.pod.metadata.deletion_timestamp.is_some())
-    {
-        return Err("preemption: not eligible due to a terminating pod on the nominated node.".to_owned());
-    }
     let mut why: BTreeMap<&str, usize> = BTreeMap::new();
     let mut best: Option<(Cost, Preemption)> = None;
     // Making the filters may take a pass over all pods, and mostly there is nobody less important to try them on.
     let (mut looked_at, mut filters) = (0, None);
     for info in &nodes {
-        let could_help = no_fit.by_node.get(info.name()).is_some_and(|rejection| rejection.pods_could_yield);
-        if !could_help {
+        if !no_fit.pods_could_yield(info) {
             *why.entry("Preemption is not helpful for scheduling").or_insert(0) += 1;
             continue;
         }
@@ -107,7 +106,7 @@ fn cost(victims: &[Arc<PodInfo>]) -> Cost {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
     use crate::place::{Chance, place};
@@ -115,13 +114,13 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::json;
 
-    fn pod(name: &str, priority: i32, cpu: &str) -> PodInfo {
+    pub(crate) fn pod(name: &str, priority: i32, cpu: &str) -> PodInfo {
         let pod = json!({"metadata": {"name": name, "namespace": "default"}, "spec": {"priority": priority,
             "containers": [{"name": "a", "resources": {"requests": {"cpu": cpu}}}]}});
         PodInfo::new(Arc::new(serde_json::from_value(pod).unwrap()))
     }
 
-    fn cluster(pods: &[(&str, &str, i32, &str)]) -> Cluster {
+    pub(crate) fn cluster(pods: &[(&str, &str, i32, &str)]) -> Cluster {
         let mut cluster = Cluster::default();
         for name in ["w1", "w2"] {
             let node = json!({"metadata": {"name": name}, "status": {"allocatable": {"cpu": "4", "memory": "8Gi", "pods": "10"}}});

@@ -1,6 +1,5 @@
 //! The moving part: follows the cluster, tries one pod after the other, binds them and says what became of them.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,12 +20,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 use tricorn_client::{Change, Context as _, Deletion, EventKind, Informers, Key, Objects, Recorder, RequestError, Shared};
 
-use crate::cluster::Cluster;
 use crate::fit_error::FitError;
-use crate::place::{Chance, NoFit, place};
+use crate::place::Chance;
 use crate::pod_info::PodInfo;
-use crate::preempt::{Preemption, preempt};
-use crate::queue::{Event, Queue};
+use crate::preempt::Preemption;
+use crate::queue::Event;
+use crate::state::{Outcome, State};
 
 /// Pods that ask for this scheduler, or for none, are ours.
 const NAME: &str = "default-scheduler";
@@ -46,26 +45,6 @@ pub struct Context {
     pub recorder: Recorder,
     /// Cancelled when the scheduler is to stop.
     pub shutdown: CancellationToken,
-}
-
-#[derive(Default)]
-struct State {
-    cluster: Cluster,
-    queue: Queue,
-    /// Pods for which others were displaced, and the nodes that were cleared for them.
-    nominated: HashMap<Key, (String, Arc<PodInfo>)>,
-}
-
-impl State {
-    /// The best node for `pod`, leaving alone the room that was cleared for pods at least as important.
-    fn place(&self, key: &Key, pod: &PodInfo, of_service: Option<&Selector>, chance: Chance) -> Result<String, Box<NoFit>> {
-        let reserved = |(other, (_, info)): &(&Key, &(String, Arc<PodInfo>))| *other != key && info.priority >= pod.priority;
-        if !self.nominated.iter().any(|entry| reserved(&entry)) {
-            return place(pod, &self.cluster, of_service, chance);
-        }
-        let reservations = self.nominated.iter().filter(reserved).map(|(_, (node, info))| (node, info));
-        place(pod, &self.cluster.with_pods(reservations), of_service, chance)
-    }
 }
 
 /// The caches that tell which pods are siblings.
@@ -204,7 +183,7 @@ impl Scheduler {
         let mut state = self.state.lock();
         let gone = matches!(change, Change::Deleted(_)) || is_terminal(pod);
         if gone || node_of(pod).is_some() {
-            state.nominated.remove(&key);
+            state.release(&key, now);
         }
         if gone {
             state.queue.remove(&key);
@@ -268,38 +247,19 @@ impl Scheduler {
         let of_service = if pod.spread.is_empty() { self.siblings.selector(&pod) } else { None };
         let chance = Chance { start, tie: rand::rng().random() };
         let key = Key::new(pod.namespace(), pod.name());
-        let mut state = self.state.lock();
-        match state.place(&key, &pod, of_service.as_ref(), chance) {
-            Ok(node) => {
-                state.nominated.remove(&key);
-                state.cluster.place(pod.clone(), &node);
-                drop(state);
-                let own = self.clone();
-                writes.spawn(async move { own.bind(&key, &pod, &node).await });
+        let outcome = self.state.lock().attempt(&key, &pod, of_service.as_ref(), chance, Instant::now());
+        let own = self.clone();
+        writes.spawn(async move {
+            match outcome {
+                Outcome::Placed(node) => own.bind(&key, &pod, &node).await,
+                Outcome::Displaces(error, room) => {
+                    own.displace(&key, &pod, &room).await;
+                    own.report(&pod, &error, Some(&room.node)).await;
+                }
+                Outcome::AwaitsRoom(error) => own.report(&pod, &error, pod.nominated()).await,
+                Outcome::Unschedulable(error) => own.report(&pod, &error, None).await,
             }
-            Err(mut no_fit) => {
-                let room = preempt(&pod, &state.cluster, &no_fit);
-                state.queue.no_fit(&key, no_fit.error.checks.clone(), Instant::now());
-                let room = match room {
-                    Ok(room) => {
-                        state.nominated.insert(key.clone(), (room.node.clone(), pod.clone()));
-                        Some(room)
-                    }
-                    Err(why) => {
-                        no_fit.error.preemption = why;
-                        None
-                    }
-                };
-                drop(state);
-                let own = self.clone();
-                writes.spawn(async move {
-                    if let Some(room) = &room {
-                        own.displace(&key, &pod, room).await;
-                    }
-                    own.report(&pod.pod, &no_fit.error, room.as_ref().map(|room| room.node.as_str())).await;
-                });
-            }
-        }
+        });
     }
 
     /// Deletes the pods that have to make room; their going wakes the one that it is for.
@@ -327,7 +287,7 @@ impl Scheduler {
                 }
                 Err(error) => {
                     warn!(%key, victim = %name, %error, "a pod could not be displaced");
-                    self.state.lock().nominated.remove(key);
+                    self.state.lock().release(key, Instant::now());
                     return;
                 }
             }
@@ -382,16 +342,16 @@ impl Scheduler {
         posted.context("bind", || format!("Pod {key} to node {node}")).map(|_| ())
     }
 
-    /// Tells people and the pod itself why it has no node.
-    async fn report(&self, pod: &Pod, error: &FitError, nominated: Option<&str>) {
-        let message = error.to_string();
+    /// Tells people and the pod itself why it has no node, and on which one room is being made for it.
+    async fn report(&self, info: &PodInfo, error: &FitError, nominated: Option<&str>) {
+        let (pod, message) = (info.pod.as_ref(), error.to_string());
         self.recorder.event(pod, EventKind::Warning, "FailedScheduling", message.clone());
         let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
         let known = conditions.iter().find(|condition| condition.type_ == "PodScheduled");
         let says_so = |c: &k8s_openapi::api::core::v1::PodCondition| {
             c.status == "False" && c.reason.as_deref() == Some("Unschedulable") && c.message.as_deref() == Some(message.as_str())
         };
-        if known.is_some_and(says_so) && nominated.is_none() {
+        if known.is_some_and(says_so) && nominated == info.nominated() {
             return;
         }
         let since = known.filter(|condition| condition.status == "False").and_then(|condition| condition.last_transition_time.clone());
@@ -404,8 +364,8 @@ impl Scheduler {
             "lastTransitionTime": since.unwrap_or_else(|| Time(Timestamp::now())),
             "observedGeneration": pod.metadata.generation,
         }]}});
-        if let Some(node) = nominated {
-            patch["status"]["nominatedNodeName"] = json!(node);
+        if nominated != info.nominated() {
+            patch["status"]["nominatedNodeName"] = json!(nominated);
         }
         let (namespace, name) = (pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref().unwrap_or(""));
         if let Err(error) = self.objects.strategic_status::<Pod>(namespace, name, patch).await {

@@ -127,6 +127,12 @@ async fn sets(k: &Kubectl) {
             if said.contains("\n2 ") { Ok(()) } else { Err(said) }
         })
         .await;
+        // As one does to change what cannot be changed: its pods and its history are taken over.
+        let again = k.says(&format!("get {it} -o json"), &[]).await;
+        k.says(&format!("delete {it} --cascade=orphan"), &["deleted"]).await;
+        k.apply(&again).await;
+        k.says(&status, &[done]).await;
+        k.until(&format!("rollout history {it}"), &["1 <none> 2 <none>"]).await;
         k.says(&format!("rollout history {it} --revision=2"), &["tricorn.local/busybox:1", "A: b"]).await;
         k.says(&format!("rollout undo {it}"), &["rolled back"]).await;
         k.says(&status, &[done]).await;

@@ -12,8 +12,8 @@ use tricorn_client::{Change, EventKind, Key, Next, Queue, RequestError, Shared};
 
 use self::plan::{Plan, daemon_template, pin, plan, status};
 use crate::context::{Context, now};
-use crate::hands::{Hands, adoption};
-use crate::owners::{Claim, claim, controller_of, controller_reference, release_patch};
+use crate::hands::{Hands, claim_all};
+use crate::owners::{controller_of, controller_reference};
 use crate::supervise::Failure;
 use crate::{history, pods, templates};
 
@@ -96,12 +96,13 @@ impl Controller {
             return Ok(Next::Done);
         }
         let settled = self.hands.expectations.satisfied(key);
-        let owned = self.claim_pods(key, &set, &selector).await?;
+        let owned = claim_all(&self.hands.objects, &self.hands.pods, set.as_ref(), |pod| selector.matches(pod.labels())).await?;
         let nodes = self.nodes.all();
         let owner = history::Owner {
             namespace: &key.namespace,
             reference: controller_reference(set.as_ref()),
             template: &spec.template,
+            annotations: set.annotations(),
             collisions: set.status.as_ref().and_then(|status| status.collision_count),
         };
         let hash = history::hash(&owner);
@@ -112,11 +113,12 @@ impl Controller {
             self.hands.recorder.event(set.as_ref(), EventKind::Warning, "FailedCreate", text);
             return Ok(Next::Done);
         }
-        let mut failure = None;
+        let (mut failure, mut due) = (None, None);
         if settled && set.metadata.deletion_timestamp.is_none() {
-            let known = history::owned(&self.revisions, &owner.reference.uid);
+            let known = history::owned(&self.hands.objects, &self.revisions, set.as_ref(), &selector).await?;
             history::record(&self.hands.objects, &owner, &known).await?;
             let plan = plan(&set, &template, &nodes, &owned, &hash, now());
+            due = plan.due;
             failure = self.carry_out(key, &set, &template, plan).await.err();
             let mut in_use: Vec<String> = owned.iter().filter_map(|pod| pod.labels().get(history::HASH).cloned()).collect();
             in_use.push(hash.clone());
@@ -129,30 +131,9 @@ impl Controller {
             self.hands.objects.update_status(&updated).await?;
         }
         let wait = spec.min_ready_seconds.unwrap_or(0);
-        let soonest = owned.iter().filter_map(|pod| pods::available_at(pod, wait)).filter(|at| *at > now()).min();
-        let look_again = soonest.and_then(|at| std::time::Duration::try_from(at.duration_since(now())).ok());
+        let soonest = owned.iter().filter_map(|pod| pods::available_at(pod, wait)).filter(|at| *at > now()).chain(due).min();
+        let look_again = soonest.map(|at| std::time::Duration::try_from(at.duration_since(now())).unwrap_or_default());
         failure.map_or(Ok(look_again.map_or(Next::Done, Next::After)), Err)
-    }
-
-    async fn claim_pods(&self, key: &Key, set: &DaemonSet, selector: &Selector) -> Result<Vec<Arc<Pod>>, RequestError> {
-        let uid = set.uid().unwrap_or_default();
-        let deleting = set.metadata.deletion_timestamp.is_some();
-        let mut owned = Vec::new();
-        for pod in self.hands.pods.controlled_by(&uid).into_iter().chain(self.hands.pods.uncontrolled_in(&key.namespace)) {
-            match claim(&pod.metadata, &uid, deleting, selector.matches(pod.labels())) {
-                Claim::Keep => owned.push(pod),
-                Claim::Adopt if pods::is_active(&pod) => {
-                    let patch = adoption(&self.hands.objects, &pod.metadata, &controller_reference(set)).await?;
-                    owned.push(Arc::new(self.hands.objects.merge::<Pod>(key.namespace(), pods::name(&pod), patch).await?));
-                }
-                Claim::Release => {
-                    let patch = release_patch(&pod.metadata, &uid);
-                    self.hands.objects.merge::<Pod>(key.namespace(), pods::name(&pod), patch).await?;
-                }
-                Claim::Adopt | Claim::Ignore => {}
-            }
-        }
-        Ok(owned)
     }
 
     async fn carry_out(

@@ -1,6 +1,6 @@
 //! Which nodes lack their pod, which pods must go, and the counts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
     Affinity, Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, PodTemplateSpec, Toleration,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use tricorn_client::demands::{matches_demands, untolerated};
 
 use crate::deployment::scaled;
@@ -17,6 +17,8 @@ use crate::pods;
 
 /// Most pods made or removed in one round.
 const BURST_PODS: usize = 250;
+/// A pod that has ended is replaced no sooner after it was made: a node may refuse each at once.
+const PAUSE: SignedDuration = SignedDuration::from_secs(10);
 /// Taints that daemon pods always tolerate, with the effect.
 const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
@@ -35,6 +37,8 @@ pub(super) struct Plan {
     pub(super) delete: Vec<Arc<Pod>>,
     /// Failed pods among those to delete, for people to hear of.
     pub(super) failed: Vec<Arc<Pod>>,
+    /// When the next pod that has ended is to be replaced.
+    pub(super) due: Option<Timestamp>,
 }
 
 /// The template with what every daemon pod gets.
@@ -131,6 +135,7 @@ pub(super) fn plan(
 ) -> Plan {
     let mut plan = Plan::default();
     let placed = by_node(owned);
+    let rollout = Rollout::of(set, nodes.iter().filter(|node| suits(template, node).0), &placed, hash, now);
     for node in nodes {
         let name = node.metadata.name.clone().unwrap_or_default();
         let (may_come, may_stay) = suits(template, node);
@@ -147,58 +152,94 @@ pub(super) fn plan(
             plan.delete.extend(ended.into_iter().chain(alive).cloned());
             continue;
         }
-        plan.failed.extend(ended.iter().filter(|pod| pods::phase(pod) == "Failed").map(|pod| (*pod).clone()));
-        plan.delete.extend(ended.into_iter().cloned());
-        // The oldest stays where there are several.
-        plan.delete.extend(alive.into_iter().skip(1).cloned());
+        for pod in ended {
+            match pod.metadata.creation_timestamp.as_ref().and_then(|made| made.0.checked_add(PAUSE).ok()).filter(|due| *due > now) {
+                Some(due) => plan.due = plan.due.into_iter().chain([due]).min(),
+                None => {
+                    plan.failed.extend((pods::phase(pod) == "Failed").then(|| pod.clone()));
+                    plan.delete.push(pod.clone());
+                }
+            }
+        }
+        // The oldest stays where there are several; in a surge, the oldest of the present template too.
+        let mut seen = BTreeSet::new();
+        plan.delete.extend(alive.into_iter().filter(|pod| !seen.insert(rollout.surge > 0 && may_come && has_hash(pod, hash))).cloned());
     }
-    // Pods of nodes that are gone are left to the pod garbage collector.
+    // Of a node that is gone, the pod garbage collector takes only those that were bound to it.
+    let there: BTreeSet<&str> = nodes.iter().filter_map(|node| node.metadata.name.as_deref()).collect();
+    let astray = placed.iter().filter(|(node, _)| !there.contains(node.as_str())).flat_map(|(_, pods)| pods);
+    plan.delete.extend(astray.filter(|pod| pods::node(pod).is_none() && !pods::is_deleting(pod)).cloned());
     if plan.create.is_empty() && plan.delete.is_empty() {
-        plan.delete = replacements(set, template, nodes, &placed, hash, now);
+        rollout.go_on(&mut plan);
     }
     plan.create.truncate(BURST_PODS);
     plan.delete.truncate(BURST_PODS);
     plan
 }
 
-/// Old pods that a rolling update may remove now.
-fn replacements(
-    set: &DaemonSet,
-    template: &PodTemplateSpec,
-    nodes: &[Arc<Node>],
-    placed: &BTreeMap<String, Vec<Arc<Pod>>>,
-    hash: &str,
-    now: Timestamp,
-) -> Vec<Arc<Pod>> {
-    let spec = set.spec.clone().unwrap_or_default();
-    let strategy = spec.update_strategy.unwrap_or_default();
-    if strategy.type_.as_deref() == Some("OnDelete") {
-        return Vec::new();
+/// A pod that is active, and whether it is available.
+type Daemon<'a> = Option<(&'a Arc<Pod>, bool)>;
+
+/// Where a rolling update stands.
+#[derive(Default)]
+struct Rollout<'a> {
+    /// The nodes that are to have a pod, each with one of an older template and one of the present.
+    nodes: Vec<(&'a str, Daemon<'a>, Daemon<'a>)>,
+    /// So many may have a new pod beside an old one that is available.
+    surge: usize,
+    /// Without a surge, so many may be without an available pod.
+    unavailable: usize,
+}
+
+impl<'a> Rollout<'a> {
+    fn of(
+        set: &DaemonSet,
+        suited: impl Iterator<Item = &'a Arc<Node>>,
+        placed: &'a BTreeMap<String, Vec<Arc<Pod>>>,
+        hash: &str,
+        now: Timestamp,
+    ) -> Self {
+        let strategy = set.spec.as_ref().and_then(|spec| spec.update_strategy.clone()).unwrap_or_default();
+        if strategy.type_.as_deref() == Some("OnDelete") {
+            return Self::default();
+        }
+        let wait = set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
+        let daemons = |node: &'a Arc<Node>| {
+            let name = node.metadata.name.as_deref().unwrap_or("");
+            let daemon = |is_new| {
+                let found = placed.get(name)?.iter().find(|pod| pods::is_active(pod) && has_hash(pod, hash) == is_new)?;
+                Some((found, pods::is_available(found, wait, now)))
+            };
+            (name, daemon(false), daemon(true))
+        };
+        let nodes: Vec<_> = suited.map(daemons).collect();
+        let (rolling, desired) = (strategy.rolling_update.unwrap_or_default(), i32::try_from(nodes.len()).unwrap_or(i32::MAX));
+        let of_all = |share: Option<IntOrString>| usize::try_from(scaled(share.as_ref(), desired, true, &IntOrString::Int(0))).unwrap_or(0);
+        Self { nodes, surge: of_all(rolling.max_surge), unavailable: of_all(rolling.max_unavailable).max(1) }
     }
-    let wait = spec.min_ready_seconds.unwrap_or(0);
-    let (mut unavailable, mut desired) = (0_i32, 0_i32);
-    let (mut broken, mut candidates) = (Vec::new(), Vec::new());
-    for node in nodes.iter().filter(|node| suits(template, node).0) {
-        desired += 1;
-        let here = placed.get(node.metadata.name.as_deref().unwrap_or("")).map(Vec::as_slice).unwrap_or_default();
-        let mut alive = here.iter().filter(|pod| pods::is_active(pod));
-        match (alive.next(), alive.next()) {
-            (Some(pod), None) => {
-                let available = pods::is_available(pod, wait, now);
-                unavailable += i32::from(!available);
-                if !has_hash(pod, hash) {
-                    if available { candidates.push(pod.clone()) } else { broken.push(pod.clone()) }
-                }
+
+    /// Replaces old pods: all that are not available anyway, and as many others as may be.
+    fn go_on(&self, plan: &mut Plan) {
+        let (mut under_way, mut broken, mut candidates) = (0, Vec::new(), Vec::new());
+        for (node, old, new) in self.nodes.iter().copied() {
+            match (old, new) {
+                (Some((old, true)), None) => candidates.push((node, old)),
+                (Some((old, false)), None) => broken.push((node, old)),
+                // One that is not ready may hold what its successor needs.
+                (Some((old, _)), Some((_, is_up))) if is_up || !pods::is_ready(old) => plan.delete.push(old.clone()),
+                (None, new) if self.surge > 0 || matches!(new, Some((_, true))) => {}
+                _ => under_way += 1,
             }
-            _ => unavailable += 1,
+        }
+        if self.surge > 0 {
+            let next = broken.into_iter().chain(candidates.into_iter().take(self.surge.saturating_sub(under_way)));
+            // A successor that has ended is none, but its pause holds.
+            plan.create.extend(next.filter(|_| plan.due.is_none()).map(|(node, _)| node.to_owned()));
+        } else {
+            let spare = self.unavailable.saturating_sub(under_way + broken.len());
+            plan.delete.extend(broken.into_iter().chain(candidates.into_iter().take(spare)).map(|(_, old)| old.clone()));
         }
     }
-    let one = IntOrString::Int(1);
-    let wanted = strategy.rolling_update.as_ref().and_then(|rolling| rolling.max_unavailable.as_ref());
-    let allowed = scaled(wanted, desired, true, &one).max(1);
-    let spare = usize::try_from((allowed - unavailable).max(0)).unwrap_or(0);
-    broken.extend(candidates.into_iter().take(spare));
-    broken
 }
 
 /// The counts of the status.
@@ -299,11 +340,15 @@ mod tests {
             on(pod("b1", "Running"), "b"),
             on(pod("c1", "Failed"), "c"),
             deleting(on(pod("c2", "Running"), "c")),
+            on(pod("bound", "Running"), "gone"),
+            Pod { spec: pin(&template, "gone").spec, ..pod("unbound", "Pending") },
         ]
         .map(Arc::new)
         .into();
-        let made = plan(&set, &template, &nodes, &owned, "h1", at(0));
-        assert_eq!(names(&made.delete), ["a2", "b1", "c1"]);
+        let soon = plan(&set, &template, &nodes, &owned, "h1", at(9));
+        assert_eq!((soon.failed.len(), soon.due), (0, Some(at(10))));
+        let made = plan(&set, &template, &nodes, &owned, "h1", at(10));
+        assert_eq!(names(&made.delete), ["a2", "b1", "c1", "unbound"]);
         assert_eq!(names(&made.failed), ["c1"]);
         assert!(made.create.is_empty(), "c waits until its old pods are gone");
     }
@@ -322,6 +367,29 @@ mod tests {
         let fresh = labelled(on(pod("a2", "Pending"), "a"), HASH, "h2");
         let all: Vec<_> = [fresh, old("b1", "b"), old("c1", "c")].map(Arc::new).into();
         assert!(plan(&set, &template, &nodes, &all, "h2", at(9)).delete.is_empty());
+    }
+
+    #[test]
+    fn in_a_surge_an_old_pod_goes_only_when_its_successor_is_available() {
+        let mut set = set();
+        set.spec.as_mut().unwrap().update_strategy =
+            serde_json::from_value(json!({"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}})).unwrap();
+        let (template, nodes) = (daemon_template(&set, "h2"), ["a", "b"].map(|name| node(name, json!([]))));
+        let daemon = |name: &str| labelled(on(pod(name, "Running"), &name[..1]), HASH, &format!("h{}", &name[1..]));
+        let up = |name| ready(daemon(name), 1);
+        for (owned, create, delete) in [
+            (vec![up("a1"), up("b1")], "a", ""),
+            (vec![up("a1"), daemon("a2"), up("b1")], "", ""),
+            (vec![up("a1"), daemon("a2"), daemon("b1")], "b", ""),
+            (vec![up("a1"), up("a2"), up("b1")], "b", "a1"),
+            (vec![daemon("a1"), daemon("a2"), up("b2")], "", "a1"),
+            (vec![daemon("a2"), up("b1")], "b", ""),
+            (vec![up("a1"), labelled(on(pod("a2", "Failed"), "a"), HASH, "h2"), up("b1")], "", ""),
+            (vec![up("a2"), up("b2")], "", ""),
+        ] {
+            let made = plan(&set, &template, &nodes, &owned.into_iter().map(Arc::new).collect::<Vec<_>>(), "h2", at(9));
+            assert_eq!([made.create.concat(), names(&made.delete).concat()], [create, delete]);
+        }
     }
 
     #[test]

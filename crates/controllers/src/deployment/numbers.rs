@@ -27,8 +27,8 @@ pub(crate) fn scaled(value: Option<&IntOrString>, total: i32, round_up: bool, de
         IntOrString::Int(number) => *number,
         IntOrString::String(text) => {
             let percent: i64 = text.trim_end_matches('%').parse().unwrap_or(0);
-            let product = percent * i64::from(total);
-            let rounded = if round_up { (product + 99).div_euclid(100) } else { product.div_euclid(100) };
+            let product = percent.saturating_mul(total.into());
+            let rounded = if round_up { product.saturating_add(99).div_euclid(100) } else { product.div_euclid(100) };
             i32::try_from(rounded).unwrap_or(i32::MAX)
         }
     }
@@ -80,6 +80,11 @@ pub(super) fn desired_annotation(set: &ReplicaSet) -> Option<i32> {
     annotation(set, DESIRED)
 }
 
+/// Pods that there may be during a rollout.
+pub(super) fn most(deployment: &Deployment) -> i32 {
+    wanted(deployment).saturating_add(margins(deployment).0)
+}
+
 /// The size that the newest ReplicaSet may take now. `new_size` is its present size, 0 if it does not exist yet;
 /// `all` is the size of all ReplicaSets together.
 pub(super) fn new_set_size(deployment: &Deployment, new_size: i32, all: i32) -> i32 {
@@ -87,7 +92,7 @@ pub(super) fn new_set_size(deployment: &Deployment, new_size: i32, all: i32) -> 
     if is_recreate(deployment) {
         return wanted;
     }
-    let allowed = wanted + margins(deployment).0;
+    let allowed = most(deployment);
     if all >= allowed {
         return new_size;
     }
@@ -117,7 +122,7 @@ fn share(deployment: &Deployment, set: &ReplicaSet) -> i32 {
     if wanted == 0 {
         return -size;
     }
-    let maximum = wanted + margins(deployment).0;
+    let maximum = most(deployment);
     let before = annotation(set, MAXIMUM)
         .filter(|before| *before > 0)
         .or_else(|| deployment.status.as_ref().and_then(|status| status.replicas).filter(|before| *before > 0))

@@ -202,7 +202,7 @@ impl Planner<'_> {
 
     fn scale_annotations(&self) -> [(String, String); 2] {
         let wanted = wanted(self.deployment);
-        let maximum = wanted + numbers::margins(self.deployment).0;
+        let maximum = numbers::most(self.deployment);
         [(DESIRED.to_owned(), wanted.to_string()), (MAXIMUM.to_owned(), maximum.to_string())]
     }
 
@@ -247,7 +247,8 @@ impl Planner<'_> {
             gone += unhealthy;
         }
         // Pods that never were available have gone now; available ones may go down to the minimum.
-        let mut spare = self.sets.all().map(|set| available(set)).sum::<i32>() - minimum;
+        // The status of a set that has just been made smaller still counts those that it is to lose.
+        let mut spare = self.sets.all().map(|set| available(set).min(size(set))).sum::<i32>() - minimum;
         for size in &mut sizes {
             let taken = (*size).min(spare).max(0);
             *size -= taken;
@@ -286,7 +287,7 @@ impl Planner<'_> {
         if numbers::is_recreate(self.deployment) || active.is_empty() {
             return Vec::new();
         }
-        let allowed = if wanted > 0 { wanted + numbers::margins(self.deployment).0 } else { 0 };
+        let allowed = if wanted > 0 { numbers::most(self.deployment) } else { 0 };
         let to_add = allowed - total(active.iter().copied());
         // Growth goes to the larger and newer first, shrinking hits the larger and older first.
         active.sort_by_key(|set| Reverse(size(set)));

@@ -235,3 +235,16 @@ fn history_is_kept_up_to_its_limit() {
     let steps = plan(&current, &Sets::of(&current, sets), &[], at(10));
     assert_eq!(words(&steps), ["delete r1", "delete r2"]);
 }
+
+#[test]
+fn pods_that_have_been_scaled_away_do_not_count_as_available() {
+    let old = deployment(10, 3, 0);
+    let new = noted(with_image(old.clone(), "v2"), "2");
+    let sets = Sets::of(&new, vec![made_by(&old, 1, 9, 10, 1), made_by(&new, 2, 4, 2, 2)]);
+    assert_eq!(words(&plan(&new, &sets, &[], at(10))), ["scale r1 9->8"]);
+}
+
+#[test]
+fn a_surge_may_be_as_large_as_numbers_are() {
+    assert_eq!(words(&plan(&deployment(3, i32::MAX, 0), &Sets::default(), &[], at(10))), ["create 3", "note 1"]);
+}

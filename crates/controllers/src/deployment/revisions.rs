@@ -93,11 +93,10 @@ pub(super) fn annotations(deployment: &Deployment, set: Option<&ReplicaSet>, nex
     {
         let history = all.entry(HISTORY.to_owned()).or_default();
         *history = if history.is_empty() { former } else { format!("{history},{former}") };
-        while history.len() > HISTORY_BYTES {
-            match history.split_once(',') {
-                Some((_, rest)) => *history = rest.to_owned(),
-                None => break,
-            }
+        if let Some(surplus) = history.len().checked_sub(HISTORY_BYTES + 1)
+            && let Some((comma, _)) = history.match_indices(',').find(|(at, _)| *at >= surplus)
+        {
+            history.drain(..=comma);
         }
     }
     all

@@ -15,8 +15,8 @@ use super::plan::{Step, plan};
 use super::revisions::{Sets, same_template};
 use super::status;
 use crate::context::{Context, now};
-use crate::hands::adoption;
-use crate::owners::{Claim, claim, controller_of, controller_reference, release_patch};
+use crate::hands::claim_all;
+use crate::owners::controller_of;
 use crate::supervise::Failure;
 
 /// Deployments that are worked on at a time.
@@ -102,44 +102,24 @@ impl Controller {
             self.recorder.event(deployment.as_ref(), EventKind::Warning, "SelectingAll", text);
             return Ok(Next::Done);
         };
-        let owned = self.claim_sets(key, &deployment, &selector).await?;
+        let owned = claim_all(&self.objects, &self.sets, deployment.as_ref(), |set| selector.matches(set.labels())).await?;
         let all_pods: Vec<_> = owned.iter().filter_map(|set| set.uid()).flat_map(|uid| self.pods.controlled_by(&uid)).collect();
         let sets = Sets::of(&deployment, owned);
         let steps = plan(&deployment, &sets, &all_pods, now());
         let mut latest = deployment.status.clone().unwrap_or_default();
+        let mut version = deployment.resource_version();
         for step in steps {
             if let Step::Status(status) = &step {
                 latest = status.as_ref().clone();
             }
-            self.carry_out(&deployment, step).await?;
+            self.carry_out(&deployment, &mut version, step).await?;
         }
         Ok(status::look_again(&deployment, &latest, now()).map_or(Next::Done, Next::After))
     }
 
-    async fn claim_sets(&self, key: &Key, deployment: &Deployment, selector: &Selector) -> Result<Vec<Arc<ReplicaSet>>, RequestError> {
-        let uid = deployment.uid().unwrap_or_default();
-        let deleting = deployment.metadata.deletion_timestamp.is_some();
-        let mut owned = Vec::new();
-        let candidates = self.sets.controlled_by(&uid).into_iter().chain(self.sets.uncontrolled_in(&key.namespace));
-        for set in candidates {
-            let namespace = Some(key.namespace.as_str());
-            match claim(&set.metadata, &uid, deleting, selector.matches(set.labels())) {
-                Claim::Keep => owned.push(set),
-                Claim::Adopt => {
-                    let patch = adoption(&self.objects, &set.metadata, &controller_reference(deployment)).await?;
-                    owned.push(Arc::new(self.objects.merge::<ReplicaSet>(namespace, &set.name_any(), patch).await?));
-                }
-                Claim::Release => {
-                    let patch = release_patch(&set.metadata, &uid);
-                    self.objects.merge::<ReplicaSet>(namespace, &set.name_any(), patch).await?;
-                }
-                Claim::Ignore => {}
-            }
-        }
-        Ok(owned)
-    }
-
-    async fn carry_out(&self, deployment: &Deployment, step: Step) -> Result<(), RequestError> {
+    /// The Deployment is written only while it is of the `version` that the plan was made for, or that an earlier step has made of that: conditions
+    /// follow from those before, and old ones from the cache would undo that a rollout has begun.
+    async fn carry_out(&self, deployment: &Deployment, version: &mut Option<String>, step: Step) -> Result<(), RequestError> {
         let namespace = deployment.metadata.namespace.as_deref();
         match step {
             Step::Create(set) => self.create(deployment, &set).await,
@@ -162,17 +142,16 @@ impl Controller {
                 self.objects.merge::<ReplicaSet>(namespace, &set.name_any(), patch).await.map(|_| ())
             }
             Step::NoteRevision(revision) => {
-                let patch = json!({"metadata": {"annotations": {super::revisions::REVISION: revision}}});
-                self.objects.merge::<Deployment>(namespace, &deployment.name_any(), patch).await.map(|_| ())
+                let patch = json!({"metadata": {"annotations": {super::revisions::REVISION: revision}, "resourceVersion": version}});
+                *version = self.objects.merge::<Deployment>(namespace, &deployment.name_any(), patch).await?.resource_version();
+                Ok(())
             }
             Step::Delete(set) => {
                 let deletion = Deletion::of_uid(set.uid().unwrap_or_default());
                 self.objects.delete::<ReplicaSet>(namespace, &set.name_any(), &deletion).await
             }
             Step::Status(status) => {
-                // A merge without a version: only this controller writes the status, and an earlier step may just
-                // have changed the object.
-                let mut patch = json!({"status": {
+                let mut patch = json!({"metadata": {"resourceVersion": version}, "status": {
                     "replicas": null, "updatedReplicas": null, "readyReplicas": null,
                     "availableReplicas": null, "unavailableReplicas": null,
                 }});

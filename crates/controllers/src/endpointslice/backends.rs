@@ -1,5 +1,7 @@
 //! The pods behind a Service, with the ports that they offer for it.
 
+use std::cell::LazyCell;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
@@ -24,7 +26,8 @@ pub(super) struct Port {
 pub(super) struct Backend {
     pub(super) pod: Arc<Pod>,
     pub(super) address: String,
-    pub(super) ports: Vec<Port>,
+    /// Shared with those that have the same: there may be thousands of both.
+    pub(super) ports: Arc<[Port]>,
     /// Traffic may go there.
     pub(super) ready: bool,
     /// It would serve, though it may be on its way out.
@@ -53,13 +56,17 @@ pub(super) fn backends(service: &Service, candidates: &[Arc<Pod>]) -> Vec<Backen
     let unready_too = spec.publish_not_ready_addresses.unwrap_or(false);
     let selected = candidates.iter().filter(|pod| selector_taking(service, pod).is_some() && !pods::is_terminal(pod));
     let with_address = selected.filter_map(|pod| Some((pod, address(pod)?)));
+    let mut known = HashSet::<Arc<[Port]>>::new();
     let backend = |(pod, address): (&Arc<Pod>, String)| {
+        let own = ports(spec.ports.as_deref().unwrap_or_default(), pod);
+        let ports = known.get(own.as_slice()).cloned().unwrap_or_else(|| own.into());
+        known.insert(ports.clone());
         let serving = pods::is_ready(pod);
         let terminating = pods::is_deleting(pod);
         Backend {
             pod: pod.clone(),
             address,
-            ports: ports(&spec.ports.clone().unwrap_or_default(), pod),
+            ports,
             ready: unready_too || (serving && !terminating),
             serving,
             terminating,
@@ -83,13 +90,14 @@ fn hostname(service: &Service, pod: &Pod) -> Option<String> {
 }
 
 fn ports(wanted: &[ServicePort], pod: &Pod) -> Vec<Port> {
+    let named = LazyCell::new(|| named_ports(pod));
     let resolve = |port: &ServicePort| {
         let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
         let number = match &port.target_port {
             Some(IntOrString::Int(0)) | None => port.port,
             Some(IntOrString::Int(number)) => *number,
             Some(IntOrString::String(name)) if name.is_empty() => port.port,
-            Some(IntOrString::String(name)) => named_port(pod, name, &protocol)?,
+            Some(IntOrString::String(name)) => *named.get(&(name, &protocol))?,
         };
         let name = port.name.clone().unwrap_or_default();
         Some(Port { name, number, protocol, app_protocol: port.app_protocol.clone() })
@@ -97,14 +105,12 @@ fn ports(wanted: &[ServicePort], pod: &Pod) -> Vec<Port> {
     wanted.iter().filter_map(resolve).collect()
 }
 
-fn named_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
-    let spec = pod.spec.as_ref()?;
+/// The numbers of a pod's ports by name and protocol; the first where there are several.
+fn named_ports(pod: &Pod) -> HashMap<(&str, &str), i32> {
+    let Some(spec) = &pod.spec else { return HashMap::new() };
     let sidecars = spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
     let ports = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
-    let fits = |port: &&k8s_openapi::api::core::v1::ContainerPort| {
-        port.name.as_deref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol
-    };
-    ports.into_iter().find(fits).map(|port| port.container_port)
+    ports.rev().filter_map(|port| Some(((port.name.as_deref()?, port.protocol.as_deref().unwrap_or("TCP")), port.container_port))).collect()
 }
 
 /// Wakes the Services that a changed pod stands behind, or stood behind before.

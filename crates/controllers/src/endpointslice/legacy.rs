@@ -88,8 +88,8 @@ impl Controller {
 
 /// Writes subsets, labels and annotations for the backends.
 fn fill(endpoints: &mut Endpoints, service: &Service, backends: &[Backend]) {
-    let mut groups: BTreeMap<Vec<Port>, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
-    let here: Vec<&Backend> = backends.iter().filter(|backend| !backend.terminating).collect();
+    let mut groups: BTreeMap<Arc<[Port]>, (Vec<_>, Vec<_>)> = BTreeMap::new();
+    let here: Vec<&Backend> = backends.iter().filter(|backend| !backend.terminating || backend.ready).collect();
     for backend in here.iter().take(ADDRESSES) {
         if backend.ports.is_empty() && !is_headless(service) {
             continue;
@@ -98,7 +98,7 @@ fn fill(endpoints: &mut Endpoints, service: &Service, backends: &[Backend]) {
         if backend.ready { ready.push(address(backend)) } else { waiting.push(address(backend)) }
     }
     let some = |addresses: Vec<EndpointAddress>| Some(addresses).filter(|addresses| !addresses.is_empty());
-    let subset = |(ports, (ready, waiting)): (Vec<Port>, _)| EndpointSubset {
+    let subset = |(ports, (ready, waiting)): (Arc<[Port]>, _)| EndpointSubset {
         addresses: some(ready),
         not_ready_addresses: some(waiting),
         ports: Some(ports.iter().map(port).collect::<Vec<_>>()).filter(|ports| !ports.is_empty()),

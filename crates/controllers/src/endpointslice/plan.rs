@@ -33,13 +33,13 @@ pub(super) struct Plan {
 
 /// Lays `backends` out over the slices that are there and new ones. `zones` tells the zone of each node.
 pub(super) fn plan(service: &Service, backends: &[Backend], existing: &[Arc<EndpointSlice>], zones: &HashMap<String, String>) -> Plan {
-    let mut groups: BTreeMap<Vec<Port>, Vec<Endpoint>> = BTreeMap::new();
+    let mut groups: BTreeMap<Arc<[Port]>, Vec<Endpoint>> = BTreeMap::new();
     for backend in backends {
         groups.entry(backend.ports.clone()).or_default().push(endpoint(backend, zones));
     }
     if groups.is_empty() {
         // An empty slice tells readers that there is nothing, rather than nothing yet.
-        groups.insert(Vec::new(), Vec::new());
+        groups.insert(Arc::default(), Vec::new());
     }
     let mut plan = Plan::default();
     let mut used: HashSet<Option<String>> = HashSet::new();

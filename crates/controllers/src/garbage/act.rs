@@ -126,15 +126,15 @@ impl Collector {
 
     async fn owner_state(&self, owner: &OwnerReference, namespace: &str) -> Result<OwnerState, RequestError> {
         let id = Identity::of_owner(owner, namespace);
-        let known = self.graph.lock().get(&owner.uid).filter(|item| !item.is_rumoured()).cloned();
+        let known = self.graph.lock().get(&owner.uid).filter(|item| !item.is_rumoured()).map(|item| (item.id.clone(), item.foreground));
         // An object in the graph under the same coordinates is enough; anything else is asked for.
-        if let Some(item) = known
-            && item.id.kind == id.kind
-            && item.id.name == id.name
-            && group_of(&item.id.api_version) == group_of(&id.api_version)
-            && (item.id.namespace.is_empty() || item.id.namespace == id.namespace)
+        if let Some((known, is_waiting)) = known
+            && known.kind == id.kind
+            && known.name == id.name
+            && group_of(&known.api_version) == group_of(&id.api_version)
+            && (known.namespace.is_empty() || known.namespace == id.namespace)
         {
-            return Ok(if item.foreground { OwnerState::Waiting } else { OwnerState::Solid });
+            return Ok(if is_waiting { OwnerState::Waiting } else { OwnerState::Solid });
         }
         let Some(meta) = self.live(&id).await? else { return Ok(OwnerState::Gone) };
         let waits = meta.deletion_timestamp.is_some() && meta.finalizers.iter().flatten().any(|finalizer| finalizer == FOREGROUND);

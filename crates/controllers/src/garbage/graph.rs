@@ -1,6 +1,6 @@
 //! Who owns whom, over all kinds.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -94,21 +94,19 @@ impl Graph {
         let uid = id.uid.clone();
         let owners = meta.owner_references.clone().unwrap_or_default();
         let before = self.items.get_mut(&uid).map(|item| std::mem::take(&mut item.owners)).unwrap_or_default();
-        for gone in before.iter().filter(|old| !owners.iter().any(|new| new.uid == old.uid)) {
-            if let Some(owner) = self.items.get_mut(&gone.uid) {
-                owner.dependents.remove(&uid);
-                if owner.foreground {
-                    wake.delete.push(gone.uid.clone());
-                }
+        let (had, has): (HashSet<_>, HashSet<_>) =
+            (before.iter().map(|old| &old.uid).collect(), owners.iter().map(|new| new.uid.clone()).collect());
+        for gone in before.iter().filter(|old| !has.contains(&old.uid)) {
+            self.unlink(&gone.uid, &uid, &mut wake);
+        }
+        let blocks = |owner: &&OwnerReference| owner.block_owner_deletion == Some(true);
+        let blocked: HashSet<_> = before.iter().filter(blocks).map(|old| &old.uid).collect();
+        for unblocked in owners.iter().filter(|new| !blocks(new) && blocked.contains(&new.uid)) {
+            if self.items.get(&unblocked.uid).is_some_and(|owner| owner.foreground) {
+                wake.delete.push(unblocked.uid.clone());
             }
         }
-        for kept in before.iter().filter(|old| old.block_owner_deletion == Some(true)) {
-            let unblocked = owners.iter().any(|new| new.uid == kept.uid && new.block_owner_deletion != Some(true));
-            if unblocked && self.items.get(&kept.uid).is_some_and(|owner| owner.foreground) {
-                wake.delete.push(kept.uid.clone());
-            }
-        }
-        for owner in owners.iter().filter(|new| !before.iter().any(|old| old.uid == new.uid)) {
+        for owner in owners.iter().filter(|new| !had.contains(&new.uid)) {
             let known = self.items.entry(owner.uid.clone()).or_insert_with(|| {
                 wake.delete.push(owner.uid.clone());
                 Item::rumoured(Identity::of_owner(owner, &id.namespace))
@@ -119,7 +117,7 @@ impl Graph {
         let mistaken = item.is_rumoured() && item.id != id;
         item.seen = Some(seen);
         item.id = id;
-        item.lost.retain(|lost| owners.iter().any(|owner| owner.uid == *lost));
+        item.lost.retain(|lost| has.contains(lost));
         item.owners = owners;
         item.deleting = meta.deletion_timestamp.is_some();
         if mistaken {
@@ -138,6 +136,18 @@ impl Graph {
         wake
     }
 
+    /// `dependent` is no longer one of the object `uid`.
+    fn unlink(&mut self, uid: &str, dependent: &str, wake: &mut Wake) {
+        let Some(owner) = self.items.get_mut(uid) else { return };
+        owner.dependents.remove(dependent);
+        if owner.foreground {
+            wake.delete.push(uid.to_owned());
+        } else if owner.is_rumoured() && owner.dependents.is_empty() {
+            // Of an unknown kind it would be asked for without end.
+            self.items.remove(uid);
+        }
+    }
+
     /// An object was seen to be deleted.
     pub(super) fn deleted(&mut self, uid: &str) -> Wake {
         for dependent in self.get(uid).map(|item| item.dependents.clone()).unwrap_or_default() {
@@ -151,11 +161,7 @@ impl Graph {
         let mut wake = Wake::default();
         let Some(item) = self.items.remove(uid) else { return wake };
         for reference in &item.owners {
-            let Some(owner) = self.items.get_mut(&reference.uid) else { continue };
-            owner.dependents.remove(uid);
-            if owner.foreground {
-                wake.delete.push(reference.uid.clone());
-            }
+            self.unlink(&reference.uid, uid, &mut wake);
         }
         wake.delete.extend(item.dependents);
         wake
@@ -272,5 +278,15 @@ mod tests {
         let mut graph = Graph::default();
         assert_eq!(graph.upsert(id("owner"), &deleting(ORPHAN), SEEN).orphan, ["owner"]);
         assert!(graph.upsert(id("owner"), &deleting(ORPHAN), SEEN).orphan.is_empty());
+    }
+
+    #[test]
+    fn a_rumour_ends_with_the_last_who_tells_it() {
+        let mut graph = Graph::default();
+        graph.upsert(id("child"), &owned_by(&[("first", false)]), SEEN);
+        graph.upsert(id("child"), &owned_by(&[("second", false)]), SEEN);
+        assert_eq!(["first", "second"].map(|uid| graph.get(uid).is_some()), [false, true]);
+        graph.deleted("child");
+        assert!(graph.items.is_empty());
     }
 }

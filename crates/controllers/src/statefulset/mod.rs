@@ -13,8 +13,8 @@ use tricorn_client::{Change, Deletion, EventKind, Key, Next, Objects, Queue, Rec
 use self::plan::{Plan, Revisions, claim_name, new_pod, ordinal, plan, status};
 use crate::context::{Context, now};
 use crate::expectations::Expectations;
-use crate::hands::adoption;
-use crate::owners::{Claim, claim, controller_of, controller_reference, release_patch};
+use crate::hands::claim_all;
+use crate::owners::{controller_of, controller_reference};
 use crate::supervise::Failure;
 use crate::{history, pods};
 
@@ -78,17 +78,20 @@ impl Controller {
         let Some(spec) = &set.spec else { return Ok(Next::Done) };
         let Ok(selector) = Selector::try_from(spec.selector.clone()) else { return Ok(Next::Done) };
         let settled = self.expectations.satisfied(key);
-        let owned = self.claim_pods(key, &set, &selector).await?;
+        // A pod with a foreign name could never take its place in the order.
+        let matches = |pod: &Pod| selector.matches(pod.labels()) && ordinal(&key.name, pod).is_some();
+        let owned = claim_all(&self.objects, &self.pods, set.as_ref(), matches).await?;
         let owner = history::Owner {
             namespace: &key.namespace,
             reference: controller_reference(set.as_ref()),
             template: &spec.template,
+            annotations: set.annotations(),
             collisions: set.status.as_ref().and_then(|status| status.collision_count).filter(|count| *count != 0),
         };
         let update = history::name(&owner);
         let current = set.status.as_ref().and_then(|status| status.current_revision.clone()).filter(|name| !name.is_empty());
         let revisions = Revisions { current: current.unwrap_or_else(|| update.clone()), update };
-        let known = history::owned(&self.revisions, &owner.reference.uid);
+        let known = history::owned(&self.objects, &self.revisions, set.as_ref(), &selector).await?;
         let mut failure = None;
         if settled && set.metadata.deletion_timestamp.is_none() {
             history::record(&self.objects, &owner, &known).await?;
@@ -110,29 +113,6 @@ impl Controller {
         let soonest = owned.iter().filter_map(|pod| pods::available_at(pod, wait)).filter(|at| *at > now()).min();
         let look_again = soonest.and_then(|at| std::time::Duration::try_from(at.duration_since(now())).ok());
         failure.map_or(Ok(look_again.map_or(Next::Done, Next::After)), Err)
-    }
-
-    async fn claim_pods(&self, key: &Key, set: &StatefulSet, selector: &Selector) -> Result<Vec<Arc<Pod>>, RequestError> {
-        let uid = set.uid().unwrap_or_default();
-        let deleting = set.metadata.deletion_timestamp.is_some();
-        let mut owned = Vec::new();
-        for pod in self.pods.controlled_by(&uid).into_iter().chain(self.pods.uncontrolled_in(&key.namespace)) {
-            // A pod with a foreign name could never take its place in the order.
-            let matches = selector.matches(pod.labels()) && ordinal(&key.name, &pod).is_some();
-            match claim(&pod.metadata, &uid, deleting, matches) {
-                Claim::Keep => owned.push(pod),
-                Claim::Adopt if pods::is_active(&pod) => {
-                    let patch = adoption(&self.objects, &pod.metadata, &controller_reference(set)).await?;
-                    owned.push(Arc::new(self.objects.merge::<Pod>(key.namespace(), pods::name(&pod), patch).await?));
-                }
-                Claim::Release => {
-                    let patch = release_patch(&pod.metadata, &uid);
-                    self.objects.merge::<Pod>(key.namespace(), pods::name(&pod), patch).await?;
-                }
-                Claim::Adopt | Claim::Ignore => {}
-            }
-        }
-        Ok(owned)
     }
 
     async fn carry_out(

@@ -13,7 +13,7 @@ use crate::terms::{matches_demands, untolerated};
 use self::affinity::Neighbours;
 use self::spread::Skews;
 
-pub(crate) use self::spread::counts_for;
+pub(crate) use self::spread::{counts_for, is_counted};
 
 /// The taint that stands for `spec.unschedulable`.
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
@@ -62,7 +62,7 @@ impl<'a> Filters<'a> {
         if !matches_demands(&self.pod.pod, node) {
             return Err(Rejection::new(Check::NodeAffinity, "node(s) didn't match Pod's node affinity/selector", false));
         }
-        if self.pod.ports.iter().any(|port| info.ports.iter().any(|taken| port.clashes(taken))) {
+        if self.pod.ports.iter().any(|port| info.ports.clash_with(port)) {
             let reason = "node(s) didn't have free ports for the requested pod ports";
             return Err(Rejection::new(Check::NodePorts, reason, true));
         }

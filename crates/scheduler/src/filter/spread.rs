@@ -41,7 +41,7 @@ pub(super) struct Skews<'a> {
 }
 
 /// Whether a node's pods count for a constraint of `pod`.
-fn is_counted(constraint: &Spread, pod: &PodInfo, node: &Node) -> bool {
+pub(crate) fn is_counted(constraint: &Spread, pod: &PodInfo, node: &Node) -> bool {
     (!constraint.honors_affinity || matches_demands(&pod.pod, node))
         && (!constraint.honors_taints || untolerated(node, &pod.pod, &["NoSchedule", "NoExecute"]).is_none())
 }

@@ -7,7 +7,7 @@ use kube::core::Selector;
 
 use super::MAX;
 use crate::cluster::{Cluster, NodeInfo};
-use crate::filter::counts_for;
+use crate::filter::{counts_for, is_counted};
 use crate::pod_info::{PodInfo, Spread};
 use crate::terms::labels;
 
@@ -66,7 +66,9 @@ fn add_constraint(constraint: &Spread, pod: &PodInfo, cluster: &Cluster, possibl
         }
     } else {
         for info in cluster.nodes() {
-            if let Some(count) = domain(info).and_then(|domain| counts.get_mut(&domain)) {
+            if let Some(count) = domain(info).and_then(|domain| counts.get_mut(&domain))
+                && info.node.as_ref().is_some_and(|node| is_counted(constraint, pod, node))
+            {
                 *count += counts_for(constraint, pod, info);
             }
         }
