@@ -241,8 +241,15 @@ spec:
         if pods.lines().count() == 2 { Ok(()) } else { Err(lab.kubectl("get pods -o wide").await.out) }
     })
     .await;
+    // As if it had joined when there was one server.
+    let membership = lab.cluster.dir().join("w1/agent.json");
+    let known = || serde_json::from_slice::<serde_json::Value>(&std::fs::read(&membership).unwrap()).unwrap();
+    let mut early = known();
+    early["servers"].as_array_mut().unwrap().truncate(1);
+    std::fs::write(&membership, early.to_string()).unwrap();
     tricorn_testbed::start(lab.file(), "w1").await.unwrap();
     lab.cluster.node_ready("w1", true).await.unwrap();
+    until("it knows of all servers", SOON, async || known()["servers"].get(2).map(drop).ok_or("not yet")).await;
     // As the controller leaves a node that was only cut off. Its kubelet has nothing new to say, and says it all the same.
     let unknown = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;
     lab.kubectl_args(&["patch", "node", "w1", "--subresource=status", "-p", unknown]).await.ok();

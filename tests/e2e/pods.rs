@@ -197,7 +197,8 @@ async fn fences(lab: &Lab) {
     let profile = json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": ["sync"], "action": "SCMP_ACT_KILL"}]});
     std::fs::create_dir(root.join("seccomp")).unwrap();
     std::fs::write(root.join("seccomp/own.json"), profile.to_string()).unwrap();
-    let confined = json!({"seccompProfile": {"type": "Localhost", "localhostProfile": "own.json"}});
+    // With a group alone, on an image that names no user.
+    let confined = json!({"runAsGroup": 1000, "seccompProfile": {"type": "Localhost", "localhostProfile": "own.json"}});
     for (name, field, value) in [("confined", "securityContext", confined), ("foreign", "os", json!({"name": "windows"}))] {
         let containers = json!([{"name": "c", "image": "tricorn.local/busybox:1", "command": ["sync"]}]);
         let spec = json!({"restartPolicy": "Never", "containers": containers, field: value});

@@ -5,6 +5,10 @@ metadata: {name: settings}
 data: {COLOUR: green, file.txt: from a ConfigMap}
 ---
 apiVersion: v1
+kind: ConfigMap
+metadata: {name: nothing}
+---
+apiVersion: v1
 kind: Secret
 metadata: {name: secrets}
 stringData: {word: sesame}
@@ -38,6 +42,7 @@ spec:
     - {name: MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory}}}
     envFrom:
     - configMapRef: {name: settings}
+    - configMapRef: {name: nothing}
     - {prefix: S_, secretRef: {name: secrets}}
     resources: {limits: {memory: 32Mi, cpu: 500m}}
     volumeMounts:

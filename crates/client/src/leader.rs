@@ -1,8 +1,10 @@
 //! Work that runs where the leader is, and nowhere else.
 
 use std::future::Future;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -40,11 +42,12 @@ where
         };
         info!(term, "leading: starting controllers and scheduler");
         let token = shutdown.child_token();
-        let work = start(term, token.clone());
+        // After a panic nothing of the work is used again: it begins anew.
+        let work = AssertUnwindSafe(start(term, token.clone())).catch_unwind();
         tokio::pin!(work);
         let mine = Leadership { is_leader: true, term };
         let ended_by_itself = tokio::select! {
-            () = &mut work => true,
+            _ = &mut work => true,
             () = shutdown.cancelled() => false,
             _ = leadership.wait_for(|now| *now != mine) => false,
         };
@@ -98,5 +101,17 @@ mod tests {
         shutdown.cancel();
         runner.await.unwrap();
         assert_eq!(seen.recv().await.unwrap(), "stop");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn work_that_panics_is_started_again() {
+        let (_sender, receiver) = watch::channel(Leadership { is_leader: true, term: 1 });
+        let (shutdown, starts) = (CancellationToken::new(), std::cell::Cell::new(0));
+        run(receiver, shutdown.clone(), |_, _| async {
+            assert!(starts.replace(starts.get() + 1) > 0, "on purpose");
+            shutdown.cancel();
+        })
+        .await;
+        assert_eq!(starts.get(), 2);
     }
 }

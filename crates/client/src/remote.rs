@@ -106,8 +106,8 @@ impl ResolvesClientCert for ClientIdentity {
 /// What a remote client is made from.
 #[derive(Clone, Debug)]
 pub struct RemoteConfig {
-    /// Every server's URL, such as `https://172.30.0.11:6443`; the first is tried first.
-    pub servers: Vec<Uri>,
+    /// Whom it talks to. Keep a clone of the `Arc` to tell it of others later.
+    pub servers: Arc<Servers>,
     /// The CA that signed the servers' certificates, PEM.
     pub ca_pem: String,
     /// The certificate to show, if any. Keep a clone of the `Arc` to replace it later.
@@ -119,14 +119,22 @@ pub struct RemoteConfig {
 }
 
 /// The servers, and which of them is in use.
-#[derive(Debug)]
-struct Servers {
+#[derive(Debug, Default)]
+pub struct Servers {
     list: ArcSwap<Vec<(Scheme, Authority)>>,
     current: AtomicUsize,
 }
 
 impl Servers {
-    fn new(uris: &[Uri]) -> Result<Self, RemoteError> {
+    /// The servers at these URLs, such as `https://172.30.0.11:6443`; the first is tried first.
+    pub fn new(uris: &[Uri]) -> Result<Arc<Self>, RemoteError> {
+        let servers = Self::default();
+        servers.replace(uris)?;
+        Ok(Arc::new(servers))
+    }
+
+    /// These from now on. The one in use stays so, if it is among them.
+    pub fn replace(&self, uris: &[Uri]) -> Result<(), RemoteError> {
         let list = uris
             .iter()
             .map(|uri| match (uri.scheme(), uri.authority()) {
@@ -137,7 +145,10 @@ impl Servers {
         if list.is_empty() {
             return Err(RemoteError::NoServers);
         }
-        Ok(Self { list: ArcSwap::from_pointee(list), current: AtomicUsize::new(0) })
+        let used = self.list.load().get(self.current.load(Ordering::Acquire)).and_then(|used| list.iter().position(|one| one == used));
+        self.list.store(Arc::new(list));
+        self.current.store(used.unwrap_or(0), Ordering::Release);
+        Ok(())
     }
 
     /// Moves on from `failed`, unless somebody has already.
@@ -190,7 +201,7 @@ pub fn remote(config: &RemoteConfig) -> Result<kube::Client, RemoteError> {
         }
         None => None,
     };
-    let failover = Failover { http, servers: Arc::new(Servers::new(&config.servers)?), bearer };
+    let failover = Failover { http, servers: config.servers.clone(), bearer };
     Ok(kube::Client::new(failover, config.default_namespace.as_str()))
 }
 
@@ -329,14 +340,17 @@ mod tests {
         }
     }
 
+    fn urls(servers: &[std::net::SocketAddr]) -> Vec<Uri> {
+        servers.iter().map(|address| format!("http://{address}").parse().unwrap()).collect()
+    }
+
     fn client_of(servers: [std::net::SocketAddr; 2]) -> kube::Client {
-        let config = RemoteConfig {
-            servers: servers.iter().map(|a| format!("http://{a}").parse().unwrap()).collect(),
-            ca_pem: String::new(),
-            identity: None,
-            bearer_token: None,
-            default_namespace: "default".into(),
-        };
+        client(Servers::new(&urls(&servers)).unwrap())
+    }
+
+    fn client(servers: Arc<Servers>) -> kube::Client {
+        let config =
+            RemoteConfig { servers, ca_pem: String::new(), identity: None, bearer_token: None, default_namespace: "default".into() };
         remote(&config).unwrap()
     }
 
@@ -364,6 +378,19 @@ mod tests {
         let groups = tokio::time::timeout(Duration::from_secs(10), client.list_api_groups()).await.unwrap().unwrap();
         assert!(groups.groups.is_empty());
         server.abort();
+    }
+
+    #[tokio::test]
+    async fn a_server_that_is_told_of_later_is_used_once_the_one_in_use_fails() {
+        let (old, new) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let all = urls(&[&new, &old].map(|listener| listener.local_addr().unwrap()));
+        let servers = Servers::new(&all[1..]).unwrap();
+        let client = client(servers.clone());
+        let _servers: tokio::task::JoinSet<()> = [answering(old, 503), answering(new, 200)].into_iter().collect();
+        let ask = async || tokio::time::timeout(Duration::from_secs(10), client.list_api_groups()).await.unwrap().is_ok();
+        assert!(!ask().await);
+        servers.replace(&all).unwrap();
+        assert_eq!((ask().await, ask().await), (false, true));
     }
 
     #[test]

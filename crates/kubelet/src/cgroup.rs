@@ -134,10 +134,11 @@ fn remove_tree(path: &Path) {
 
 /// CPU shares for a request in millicores.
 pub fn shares(milli_cpu: i64) -> u64 {
-    if milli_cpu <= 0 { 2 } else { ((milli_cpu * 1024 / 1000) as u64).clamp(2, 262_144) }
+    if milli_cpu <= 0 { 2 } else { ((milli_cpu.saturating_mul(1024) / 1000) as u64).clamp(2, 262_144) }
 }
 
 /// CPU quota in a period for a limit in millicores; zero is no limit.
 pub fn quota(milli_cpu: i64) -> i64 {
-    if milli_cpu <= 0 { 0 } else { (milli_cpu * CPU_PERIOD_MICROSECONDS / 1000).max(1000) }
+    // The least and the most that the kernel takes.
+    if milli_cpu <= 0 { 0 } else { milli_cpu.saturating_mul(CPU_PERIOD_MICROSECONDS / 1000).clamp(1000, (1 << 44) - 1) }
 }

@@ -122,6 +122,7 @@ impl Manager {
                 gone.iter().for_each(|handle| handle.forget());
                 if !std::mem::replace(&mut self.synced, true) {
                     self.compare().await;
+                    self.adopt_directories();
                 }
             }
             watcher::Event::Apply(pod) => self.updated(pod),
@@ -196,6 +197,17 @@ impl Manager {
         let pods = self.pods.clone();
         self.context.objects.forget(|uid| pods.lock().contains_key(uid));
         self.known = now.into_iter().map(|(id, (uid, state, _))| (id, (uid, state))).collect();
+    }
+
+    /// The runtime knows nothing of pods that never had a sandbox, and they may still have Secrets mounted.
+    fn adopt_directories(&self) {
+        let entries = std::fs::read_dir(self.context.config.pods_dir()).into_iter().flatten().flatten();
+        let names =
+            entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).flat_map(|entry| entry.file_name().into_string());
+        let is_uid = |name: &String| name.len() == 36 && name.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+        for uid in names.filter(|name| is_uid(name) && self.handle(name).is_none()) {
+            self.adopt_orphan(&uid, &HashMap::new());
+        }
     }
 
     /// A pod that was deleted while no kubelet watched: its worker ends it.

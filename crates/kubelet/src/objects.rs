@@ -1,5 +1,5 @@
-//! ConfigMaps, Secrets and tokens from the API, remembered as long as a pod of the node uses them: pods that share one ask once, and a
-//! container can be started again while no server answers.
+//! ConfigMaps, Secrets and tokens from the API, remembered as long as a pod of the node uses them: a container can be started again while
+//! no server answers.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -78,7 +78,9 @@ impl ApiObjects {
     {
         let namespace = spec::namespace(pod);
         let key = (namespace.to_owned(), name.to_owned());
-        if let Some(kept) = cache.lock().get_mut(&key).filter(|kept| kept.object.is_some() && kept.asked.elapsed() < FRESH) {
+        // A new pod always asks: it may have been made because the object has changed.
+        let is_fresh = |kept: &&mut Kept<T>| kept.object.is_some() && kept.users.contains(spec::uid(pod)) && kept.asked.elapsed() < FRESH;
+        if let Some(kept) = cache.lock().get_mut(&key).filter(is_fresh) {
             return Ok(kept.for_pod(pod));
         }
         let answer = Api::<T>::namespaced(self.client.clone(), namespace).get_opt(name).await;
@@ -187,6 +189,10 @@ mod tests {
         };
         assert_eq!(served(500).await, (false, false), "nothing is known yet");
         assert_eq!(served(200).await, (true, true));
+        let mut next = pod.clone();
+        next.metadata.uid = Some("v".into());
+        code.store(403, Ordering::Relaxed);
+        assert!(objects.config_map(&pod, "c").await.is_ok() && objects.config_map(&next, "c").await.is_err(), "a new pod asks");
         objects.forget(|uid| uid == "u");
         assert_eq!(served(500).await, (true, true));
         assert_eq!(served(403).await, (false, false), "a refusal is an answer");

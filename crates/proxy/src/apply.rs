@@ -1,7 +1,7 @@
 //! Bringing rules into the kernel with iptables-restore: the difference only, and again in full when somebody else
 //! took some away.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use crate::error::{Result, run};
 use crate::jumps;
@@ -30,14 +30,18 @@ impl Applier {
         Ok(!text.is_empty())
     }
 
-    /// Looks whether the kernel still has chains and jumps; if not, the next [`Applier::apply`] writes everything.
+    /// Looks whether the kernel still has chains, jumps and as many rules; if not, the next [`Applier::apply`] writes everything.
     pub async fn verify(&mut self) -> Result<()> {
         let Some(applied) = &self.applied else { return Ok(()) };
         let mut intact = true;
         for (name, table) in [("nat", &applied.nat), ("filter", &applied.filter)] {
             let saved = save(name).await?;
-            let there: BTreeSet<&str> = chains(&saved).into_iter().collect();
-            intact &= table.names().all(|chain| there.contains(chain)) && jumps::missing(name, &saved).is_empty();
+            let mut there: BTreeMap<&str, usize> = chains(&saved).into_iter().map(|chain| (chain, 0)).collect();
+            for chain in saved.lines().filter_map(|line| line.strip_prefix("-A ")?.split(' ').next()) {
+                *there.entry(chain).or_default() += 1;
+            }
+            intact &= table.names().all(|chain| there.get(chain).copied() >= table.get(chain).map(Vec::len))
+                && jumps::missing(name, &saved).is_empty();
         }
         if !intact {
             tracing::warn!("rules of the proxy were taken away: they are written again");

@@ -17,7 +17,7 @@ pub(crate) fn stale(old: &[ServicePort], new: &[ServicePort]) -> Vec<Vec<String>
     for (name, before) in &old {
         let now = new.get(name);
         // One that took no flows before is not gone again with every change.
-        for endpoint in in_use(before).difference(&now.map(in_use).unwrap_or_default()) {
+        for (endpoint, _) in in_use(before).difference(&now.map(in_use).unwrap_or_default()) {
             for address in addresses(before) {
                 commands.push(words(&["--orig-dst", &address.to_string(), "--dst-nat", &endpoint.to_string()]));
             }
@@ -28,22 +28,20 @@ pub(crate) fn stale(old: &[ServicePort], new: &[ServicePort]) -> Vec<Vec<String>
     }
     for (name, now) in &new {
         // Flows that began while there was nothing to lead to were recorded without a rewrite.
-        let had = old.get(name).is_some_and(|p| p.endpoints.iter().any(|e| e.ready));
-        if had || !now.endpoints.iter().any(|e| e.ready) {
-            continue;
-        }
-        for address in addresses(now) {
-            commands.push(words(&["--orig-dst", &address.to_string(), "--orig-port-dst", &now.port.to_string()]));
-        }
-        if let Some(port) = now.node_port {
-            commands.push(words(&["--orig-port-dst", &port.to_string()]));
-        }
+        commands.extend(ways_in(now).difference(&old.get(name).map(ways_in).unwrap_or_default()).cloned());
     }
     commands
 }
 
-fn in_use(port: &ServicePort) -> BTreeSet<Ipv4Addr> {
-    port.endpoints.iter().filter(|e| e.serving || e.ready).map(|e| e.ip).collect()
+fn in_use(port: &ServicePort) -> BTreeSet<(Ipv4Addr, u16)> {
+    port.endpoints.iter().filter(|e| e.serving || e.ready).map(|e| (e.ip, e.port)).collect()
+}
+
+/// Where flows come in that lead to a ready endpoint, as conntrack's arguments.
+fn ways_in(port: &ServicePort) -> BTreeSet<Vec<String>> {
+    let by_address = addresses(port).map(|address| words(&["--orig-dst", &address.to_string(), "--orig-port-dst", &port.port.to_string()]));
+    let by_node = port.node_port.map(|number| words(&["--orig-port-dst", &number.to_string()]));
+    if port.endpoints.iter().any(|e| e.ready) { by_address.chain(by_node).collect() } else { BTreeSet::new() }
 }
 
 fn addresses(port: &ServicePort) -> impl Iterator<Item = Ipv4Addr> {
@@ -97,5 +95,16 @@ mod tests {
         assert_eq!(forgotten(true, false), "--orig-dst 10.43.0.10 --dst-nat 10.42.0.2");
         assert_eq!(forgotten(false, true), "--orig-dst 10.43.0.10 --orig-port-dst 53");
         assert_eq!([forgotten(true, true), forgotten(false, false)], ["", ""]);
+    }
+
+    #[test]
+    fn so_they_are_when_an_endpoint_has_another_port_or_there_is_a_new_way_in() {
+        let forgotten = |change: fn(&mut ServicePort)| {
+            let mut now = dns(true);
+            change(&mut now[0]);
+            stale(&dns(true), &now).concat().join(" ")
+        };
+        assert_eq!(forgotten(|port| port.endpoints[0].port = 5353), "--orig-dst 10.43.0.10 --dst-nat 10.42.0.2");
+        assert_eq!(forgotten(|port| port.node_port = Some(30053)), "--orig-port-dst 30053");
     }
 }

@@ -57,11 +57,11 @@ impl ProxyConfig {
 
 /// Runs the proxy until `shutdown`. Rules and routes stay in the kernel when it ends, so that a restart is not noticed;
 /// [`crate::cleanup`] takes them away.
-pub fn run(config: ProxyConfig, client: kube::Client, shutdown: CancellationToken) -> BoxFuture<'static, Result<()>> {
+pub fn run(config: ProxyConfig, client: kube::Client, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(keep(config, client, shutdown))
 }
 
-async fn keep(config: ProxyConfig, client: kube::Client, shutdown: CancellationToken) -> Result<()> {
+async fn keep(config: ProxyConfig, client: kube::Client, shutdown: CancellationToken) {
     sysctl::prepare();
     // The watches end with the proxy even if only the proxy ends.
     let stop = shutdown.child_token();
@@ -70,26 +70,23 @@ async fn keep(config: ProxyConfig, client: kube::Client, shutdown: CancellationT
     let health = Health::default();
     let worker = Worker::new(&config, &informers, health.clone());
     let serve = async {
-        match config.health_address {
-            Some(address) => serve_health(address, health.clone(), stop.clone()).await,
-            None => {
-                stop.cancelled().await;
-                Ok(())
-            }
+        let Some(address) = config.health_address else { return stop.cancelled().await };
+        while let Err(error) = serve_health(address, health.clone(), stop.clone()).await {
+            tracing::warn!(%error, "the proxy works, but cannot tell of its health");
+            tokio::time::sleep(VERIFY).await;
         }
     };
     let routes = async { if config.routes { keep_routes(&config, &informers, &stop).await } else { stop.cancelled().await } };
-    let outcome = tokio::select! {
-        served = serve => served,
-        () = worker.run(&stop) => Ok(()),
-        () = routes => Ok(()),
-    };
+    tokio::select! {
+        () = serve => {}
+        () = worker.run(&stop) => {}
+        () = routes => {}
+    }
     stop.cancel();
     let waited = tokio::time::timeout(Duration::from_secs(5), informers.stopped()).await;
     if waited.is_err() {
         tracing::warn!("watches of the proxy did not end within 5 s");
     }
-    outcome
 }
 
 /// A bell that every change of a cache rings.
@@ -185,10 +182,11 @@ impl Worker {
         self.health.leaving(nodes.iter().any(|n| n.metadata.name.as_ref() == Some(own) && leaving(n)));
         self.health.synced();
         let ports = service_ports(&services, &slices, own);
+        // Also when the rules are the same: an endpoint leaves them when it begins to end, and keeps its flows while it serves.
+        if tokio::time::timeout(FORGETTING, conntrack::forget(conntrack::stale(&self.known, &ports))).await.is_err() {
+            tracing::warn!("too many UDP endpoints have changed: some flows stay until they time out");
+        }
         if changed {
-            if tokio::time::timeout(FORGETTING, conntrack::forget(conntrack::stale(&self.known, &ports))).await.is_err() {
-                tracing::warn!("too many UDP endpoints have changed: some flows stay until they time out");
-            }
             tracing::debug!(services = services.len(), took = ?begin.elapsed(), "Services are in the kernel");
         }
         self.checks.update(&ports, stop).await;

@@ -25,6 +25,8 @@ const CONNECT: Duration = Duration::from_secs(5);
 /// Pauses between tries to join, growing.
 const RETRY_FIRST: Duration = Duration::from_millis(300);
 const RETRY_MOST: Duration = Duration::from_secs(10);
+/// Of a server whose URL names none.
+const PORT: u16 = 6443;
 /// No answer of a server is larger.
 const ANSWER_BYTES: usize = 4 << 20;
 
@@ -73,7 +75,7 @@ impl Https {
 
     async fn exchange(&self, method: Method, path: &str, body: Option<Vec<u8>>) -> Result<Bytes> {
         let host = self.server.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        let port = self.server.port_u16().unwrap_or(6443);
+        let port = self.server.port_u16().unwrap_or(PORT);
         let stream = tokio::time::timeout(CONNECT, TcpStream::connect((host.as_str(), port)))
             .await
             .map_err(|_| anyhow!("connecting took longer than {} s", CONNECT.as_secs()))?
@@ -156,13 +158,12 @@ fn message_of(bytes: &[u8]) -> String {
     message.map_or_else(|| String::from_utf8_lossy(bytes).chars().take(300).collect(), str::to_owned)
 }
 
-fn server_uri(url: &str) -> Result<Uri> {
+/// A server's URL with the scheme and the port that may be left out of it.
+pub fn server_uri(url: &str) -> Result<Uri> {
     let text = if url.contains("://") { url.to_owned() } else { format!("https://{url}") };
     let uri: Uri = text.parse().with_context(|| format!("read the server URL {url}: want https://HOST:6443"))?;
-    if uri.scheme_str() != Some("https") || uri.host().is_none() {
-        bail!("server URL {url}: want https://HOST:6443");
-    }
-    Ok(uri)
+    let (Some("https"), Some(host)) = (uri.scheme_str(), uri.host()) else { bail!("server URL {url}: want https://HOST:6443") };
+    Ok(format!("https://{host}:{}", uri.port_u16().unwrap_or(PORT)).parse()?)
 }
 
 /// Refuses a data directory whose cluster has another authority than the join token names. Without a token there is nothing to compare.
@@ -190,6 +191,14 @@ pub fn read_token(token: Option<&str>, file: Option<&std::path::Path>) -> Result
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn scheme_and_port_may_be_left_out() {
+        for (given, meant) in [("a", "a:6443"), ("a:1", "a:1"), ("https://a/", "a:6443"), ("https://[::1]:443", "[::1]:443")] {
+            assert_eq!(server_uri(given).unwrap().to_string(), format!("https://{meant}/"));
+        }
+        assert!(server_uri("http://a:6443").is_err());
+    }
 
     #[test]
     fn only_what_will_not_change_by_itself_is_final() {

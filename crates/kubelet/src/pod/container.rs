@@ -98,8 +98,9 @@ pub fn hosts(config: &KubeletConfig, pod: &Pod, addresses: &[String]) -> String 
         for address in addresses {
             match pod_spec.subdomain.as_deref().filter(|subdomain| !subdomain.is_empty()) {
                 Some(subdomain) => {
-                    let full = format!("{name}.{subdomain}.{}.svc.{}", spec::namespace(pod), config.cluster_domain);
-                    text.push_str(&format!("{address}\t{full}\t{name}\n"));
+                    let domain = format!(".{subdomain}.{}.svc.{}", spec::namespace(pod), config.cluster_domain);
+                    let short = name.strip_suffix(&domain).unwrap_or(&name);
+                    text.push_str(&format!("{address}\t{short}{domain}\t{short}\n"));
                 }
                 None => text.push_str(&format!("{address}\t{name}\n")),
             }
@@ -303,6 +304,12 @@ fn source(parts: &Ingredients<'_>, index: usize, mount: &VolumeMount, known: &BT
     let (container, name) = (&parts.member.container.name, &mount.name);
     let missing = || Error::Invalid(format!("cannot find volume \"{name}\" to mount into container \"{container}\""));
     let volume = parts.volumes.get(name).ok_or_else(missing)?;
+    // Without its part the container would be given that of all others too.
+    let expression = mount.sub_path_expr.as_deref().unwrap_or_default().replace("$$", "");
+    let mut variables = expression.split("$(").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
+    if let Some(variable) = variables.find(|variable| known.get(*variable).is_none_or(String::is_empty)) {
+        return Err(Error::Invalid(format!("missing value for {variable}")));
+    }
     let expanded =
         mount.sub_path_expr.as_ref().map(|text| env::expand(text, known, &mut { Room::SUB_PATH })).transpose().map_err(Error::Invalid)?;
     let Some(sub_path) = expanded.as_deref().or(mount.sub_path.as_deref()).filter(|sub_path| !sub_path.is_empty()) else {

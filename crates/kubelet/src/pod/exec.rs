@@ -199,10 +199,8 @@ pub async fn create_sandbox(context: &Context, pod: &Pod, attempt: u32) -> Resul
 pub async fn set_up_volumes(context: &Context, pod: &Pod, addresses: &[String]) -> Result<Paths, StartFailure> {
     let facts = context.facts(addresses, pod);
     let pod_dir = context.config.pod_dir(spec::uid(pod));
-    volumes::set_up(pod, &pod_dir, &context.objects, &facts).await.map_err(|error| {
-        context.recorder.warning(pod_reference(pod, None), "FailedMount", error.to_string());
-        failure("FailedMount", error)
-    })
+    let tell = |error: &Error| context.recorder.warning(pod_reference(pod, None), "FailedMount", error.to_string());
+    volumes::set_up(pod, &pod_dir, &context.objects, &facts, tell).await.map_err(|error| failure("FailedMount", error))
 }
 
 /// Everything that a container start needs to know.
@@ -366,7 +364,7 @@ impl Start<'_> {
         };
         for name in config_maps {
             let found = self.context.objects.config_map(self.pod, &name).await?;
-            sources.config_maps.insert(name, found.and_then(|found| found.data));
+            sources.config_maps.insert(name, found.map(|found| found.data.unwrap_or_default()));
         }
         for name in secrets {
             let found = self.context.objects.secret(self.pod, &name).await?;
@@ -378,7 +376,7 @@ impl Start<'_> {
 
 /// Runs a postStart hook. An error is an event and the container's end.
 pub async fn post_start(context: &Context, pod: &Pod, member: &Member, id: &str, address: Option<IpAddr>) -> bool {
-    let Some(hook) = member.container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref()) else { return true };
+    let Some(hook) = member.post_start() else { return true };
     let limit = Duration::from_secs(600);
     let result = match HookAction::of_hook(hook, &member.container, address.unwrap_or(context.config.node_ip)) {
         Ok(action) => action.run(&context.cri, id, limit).await,
@@ -447,7 +445,10 @@ pub async fn remove(context: &Context, pod: &Pod, observed: &Observed) -> Result
     aside(move || volumes::tear_down(&pod_dir).and_then(|()| volumes::remove(&pod_dir))).await?;
     let logs = context.config.pod_log_dir(spec::namespace(pod), spec::name(pod), uid);
     let _ = std::fs::remove_dir_all(&logs);
-    cgroup::remove(&resources::pod_cgroup(&context.config.cgroup_root(), pod));
+    // Of a pod that was deleted while no kubelet watched, the class is not known.
+    for class in [resources::GUARANTEED, resources::BURSTABLE, resources::BEST_EFFORT] {
+        cgroup::remove(&resources::cgroup_in(&context.config.cgroup_root(), class, uid));
+    }
     Ok(())
 }
 

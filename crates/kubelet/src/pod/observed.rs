@@ -176,9 +176,13 @@ pub struct Memory {
     pub pod_failure: Option<Failure>,
     /// Probe results by container id.
     pub probes: BTreeMap<String, ProbeResults>,
-    /// Containers being stopped, by id.
-    pub stopping: std::collections::BTreeSet<String>,
-    /// Containers whose postStart hook is done (or that have none), by id.
+    /// Containers whose postStart hook is under way, by id.
+    pub hooking: std::collections::BTreeSet<String>,
+    /// Sandboxes that have been stopped, by id. One that has died by itself looks the same, and still has its address and its host ports.
+    pub stopped: std::collections::BTreeSet<String>,
+    /// When the first container was told to stop because the pod ends.
+    pub terminating_since: Option<Timestamp>,
+    /// Containers whose postStart hook has passed, by id.
     pub hooked: std::collections::BTreeSet<String>,
     /// The pod is to end although nobody deletes it: reason and message for its status.
     pub ending: Option<Waiting>,

@@ -2,8 +2,6 @@
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
-use super::spec::{self, RestartPolicy};
-
 /// Whether there was an earlier instance of a container. The API shows an empty last state where there was none.
 pub fn has_ended_before(status: &ContainerStatus) -> bool {
     status.last_state.as_ref().is_some_and(|last| last.terminated.is_some())
@@ -50,7 +48,7 @@ impl Count {
     }
 }
 
-/// The phase. `over` says that no container will be started again.
+/// The phase. `over` says that no container runs or will be started again: only then is it a final one, from which there is no way back.
 pub fn phase(pod: &Pod, init: &[ContainerStatus], main: &[ContainerStatus], over: bool) -> &'static str {
     let find = |statuses: &[ContainerStatus], name: &str| statuses.iter().find(|status| status.name == name).cloned();
     let Some(pod_spec) = &pod.spec else { return names::PENDING };
@@ -75,10 +73,6 @@ pub fn phase(pod: &Pod, init: &[ContainerStatus], main: &[ContainerStatus], over
     for container in &pod_spec.containers {
         count.add(find(main, &container.name).as_ref());
     }
-    let policy = spec::restart_policy(pod);
-    if failed_init && policy == RestartPolicy::Never {
-        return names::FAILED;
-    }
     let begun = count.running + count.stopped > 0;
     if (pending_init || failed_init) && !begun && !over {
         return names::PENDING;
@@ -89,18 +83,28 @@ pub fn phase(pod: &Pod, init: &[ContainerStatus], main: &[ContainerStatus], over
     if over && count.running == 0 && count.waiting + count.unknown > 0 {
         return names::FAILED;
     }
-    if count.waiting > 0 {
-        names::PENDING
-    } else if count.running > 0 && count.unknown == 0 {
-        names::RUNNING
-    } else if count.stopped > 0 && count.unknown == 0 {
-        match policy {
-            RestartPolicy::Always => names::RUNNING,
-            _ if count.stopped == count.succeeded => names::SUCCEEDED,
-            RestartPolicy::Never => names::FAILED,
-            RestartPolicy::OnFailure => names::RUNNING,
+    if begun && count.waiting + count.unknown == 0 { names::RUNNING } else { names::PENDING }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use serde_json::{from_value, json};
+
+    /// A container may be started again by rules of its own, and sidecars may still be ending.
+    #[test]
+    fn no_phase_is_final_before_all_is_over() {
+        let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "c"}], "containers": [{"name": "c"}]});
+        let pod: Pod = from_value(json!({"spec": spec})).unwrap();
+        let ended = |code: Option<i32>| {
+            let state = code.map_or(json!({"waiting": {}}), |code| json!({"terminated": {"exitCode": code}}));
+            [ContainerStatus { name: "c".into(), state: from_value(state).unwrap(), ..ContainerStatus::default() }]
+        };
+        for (init, main, phases) in
+            [(42, None, ["Pending", "Failed"]), (0, Some(42), ["Running", "Failed"]), (0, Some(0), ["Running", "Succeeded"])]
+        {
+            assert_eq!([false, true].map(|over| phase(&pod, &ended(Some(init)), &ended(main), over)), phases);
         }
-    } else {
-        names::PENDING
     }
 }

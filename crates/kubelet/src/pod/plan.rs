@@ -84,6 +84,8 @@ pub struct Plan {
     pub waiting: Vec<(String, Waiting)>,
     /// When time alone will change the plan.
     pub wake: Option<Timestamp>,
+    /// No container will be started again.
+    pub terminating: bool,
     /// No container runs and none will be started again.
     pub over: bool,
     /// The pod is to end: its reason and message.
@@ -136,7 +138,7 @@ impl<'a> Planner<'a> {
             return self.terminate(self.own_grace(), false);
         }
         if let Some(deadline) = spec::deadline(pod) {
-            if self.input.now >= deadline && !spec::ended(pod) {
+            if self.input.now >= deadline && !spec::ended(pod) && !self.all_done() {
                 self.plan.ending = Some(Waiting {
                     reason: "DeadlineExceeded".into(),
                     message: "Pod was active on the node longer than the specified deadline".into(),
@@ -193,18 +195,21 @@ impl<'a> Planner<'a> {
     }
 
     fn terminate(&mut self, grace: i64, deleted: bool) {
-        let observed = self.input.observed;
-        let alive: Vec<&Instance> = observed.containers.iter().filter(|container| container.alive()).collect();
-        let sidecar = |instance: &Instance| self.with_role(Role::Sidecar).any(|member| member.container.name == instance.name);
-        let mains_alive = alive.iter().any(|instance| !sidecar(instance));
-        let grace = Duration::from_secs(grace.max(GRACE_LEAST_SECONDS) as u64);
-        let kills: Vec<Action> = alive
-            .iter()
-            .filter(|instance| !mains_alive || !sidecar(instance))
-            .map(|instance| self.kill(instance, grace, format!("Stopping container {}", instance.name)))
-            .collect();
-        if !kills.is_empty() {
-            self.plan.actions = kills;
+        self.plan.terminating = true;
+        let alive = || self.input.observed.containers.iter().filter(|container| container.alive());
+        let is_of = |instance: &Instance, member: &Member| member.container.name == instance.name;
+        let mut next: Vec<&Instance> =
+            alive().filter(|instance| !self.with_role(Role::Sidecar).any(|member| is_of(instance, member))).collect();
+        let mut grace = grace;
+        if next.is_empty() {
+            // Sidecars end after all others, the last first, in what those have left of the grace period.
+            next.extend(self.with_role(Role::Sidecar).filter_map(|member| alive().find(|instance| is_of(instance, member))).last());
+            grace -= self.seconds_spent_ending();
+        }
+        if !next.is_empty() {
+            let grace = Duration::from_secs(grace.max(GRACE_LEAST_SECONDS) as u64);
+            self.plan.actions =
+                next.iter().map(|instance| self.kill(instance, grace, format!("Stopping container {}", instance.name))).collect();
             return;
         }
         self.plan.over = true;
@@ -213,10 +218,20 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Stops the sandboxes that still stand. Whether there are any.
+    /// How long the containers that have ended took to do so. It does not go by the clock, so that the plan stays the same while one ends.
+    fn seconds_spent_ending(&self) -> i64 {
+        let Some(since) = self.input.memory.terminating_since else { return 0 };
+        let spent = self.input.observed.containers.iter().map(|instance| match instance.state {
+            State::Exited { finished, .. } => finished.duration_since(since).as_secs(),
+            _ => 0,
+        });
+        spent.fold(0, i64::max)
+    }
+
+    /// Stops the sandboxes that still stand or hold anything. Whether there are any.
     fn stop_sandboxes(&mut self) -> bool {
-        let ready = self.input.observed.sandboxes.iter().filter(|sandbox| sandbox.ready);
-        let stops: Vec<Action> = ready.map(|sandbox| Action::StopSandbox { id: sandbox.id.clone() }).collect();
+        let left = self.input.observed.sandboxes.iter().filter(|sandbox| sandbox.ready || !self.input.memory.stopped.contains(&sandbox.id));
+        let stops: Vec<Action> = left.map(|sandbox| Action::StopSandbox { id: sandbox.id.clone() }).collect();
         let any = !stops.is_empty();
         if any {
             self.plan.actions = stops;
@@ -325,6 +340,8 @@ impl<'a> Planner<'a> {
         let probes = self.input.memory.probes.get(&instance.id).copied().unwrap_or_default();
         let (message, probe) = if member.role != Role::Ephemeral && instance.hash != spec::container_hash(&member.container) {
             (format!("Container {name} definition changed, will be restarted"), None)
+        } else if !is_hooked(self.input.memory, member, instance) && !self.input.memory.hooking.contains(&instance.id) {
+            ("FailedPostStartHook".to_owned(), None)
         } else if probes.startup == Some(false) {
             (format!("Container {name} failed startup probe, will be restarted"), member.container.startup_probe.as_ref())
         } else if probes.liveness == Some(false) {
@@ -386,10 +403,15 @@ impl<'a> Planner<'a> {
     }
 }
 
+/// Whether a container has passed its postStart hook, or has none.
+pub fn is_hooked(memory: &Memory, member: &Member, instance: &Instance) -> bool {
+    member.post_start().is_none() || memory.hooked.contains(&instance.id)
+}
+
 /// Whether a container has passed its postStart hook and its startup probe.
 pub fn started(memory: &Memory, member: &Member, instance: &Instance) -> bool {
     instance.running()
-        && memory.hooked.contains(&instance.id)
+        && is_hooked(memory, member, instance)
         && (member.container.startup_probe.is_none() || memory.probes.get(&instance.id).is_some_and(|probes| probes.startup == Some(true)))
 }
 
@@ -433,9 +455,26 @@ mod tests {
         Observed { sandboxes: vec![sandbox(1), sandbox(0)], containers: ended.iter().map(left).collect() }
     }
 
-    fn actions(pod: &Pod, observed: &Observed) -> Vec<String> {
-        let (members, memory) = (spec::members(pod), Memory::default());
-        let made = plan(Input { pod, members: &members, observed, memory: &memory, now: Timestamp::UNIX_EPOCH });
+    fn having_stopped(sandboxes: &[&str]) -> Memory {
+        Memory { stopped: sandboxes.iter().map(ToString::to_string).collect(), ..Memory::default() }
+    }
+
+    /// These containers run in the second sandbox, as they are specified.
+    fn running(pod: &Pod, names: &[&str]) -> Observed {
+        let members = spec::members(pod);
+        let mut observed = after_a_restart(&members.iter().map(|member| (member.container.name.as_str(), 0)).collect::<Vec<_>>());
+        observed.sandboxes.truncate(1);
+        for (instance, member) in observed.containers.iter_mut().zip(&members) {
+            (instance.sandbox, instance.hash) = ("1".into(), spec::container_hash(&member.container));
+            if names.contains(&instance.name.as_str()) {
+                instance.state = State::Running { started: Timestamp::UNIX_EPOCH };
+            }
+        }
+        observed
+    }
+
+    fn actions(pod: &Pod, observed: &Observed, memory: &Memory) -> Vec<String> {
+        let made = plan(Input { pod, members: &spec::members(pod), observed, memory, now: Timestamp::UNIX_EPOCH });
         made.actions.iter().map(ToString::to_string).collect()
     }
 
@@ -446,9 +485,9 @@ mod tests {
         let pod: Pod = serde_json::from_value(pod).unwrap();
         let mut observed = after_a_restart(&[("one", 0)]);
         observed.containers[0].state = State::Created;
-        assert_eq!(actions(&pod, &observed), ["stop sandbox"]);
+        assert_eq!(actions(&pod, &observed, &having_stopped(&["0"])), ["stop sandbox"]);
         observed.sandboxes[0].ready = false;
-        assert_eq!(actions(&pod, &observed), ["finish and delete"]);
+        assert_eq!(actions(&pod, &observed, &having_stopped(&["0", "1"])), ["finish and delete"]);
     }
 
     /// The API server refuses it as well: "may not be transitioned to non-terminated state".
@@ -478,7 +517,43 @@ mod tests {
             let observed = after_a_restart(&[("one", code), ("lasting", 255), ("debug", 255)]);
             let first = again.then_some("start one (1)");
             let expected: Vec<&str> = first.into_iter().chain(["start lasting (1)", "start new (0)"]).collect();
-            assert_eq!(actions(&pod, &observed), expected, "{policy} {container} {code}");
+            assert_eq!(actions(&pod, &observed, &Memory::default()), expected, "{policy} {container} {code}");
+        }
+    }
+
+    #[test]
+    fn a_sandbox_that_has_died_gives_back_what_it_holds_before_there_is_another() {
+        let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [{"name": "one"}]}})).unwrap();
+        let mut observed = running(&pod, &[]);
+        observed.sandboxes[0].ready = false;
+        assert_eq!(actions(&pod, &observed, &Memory::default()), ["stop sandbox"]);
+        assert_eq!(actions(&pod, &observed, &having_stopped(&["1"])), ["create sandbox 2"]);
+    }
+
+    #[test]
+    fn a_container_whose_hook_has_not_passed_and_is_not_under_way_is_killed_until_it_is_gone() {
+        let hooked = json!({"name": "one", "lifecycle": {"postStart": {"sleep": {"seconds": 1}}}});
+        let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [hooked, {"name": "plain"}]}})).unwrap();
+        let (observed, one) = (running(&pod, &["one", "plain"]), || ["id-one".to_owned()].into());
+        assert_eq!(actions(&pod, &observed, &Memory::default()), ["kill one within 30s"]);
+        for memory in [Memory { hooking: one(), ..Memory::default() }, Memory { hooked: one(), ..Memory::default() }] {
+            assert_eq!(actions(&pod, &observed, &memory), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn sidecars_end_last_and_backwards_in_what_is_left_of_the_grace_period() {
+        let sidecars = ["proxy", "logs"].map(|name| json!({"name": name, "restartPolicy": "Always"}));
+        let pod = json!({"metadata": {"deletionTimestamp": "1970-01-01T00:00:00Z", "deletionGracePeriodSeconds": 30},
+            "spec": {"initContainers": sidecars, "containers": [{"name": "main"}]}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        for (alive, spent, expected) in [
+            (&["proxy", "logs", "main"][..], 0, "kill main within 30s"),
+            (&["proxy", "logs"], 20, "kill logs within 10s"),
+            (&["proxy"], 30, "kill proxy within 2s"),
+        ] {
+            let memory = Memory { terminating_since: Timestamp::from_second(-spent).ok(), ..Memory::default() };
+            assert_eq!(actions(&pod, &running(&pod, alive), &memory), [expected]);
         }
     }
 }

@@ -16,40 +16,19 @@ pub const BURSTABLE: &str = "Burstable";
 /// Quality of service: nothing asked for.
 pub const BEST_EFFORT: &str = "BestEffort";
 
-/// A quantity in thousandths of its unit, rounded up. Quantities that the API has accepted always parse.
+/// Quantities that the API has accepted always parse.
+fn read(quantity: &Quantity) -> tricorn_meta::Quantity {
+    quantity.0.trim().parse().unwrap_or(tricorn_meta::Quantity::ZERO)
+}
+
+/// A quantity in thousandths of its unit, rounded up.
 pub fn milli(quantity: &Quantity) -> i64 {
-    let text = quantity.0.trim();
-    let digits = text.find(|c: char| !(c.is_ascii_digit() || c == '.' || c == '-' || c == '+')).unwrap_or(text.len());
-    let (number, suffix) = text.split_at(digits);
-    let number: f64 = number.parse().unwrap_or_default();
-    let factor: f64 = match suffix {
-        "" => 1e3,
-        "n" => 1e-6,
-        "u" => 1e-3,
-        "m" => 1.0,
-        "k" => 1e6,
-        "M" => 1e9,
-        "G" => 1e12,
-        "T" => 1e15,
-        "P" => 1e18,
-        "E" => 1e21,
-        "Ki" => 1024e3,
-        "Mi" => 1024e3 * 1024.0,
-        "Gi" => 1024e3 * 1024.0 * 1024.0,
-        "Ti" => 1024e3 * 1024.0 * 1024.0 * 1024.0,
-        "Pi" => 1024e3 * 1024.0 * 1024.0 * 1024.0 * 1024.0,
-        exponent => match exponent.trim_start_matches(['e', 'E']).parse::<i32>() {
-            Ok(power) => 10_f64.powi(power) * 1e3,
-            Err(_) => 1e3,
-        },
-    };
-    (number * factor).ceil() as i64
+    read(quantity).milli_value()
 }
 
 /// A quantity in whole units, rounded up.
 pub fn whole(quantity: &Quantity) -> i64 {
-    let milli = milli(quantity);
-    milli / 1000 + i64::from(milli % 1000 > 0)
+    read(quantity).value()
 }
 
 /// One request or limit of a container.
@@ -108,8 +87,12 @@ pub fn qos_class(pod: &Pod) -> &'static str {
 
 /// The pod's cgroup below the node's.
 pub fn pod_cgroup(root: &str, pod: &Pod) -> String {
-    let uid = spec::uid(pod);
-    match qos_class(pod) {
+    cgroup_in(root, qos_class(pod), spec::uid(pod))
+}
+
+/// The same for a pod of this quality of service.
+pub fn cgroup_in(root: &str, class: &str, uid: &str) -> String {
+    match class {
         GUARANTEED => format!("{root}/pod{uid}"),
         class => format!("{root}/{}/pod{uid}", class.to_ascii_lowercase()),
     }
@@ -121,21 +104,24 @@ pub fn pod_limits(pod: &Pod) -> Limits {
     let members = spec::members(pod);
     let steady: Vec<&Container> =
         members.iter().filter(|member| matches!(member.role, Role::Main | Role::Sidecar)).map(|member| &member.container).collect();
-    let sum = |name: &str, limit_only: bool| -> Option<i64> {
-        steady.iter().map(|container| if limit_only { limit(container, name) } else { request(container, name) }.map(milli)).sum()
-    };
+    let sum = |name: &str| steady.iter().try_fold(0_i64, |sum, container| Some(sum.saturating_add(milli(limit(container, name)?))));
+    // An init container runs beside the sidecars that stand before it.
     let largest_init = |name: &str| -> Option<i64> {
-        members
-            .iter()
-            .filter(|member| member.role == Role::Init)
-            .map(|member| limit(&member.container, name).map(milli))
-            .try_fold(0, |most, value| value.map(|value| most.max(value)))
+        let (mut beside, mut most) = (0_i64, 0);
+        for member in members.iter().filter(|member| matches!(member.role, Role::Init | Role::Sidecar)) {
+            let together = beside.saturating_add(milli(limit(&member.container, name)?));
+            most = together.max(most);
+            if member.role == Role::Sidecar {
+                beside = together;
+            }
+        }
+        Some(most)
     };
     let all_limited = |name: &str| {
-        let sum = || Some(sum(name, true)?.max(largest_init(name)?));
+        let sum = || Some(sum(name)?.max(largest_init(name)?));
         limited(whole, name).map(milli).or_else(sum).filter(|value| *value > 0)
     };
-    let containers = || steady.iter().filter_map(|container| request(container, "cpu").map(milli)).sum();
+    let containers = || steady.iter().filter_map(|container| request(container, "cpu").map(milli)).fold(0, i64::saturating_add);
     Limits {
         cpu_shares: Some(cgroup::shares(requested(whole, "cpu").map_or_else(containers, milli))),
         cpu_quota: all_limited("cpu").map(cgroup::quota),
@@ -162,7 +148,7 @@ fn oom_score(pod: &Pod, container: &Container, node_memory_bytes: i64) -> i64 {
         BEST_EFFORT => 1000,
         _ => {
             let request = request(container, "memory").map(whole).unwrap_or_default();
-            let score = 1000 - 1000 * request / node_memory_bytes.max(1);
+            let score = 1000 - request.saturating_mul(1000) / node_memory_bytes.max(1);
             score.clamp(3, 999)
         }
     }
@@ -180,6 +166,8 @@ mod tests {
         {
             assert_eq!(milli(&Quantity(text.into())), thousandths, "{text}");
         }
+        assert_eq!(whole(&Quantity("1Ei".into())), 1 << 60);
+        assert!(cgroup::quota(milli(&Quantity("100Gi".into()))) > cgroup::quota(1000));
     }
 
     #[test]
@@ -215,5 +203,13 @@ mod tests {
         let only_memory = ResourceRequirements { requests: Some([("memory".into(), Quantity("1Gi".into()))].into()), ..Default::default() };
         pod.spec.as_mut().unwrap().resources = Some(only_memory);
         assert_eq!(pod_limits(&pod).cpu_shares, Some(cgroup::shares(2000)), "of processor time the containers have the say");
+    }
+
+    #[test]
+    fn a_pod_has_room_for_an_init_container_and_the_sidecars_beside_it() {
+        let with = |memory: &str, policy: Option<&str>| serde_json::json!({"name": "c", "restartPolicy": policy, "resources": {"limits": {"memory": memory}}});
+        let init = [with("100", Some("Always")), with("1000", None), with("10", Some("Always"))];
+        let pod = serde_json::json!({"spec": {"initContainers": init, "containers": [with("1", None)]}});
+        assert_eq!(pod_limits(&serde_json::from_value(pod).unwrap()).memory_bytes, Some(1100));
     }
 }

@@ -66,16 +66,20 @@ pub fn sysctls(pod: &Pod) -> std::collections::HashMap<String, String> {
     pod_context(pod).sysctls.into_iter().flatten().map(|sysctl| (sysctl.name, sysctl.value)).collect()
 }
 
-const MASKED: [&str; 9] = [
+const MASKED: [&str; 12] = [
     "/proc/asound",
     "/proc/acpi",
+    "/proc/interrupts",
     "/proc/kcore",
     "/proc/keys",
     "/proc/latency_stats",
     "/proc/timer_list",
     "/proc/timer_stats",
     "/proc/sched_debug",
+    // Root in a container could take a disk from the host through it (CVE-2017-16539).
+    "/proc/scsi",
     "/sys/firmware",
+    "/sys/devices/virtual/powercap",
 ];
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
@@ -118,6 +122,8 @@ pub fn container(
     match (user, &image.uid) {
         (Some(user), _) => context.run_as_user = number(Some(user)),
         (None, Some(uid)) => context.run_as_user = Some(*uid),
+        // The runtime takes no group without a user.
+        (None, None) if image.username.is_empty() => context.run_as_user = number(Some(0)),
         (None, None) => context.run_as_username.clone_from(&image.username),
     }
     if own.run_as_non_root.or(of_pod.run_as_non_root) == Some(true) {

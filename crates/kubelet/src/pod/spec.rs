@@ -1,6 +1,6 @@
 //! Questions about a pod's specification that several parts ask.
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use k8s_openapi::jiff::Timestamp;
 use sha2::{Digest, Sha256};
 
@@ -24,6 +24,13 @@ pub struct Member {
     pub container: Container,
     /// Its place.
     pub role: Role,
+}
+
+impl Member {
+    /// Its postStart hook.
+    pub fn post_start(&self) -> Option<&LifecycleHandler> {
+        self.container.lifecycle.as_ref()?.post_start.as_ref()
+    }
 }
 
 /// Restart policies of pods and containers.

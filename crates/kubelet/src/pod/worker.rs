@@ -120,7 +120,7 @@ struct Worker {
     reports: (mpsc::Sender<Report>, mpsc::Receiver<Report>),
     kills: JoinSet<String>,
     graces: HashMap<String, Duration>,
-    hooks: JoinSet<(String, String, bool)>,
+    hooks: JoinSet<(String, bool)>,
     posted: Option<PodStatus>,
     told: HashSet<(String, String)>,
     refreshed: Option<Instant>,
@@ -191,33 +191,23 @@ impl Worker {
             Some(report) = self.reports.1.recv() => self.take(report),
             Some(killed) = self.kills.join_next() => {
                 if let Ok(id) = killed {
-                    self.memory.stopping.remove(&id);
                     self.graces.remove(&id);
                 }
             }
             Some(hooked) = self.hooks.join_next() => {
-                if let Ok((id, name, well)) = hooked {
-                    self.after_hook(id, name, well);
+                if let Ok((id, well)) = hooked {
+                    self.memory.hooking.remove(&id);
+                    self.memory.hooked.extend(well.then_some(id));
                 }
             }
             () = tokio::time::sleep_until(until) => {}
         }
     }
 
-    fn after_hook(&mut self, id: String, name: String, well: bool) {
-        if well {
-            self.memory.hooked.insert(id);
-        } else {
-            let pod = self.pods.borrow().clone();
-            let grace = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
-            self.kill(&pod, &id, &name, Duration::from_secs(grace.max(2) as u64), "FailedPostStartHook");
-        }
-    }
-
     fn take(&mut self, report: Report) {
         let pod = self.pods.borrow().clone();
         if let Some(failure) = &report.failure {
-            let message = format!("{} probe failed: {failure}", report.kind.title());
+            let message = format!("{} probe {failure}", report.kind.title());
             let field = Some(format!("spec.containers{{{}}}", report.container));
             self.context.recorder.warning(pod_reference(&pod, field), "Unhealthy", message);
         }
@@ -245,6 +235,9 @@ impl Worker {
             }
             self.memory.ending = Some(ending);
             plan = self.plan(pod, &members);
+        }
+        if plan.terminating {
+            self.memory.terminating_since.get_or_insert_with(Timestamp::now);
         }
         self.sync_probes(pod, &members);
         self.tell(pod, &plan);
@@ -331,7 +324,7 @@ impl Worker {
             let undecided = self.memory.probes.get(&instance.id).is_none_or(|results| results.startup.is_none());
             let container = &member.container;
             for (kind, probe, now) in [
-                (Kind::Startup, &container.startup_probe, !ending && undecided && self.memory.hooked.contains(&instance.id)),
+                (Kind::Startup, &container.startup_probe, !ending && undecided && plan::is_hooked(&self.memory, member, instance)),
                 (Kind::Liveness, &container.liveness_probe, !ending && up),
                 (Kind::Readiness, &container.readiness_probe, up),
             ] {
@@ -357,6 +350,7 @@ impl Worker {
         let there = |id: &String| self.observed.containers.iter().any(|instance| instance.id == *id);
         self.memory.probes.retain(|id, _| there(id));
         self.memory.hooked.retain(there);
+        self.memory.stopped.retain(|id| self.observed.sandboxes.iter().any(|sandbox| sandbox.id == *id));
     }
 
     /// Events for what waits, once for each message.
@@ -445,6 +439,7 @@ impl Worker {
             Action::StopSandbox { id } => {
                 let request = tricorn_proto::cri::StopPodSandboxRequest { pod_sandbox_id: id.clone() };
                 context.cri.stop_pod_sandbox(id, request).await?;
+                self.memory.stopped.insert(id.clone());
                 Ok(Next::Again)
             }
             Action::RemoveContainer { id } => {
@@ -482,14 +477,14 @@ impl Worker {
             Ok(id) => {
                 self.memory.failures.remove(name);
                 self.memory.pulls.remove(name);
-                if member.container.lifecycle.as_ref().is_none_or(|lifecycle| lifecycle.post_start.is_none()) {
-                    self.memory.hooked.insert(id);
+                if member.post_start().is_none() {
                     return;
                 }
+                self.memory.hooking.insert(id.clone());
                 let (context, pod, member, address) = (self.context.clone(), pod.clone(), member.clone(), self.address(pod));
                 self.hooks.spawn(async move {
                     let well = exec::post_start(&context, &pod, &member, &id, address).await;
-                    (id, member.container.name, well)
+                    (id, well)
                 });
             }
             Err(failed) => {
@@ -510,7 +505,6 @@ impl Worker {
             self.context.recorder.normal(reference, "Killing", message);
         }
         self.graces.insert(id.to_owned(), grace);
-        self.memory.stopping.insert(id.to_owned());
         // When the grace period was cut short, the hook is under way already.
         let member = spec::members(pod).into_iter().find(|member| member.container.name == name && !again);
         let (context, pod, id, address) = (self.context.clone(), pod.clone(), id.to_owned(), self.address(pod));

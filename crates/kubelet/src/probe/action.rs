@@ -13,7 +13,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::cri::Cri;
+use crate::pod::env::expand;
 use crate::pod::status::named_port;
+use crate::room::Room;
 
 /// Output of a probe that is kept for its event.
 const OUTPUT_LIMIT_BYTES: usize = 10 << 10;
@@ -88,7 +90,10 @@ impl Action {
     /// A probe's action.
     pub fn of_probe(probe: &Probe, container: &Container, address: IpAddr) -> Result<Self, String> {
         if let Some(exec) = &probe.exec {
-            Ok(Self::Exec(exec.command.clone().unwrap_or_default()))
+            // As upstream, only variables whose values stand in the pod.
+            let known = container.env.iter().flatten().map(|one| (one.name.clone(), one.value.clone().unwrap_or_default())).collect();
+            let mut room = Room::COMMAND;
+            exec.command.iter().flatten().map(|word| expand(word, &known, &mut room)).collect::<Result<_, _>>().map(Self::Exec)
         } else if let Some(get) = &probe.http_get {
             http(get, container, address)
         } else if let Some(socket) = &probe.tcp_socket {
@@ -117,8 +122,13 @@ impl Action {
 
     /// Runs it; an error says in what way it failed.
     pub async fn run(&self, cri: &Cri, container_id: &str, limit: Duration) -> Result<(), String> {
+        self.try_run(cri, container_id, limit).await.unwrap_or_else(|error| Err(error.to_string()))
+    }
+
+    /// The same, but an error of the runtime is told apart: it says nothing of the container.
+    pub async fn try_run(&self, cri: &Cri, container_id: &str, limit: Duration) -> crate::Result<Result<(), String>> {
         let network = async {
-            match self {
+            Ok(match self {
                 Self::Http { address, tls, path, host, headers } => get(address, *tls, path, host, headers).await,
                 Self::Tcp(address) => connect(address).await.map(drop),
                 Self::Grpc { address, service } => grpc(*address, service).await,
@@ -126,14 +136,14 @@ impl Action {
                     tokio::time::sleep(*duration).await;
                     Ok(())
                 }
-                Self::Exec(command) => exec(cri, container_id, command, limit).await,
-            }
+                Self::Exec(command) => exec(cri, container_id, command, limit).await?,
+            })
         };
         // A command's time is the runtime's to keep; it kills the process.
         let outer = if matches!(self, Self::Exec(_)) { limit + Duration::from_secs(15) } else { limit };
         match tokio::time::timeout(outer, network).await {
             Ok(result) => result,
-            Err(_) => Err(match self {
+            Err(_) => Ok(Err(match self {
                 Self::Http { address, tls, path, .. } => format!(
                     "Get \"{}://{address}{path}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)",
                     if *tls { "https" } else { "http" }
@@ -143,13 +153,14 @@ impl Action {
                     format!("timeout: failed to connect service \"{address}\" within {limit:?}: context deadline exceeded")
                 }
                 _ => format!("timed out after {limit:?}"),
-            }),
+            })),
         }
     }
 }
 
-async fn exec(cri: &Cri, container_id: &str, command: &[String], limit: Duration) -> Result<(), String> {
-    match cri.exec_sync(container_id, command, limit).await {
+async fn exec(cri: &Cri, container_id: &str, command: &[String], limit: Duration) -> crate::Result<Result<(), String>> {
+    let timed_out = || Err(format!("command timed out: \"{}\" timed out after {limit:?}", command.join(" ")));
+    Ok(match cri.exec_sync(container_id, command, limit).await {
         Ok(answer) if answer.exit_code == 0 => Ok(()),
         Ok(answer) => {
             let mut output = answer.stdout.to_vec();
@@ -157,11 +168,11 @@ async fn exec(cri: &Cri, container_id: &str, command: &[String], limit: Duration
             output.truncate(OUTPUT_LIMIT_BYTES);
             Err(String::from_utf8_lossy(&output).into_owned())
         }
-        Err(crate::Error::Runtime { status, .. }) if status.code() == tonic::Code::DeadlineExceeded => {
-            Err(format!("command timed out: \"{}\" timed out after {limit:?}", command.join(" ")))
-        }
-        Err(error) => Err(error.to_string()),
-    }
+        Err(crate::Error::Runtime { status, .. }) if status.code() == tonic::Code::DeadlineExceeded => timed_out(),
+        // The runtime kills the command alone, and waits for the output of its children.
+        Err(crate::Error::Deadline { .. }) => timed_out(),
+        Err(error) => return Err(error),
+    })
 }
 
 /// A connection, or an error in the words of Go's net package.

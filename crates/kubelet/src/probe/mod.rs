@@ -81,7 +81,7 @@ pub struct Report {
     pub kind: Kind,
     /// A new decision, if this outcome made one.
     pub decision: Option<bool>,
-    /// Why the probe failed this time.
+    /// That the probe "failed" or "errored" this time, and why.
     pub failure: Option<String>,
 }
 
@@ -122,16 +122,20 @@ impl Prober {
             tokio::time::sleep_until(next).await;
             next = (next + period).max(Instant::now());
             let outcome = match &action {
-                Ok(action) => action.run(&self.cri, &self.container_id, limit).await,
-                Err(error) => Err(error.clone()),
+                Ok(action) => action.try_run(&self.cri, &self.container_id, limit).await,
+                Err(error) => Ok(Err(error.clone())),
             };
-            let decision = tracker.observe(outcome.is_ok());
+            let (decision, failure) = match outcome {
+                Ok(outcome) => (tracker.observe(outcome.is_ok()), outcome.err().map(|why| format!("failed: {why}"))),
+                // Else a restart of containerd would have healthy containers killed.
+                Err(error) => (None, Some(format!("errored: {error}"))),
+            };
             let report = Report {
                 container_id: self.container_id.clone(),
                 container: self.container.name.clone(),
                 kind: self.kind,
                 decision,
-                failure: outcome.err(),
+                failure,
             };
             let silent = report.decision.is_none() && report.failure.is_none();
             if !silent && self.reports.send(report).await.is_err() {
@@ -146,6 +150,7 @@ impl Prober {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]
@@ -155,5 +160,19 @@ mod tests {
         let outcomes = [true, false, true, true, true, false, false, true, false, false, false, false];
         let decisions: Vec<Option<bool>> = outcomes.iter().map(|outcome| tracker.observe(*outcome)).collect();
         assert_eq!(decisions, [None, None, None, Some(true), None, None, None, None, None, None, Some(false), None]);
+    }
+
+    #[tokio::test]
+    async fn a_runtime_that_is_away_decides_nothing() {
+        let probe = serde_json::json!({"exec": {"command": ["test", "$(A)"]}, "failureThreshold": 1});
+        let container = serde_json::json!({"name": "c", "env": [{"name": "A", "value": "a"}]});
+        let (probe, container) = (serde_json::from_value(probe).unwrap(), serde_json::from_value(container).unwrap());
+        let (address, (reports, mut told)) = (IpAddr::from([127, 0, 0, 1]), mpsc::channel(1));
+        assert_eq!(Action::of_probe(&probe, &container, address), Ok(Action::Exec(vec!["test".into(), "a".into()])));
+        let (cri, started) = (Cri::new("/nonexistent".as_ref()), Timestamp::now());
+        let prober = Prober { cri, container_id: "id".into(), container, kind: Kind::Liveness, probe, address, started, reports };
+        let _probing = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(prober.run()));
+        let report = told.recv().await.unwrap();
+        assert!(report.decision.is_none() && report.failure.as_ref().unwrap().starts_with("errored"), "{report:?}");
     }
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use k8s_openapi::jiff::Timestamp;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -201,7 +202,10 @@ async fn container_logs(
         Err(error) => return text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
     };
     let mut started = found.into_iter().filter(|container| container.state != cri::ContainerState::ContainerCreated as i32);
-    let Some(chosen) = (if previous { started.nth(1) } else { started.next() }) else {
+    // While a container waits to be started again, its newest instance is the previous one.
+    let newest = started.next();
+    let is_previous = newest.as_ref().is_some_and(|newest| last_ended(&pod, container).is_some_and(|id| id.ends_with(&newest.id)));
+    let Some(chosen) = (if previous && !is_previous { started.next() } else { newest }) else {
         let message = if previous {
             format!("previous terminated container \"{container}\" in pod \"{pod_name}\" not found")
         } else {
@@ -229,16 +233,18 @@ async fn container_logs(
     reply::stream(parts)
 }
 
-fn waiting_reason(pod: &k8s_openapi::api::core::v1::Pod, container: &str) -> String {
-    let status = pod.status.clone().unwrap_or_default();
-    status
-        .container_statuses
-        .into_iter()
-        .chain(status.init_container_statuses)
-        .flatten()
-        .find(|status| status.name == container)
-        .and_then(|status| status.state?.waiting?.reason)
-        .unwrap_or_else(|| "ContainerCreating".into())
+fn status_of<'a>(pod: &'a Pod, container: &str) -> Option<&'a ContainerStatus> {
+    let status = pod.status.as_ref()?;
+    status.container_statuses.iter().chain(&status.init_container_statuses).flatten().find(|status| status.name == container)
+}
+
+fn waiting_reason<'a>(pod: &'a Pod, container: &str) -> &'a str {
+    status_of(pod, container).and_then(|status| status.state.as_ref()?.waiting.as_ref()?.reason.as_deref()).unwrap_or("ContainerCreating")
+}
+
+/// The id of the instance in a container's `lastState`.
+fn last_ended<'a>(pod: &'a Pod, container: &str) -> Option<&'a str> {
+    status_of(pod, container)?.last_state.as_ref()?.terminated.as_ref()?.container_id.as_deref()
 }
 
 #[cfg(test)]

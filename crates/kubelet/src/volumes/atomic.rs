@@ -21,6 +21,11 @@ pub type Files = BTreeMap<String, File>;
 
 const DATA: &str = "..data";
 
+/// Whether the volume shows files, however old.
+pub fn is_written(directory: &Path) -> bool {
+    directory.join(DATA).exists()
+}
+
 /// Makes the volume show exactly these files. Nothing is touched when it does already.
 pub fn write(directory: &Path, files: &Files, group: Option<i64>) -> std::io::Result<()> {
     if same(directory, files) {

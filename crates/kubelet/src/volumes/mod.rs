@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Volume};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use crate::error::{Error, Result};
@@ -40,33 +40,30 @@ pub fn failed(volume: &str, error: impl std::fmt::Display) -> Error {
     Error::Invalid(format!("MountVolume.SetUp failed for volume \"{volume}\" : {error}"))
 }
 
-/// Makes all volumes, or brings those with contents up to date. One that fails is the error, and keeps none of the others from it: a token would run out.
-pub async fn set_up(pod: &Pod, pod_dir: &Path, objects: &dyn Objects, facts: &Facts) -> Result<Paths> {
+/// Makes all volumes, or brings those with contents up to date. One that fails is told to `failed`, and keeps none of the others from it: a token would
+/// run out. It is an error only if it has never had contents.
+pub async fn set_up(pod: &Pod, pod_dir: &Path, objects: &dyn Objects, facts: &Facts, failed: impl Fn(&Error)) -> Result<Paths> {
     let (mut paths, mut room) = (Vec::new(), Room::FILES);
     let Some(pod_spec) = &pod.spec else { return Ok(Paths::new()) };
     for volume in pod_spec.volumes.iter().flatten() {
-        paths.push(set_up_one(pod, pod_dir, volume, objects, facts, &mut room).await.map(|path| (volume.name.clone(), path)));
+        let own = pod_dir.join("volumes").join(plugin(volume)).join(&volume.name);
+        let made = set_up_one(pod, own.clone(), volume, objects, facts, &mut room).await.inspect_err(&failed);
+        let usable = made.or_else(|error| if volume.empty_dir.is_none() && atomic::is_written(&own) { Ok(own) } else { Err(error) });
+        paths.push(usable.map(|path| (volume.name.clone(), path)));
     }
     paths.into_iter().collect()
 }
 
-async fn set_up_one(pod: &Pod, pod_dir: &Path, volume: &Volume, objects: &dyn Objects, facts: &Facts, room: &mut Room) -> Result<PathBuf> {
+async fn set_up_one(pod: &Pod, path: PathBuf, volume: &Volume, objects: &dyn Objects, facts: &Facts, room: &mut Room) -> Result<PathBuf> {
     let name = &volume.name;
     if let Some(host_path) = &volume.host_path {
         let path = PathBuf::from(&host_path.path);
         check_host_path(&path, host_path.type_.as_deref().unwrap_or_default()).map_err(|error| failed(name, error))?;
         return Ok(path);
     }
-    let path = pod_dir.join("volumes").join(plugin(volume)).join(name);
     let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()).and_then(|context| context.fs_group);
     if let Some(empty) = &volume.empty_dir {
-        std::fs::create_dir_all(&path).map_err(|error| failed(name, error))?;
-        if empty.medium.as_deref() == Some("Memory") {
-            let size = empty.size_limit.as_ref().map(resources::whole);
-            mount_memory(&path, size).map_err(|error| failed(name, error))?;
-        }
-        set_mode(&path, 0o777).map_err(|error| failed(name, error))?;
-        own_by_group(&path, group).map_err(|error| failed(name, error))?;
+        make_empty(&path, empty, group).map_err(|error| failed(name, error))?;
         return Ok(path);
     }
     let Some(files) = payload::files(pod, volume, objects, facts, room).await.map_err(|error| failed(name, error))? else {
@@ -91,11 +88,21 @@ pub fn set_mode(path: &Path, mode: u32) -> std::io::Result<()> {
     Ok(())
 }
 
-/// The directory's group becomes the pod's, and sticks to what is made in it.
-fn own_by_group(path: &Path, group: Option<i64>) -> std::io::Result<()> {
-    let Some(group) = group else { return Ok(()) };
-    std::os::unix::fs::chown(path, None, Some(group as u32))?;
-    set_mode(path, 0o2777)
+/// Makes an emptyDir, of the pod's group if it has one. After that its mode is the containers' affair.
+fn make_empty(path: &Path, empty: &EmptyDirVolumeSource, group: Option<i64>) -> std::io::Result<()> {
+    // No volume has a dot in its name.
+    let (ready, is_memory) = (path.with_extension("ready"), empty.medium.as_deref() == Some("Memory"));
+    if ready.exists() && (!is_memory || is_mount_point(path)) {
+        return Ok(());
+    }
+    std::fs::create_dir_all(path)?;
+    if is_memory {
+        mount_memory(path, empty.size_limit.as_ref().map(resources::whole))?;
+    }
+    std::os::unix::fs::chown(path, None, group.map(|group| group as u32))?;
+    // The group sticks to what is made in it.
+    set_mode(path, if group.is_some() { 0o2777 } else { 0o777 })?;
+    std::fs::write(ready, "")
 }
 
 fn mount_memory(path: &Path, size: Option<i64>) -> std::io::Result<()> {
@@ -229,13 +236,39 @@ mod tests {
         assert!(other.join("kept").exists());
     }
 
+    /// Sets up these volumes while the API is away. Also says how many have failed.
+    async fn alone(dir: &Path, volumes: serde_json::Value) -> (Result<Paths>, usize) {
+        let away = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>(std::io::Error::other("away")));
+        let (objects, failures) = (crate::objects::ApiObjects::new(kube::Client::new(away, "default")), std::cell::Cell::new(0));
+        let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [], "volumes": volumes}})).unwrap();
+        (set_up(&pod, dir, &objects, &Facts::default(), |_| failures.set(failures.get() + 1)).await, failures.get())
+    }
+
+    #[tokio::test]
+    async fn an_empty_dir_keeps_the_mode_that_a_container_gives_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let made = async || alone(dir.path(), json!([{"name": "data", "emptyDir": {}}])).await.0.unwrap()["data"].clone();
+        let mode = |path: PathBuf| path.metadata().unwrap().mode() & 0o7777;
+        assert_eq!(mode(made().await), 0o777);
+        set_mode(&made().await, 0o700).unwrap();
+        assert_eq!(mode(made().await), 0o700);
+    }
+
+    #[tokio::test]
+    async fn a_volume_that_cannot_be_brought_up_to_date_serves_as_it_is() {
+        let dir = tempfile::tempdir().unwrap();
+        let own = dir.path().join("volumes/kubernetes.io~configmap/first");
+        std::fs::create_dir_all(&own).unwrap();
+        atomic::write(&own, &[("a".to_owned(), atomic::File { bytes: vec![1], mode: 0o644, owner: None })].into(), None).unwrap();
+        let (paths, failures) = alone(dir.path(), json!([{"name": "first", "configMap": {"name": "m"}}])).await;
+        assert_eq!((&paths.unwrap()["first"], failures), (&own, 1));
+    }
+
     #[tokio::test]
     async fn a_volume_that_fails_keeps_none_behind_it() {
-        let away = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>(std::io::Error::other("away")));
-        let (objects, dir) = (crate::objects::ApiObjects::new(kube::Client::new(away, "default")), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
         let volumes = json!([{"name": "first", "configMap": {"name": "m"}}, {"name": "last", "emptyDir": {}}]);
-        let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [], "volumes": volumes}})).unwrap();
-        let error = set_up(&pod, dir.path(), &objects, &Facts::default()).await.unwrap_err();
+        let error = alone(dir.path(), volumes).await.0.unwrap_err();
         assert!(error.to_string().contains(r#"volume "first""#), "{error}");
         assert!(dir.path().join("volumes/kubernetes.io~empty-dir/last").is_dir());
     }

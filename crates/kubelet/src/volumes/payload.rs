@@ -158,12 +158,20 @@ impl Maker<'_> {
     async fn token(&self, source: &ServiceAccountTokenProjection, mode: i32, out: &mut Filling<'_>) -> Result<(), String> {
         let seconds = source.expiration_seconds.unwrap_or(3600);
         let token = self.objects.token(self.pod, source.audience.as_deref(), seconds).await?;
-        // A token belongs to the one user all containers run as, when there is one.
-        let context = self.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-        let owner = context.and_then(|context| context.run_as_user).map(|user| user as u32);
+        let owner = only_user(self.pod);
         let mode = if owner.is_some() { 0o600 } else { mode as u32 };
         out.add(source.path.clone(), File { bytes: token.into_bytes(), mode, owner })
     }
+}
+
+/// The one user that all containers run as, when there is one: a token is theirs.
+fn only_user(pod: &Pod) -> Option<u32> {
+    let spec = pod.spec.as_ref()?;
+    let of_pod = spec.security_context.as_ref().and_then(|context| context.run_as_user);
+    let all = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let mut users = all.map(|container| container.security_context.as_ref().and_then(|context| context.run_as_user).or(of_pod));
+    let first = users.next()??;
+    users.all(|user| user == Some(first)).then_some(first as u32)
 }
 
 fn select(
@@ -203,5 +211,15 @@ mod tests {
         let refused = select(Data::from([("k".into(), vec![0; 1 << 20])]), Some(&items), None, DEFAULT_MODE, "secret", &mut out);
         assert!(refused.is_err_and(|why| why.ends_with("more than 128 MiB")));
         assert_eq!(out.files.len(), 128);
+    }
+
+    #[test]
+    fn a_token_is_somebodys_own_only_if_all_containers_are() {
+        for (of_pod, own, owner) in [(Some(1), None, Some(1)), (Some(1), Some(1), Some(1)), (Some(1), Some(2), None), (None, Some(2), None)]
+        {
+            let containers = serde_json::json!([{"name": "a"}, {"name": "b", "securityContext": {"runAsUser": own}}]);
+            let pod = serde_json::json!({"spec": {"securityContext": {"runAsUser": of_pod}, "containers": containers}});
+            assert_eq!(serde_json::from_value(pod).map(|pod| only_user(&pod)).ok(), Some(owner));
+        }
     }
 }

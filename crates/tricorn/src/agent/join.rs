@@ -1,5 +1,6 @@
 //! How a worker enters its cluster, and what it remembers of it.
 
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,24 +9,26 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
-use tricorn_client::{ClientIdentity, RemoteConfig, remote};
+use tricorn_client::{ClientIdentity, RemoteConfig, Servers, remote};
 use tricorn_pki::files::{kept_key, read, read_identity, write_public};
 use tricorn_pki::{RotatingIdentity, certificate_info};
 
 use super::Config;
-use crate::https::{authority_hash, check_directory, join, read_token};
+use crate::https::{authority_hash, check_directory, join, read_token, server_uri};
 use crate::protocol::{AgentKit, JoinAgent, RENEW_BEFORE, Settings};
 
 const FILE: &str = "agent.json";
 /// A running worker looks this often whether its certificates run out, if not sooner.
 const LOOK: Duration = Duration::from_secs(24 * 3600);
-/// Renewing takes at most this long; with the old certificates the worker can go on.
-const RENEW_DEADLINE: Duration = Duration::from_secs(30);
+/// It asks this often which servers there are.
+const ASK_FOR_SERVERS: Duration = Duration::from_secs(30);
+/// Such a question, or renewing, takes at most this long; with what it has the worker can go on.
+const DEADLINE: Duration = Duration::from_secs(30);
 /// Where a server hands out a worker's certificates.
 const DOOR: &str = "/tricorn/v1/join/agent";
 
 /// A worker's place in its cluster.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Membership {
     /// The node's name.
     name: String,
@@ -39,20 +42,40 @@ pub struct Membership {
     /// Where its certificates are.
     #[serde(skip)]
     pub pki: PathBuf,
+    /// Whom all its clients talk to.
+    #[serde(skip)]
+    in_use: Arc<Servers>,
 }
 
 impl Membership {
     /// A client of the API that shows the certificate `name`.
     pub fn client(&self, name: &str) -> Result<kube::Client> {
         let pair = read_identity(&self.pki, name)?;
-        let servers = self.servers.iter().map(|url| url.parse().with_context(|| format!("read the server URL {url}")));
         Ok(remote(&RemoteConfig {
-            servers: servers.collect::<Result<_>>()?,
+            servers: self.in_use.clone(),
             ca_pem: read(&self.pki.join("ca.crt"))?,
             identity: Some(Arc::new(ClientIdentity::new(&pair.certificate_pem, &pair.key_pem)?)),
             bearer_token: None,
             default_namespace: "default".into(),
         })?)
+    }
+
+    /// Has its clients talk to its servers, and to those of the command line, which may be newer or the only ones within reach.
+    fn use_servers(&self, config: &Config) -> Result<()> {
+        let mut all = Vec::new();
+        for url in self.servers.iter().chain(&config.servers) {
+            let uri = server_uri(url)?;
+            if !all.contains(&uri) {
+                all.push(uri);
+            }
+        }
+        Ok(self.in_use.replace(&all)?)
+    }
+
+    /// The same, and writes it down for the next start.
+    fn save(&self, config: &Config) -> Result<()> {
+        self.use_servers(config)?;
+        Ok(write_public(&config.data_dir.join(FILE), &(serde_json::to_string_pretty(self)? + "\n"))?)
     }
 }
 
@@ -71,8 +94,40 @@ pub async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<M
     kit.map(|kit| keep(config, pki, kit)).transpose()
 }
 
-/// Returns when a running worker has new certificates, which it should be started again with.
-pub async fn renewal(config: &Config, known: &Membership) {
+/// Keeps a running worker's membership up to date. Returns when it has new certificates, which it should be started again with.
+pub async fn upkeep(config: &Config, known: &Membership) -> Result<()> {
+    let client = known.client("node")?;
+    tokio::select! {
+        () = renewal(config, known) => Ok(()),
+        never = follow_servers(config, known.clone(), client) => match never {},
+    }
+}
+
+/// Learns of servers that have joined or gone: one day none may be left of those that the worker began with.
+async fn follow_servers(config: &Config, mut known: Membership, client: kube::Client) -> Infallible {
+    loop {
+        let learn = async {
+            let request = http::Request::get("/tricorn/v1/servers").body(Vec::new())?;
+            let servers: Vec<String> = tokio::time::timeout(DEADLINE, client.request(request)).await.context("no answer in time")??;
+            anyhow::Ok(servers)
+        };
+        match learn.await {
+            Ok(servers) if servers != known.servers => {
+                tracing::info!(servers = servers.join(","), "the cluster has other servers now");
+                let now = Membership { servers, ..known.clone() };
+                match now.save(config) {
+                    Ok(()) => known = now,
+                    Err(error) => tracing::warn!(error = format!("{error:#}"), "the list of servers could not be kept"),
+                }
+            }
+            Ok(_) => {}
+            Err(error) => tracing::debug!(error = format!("{error:#}"), "the list of servers could not be had"),
+        }
+        tokio::time::sleep(ASK_FOR_SERVERS).await;
+    }
+}
+
+async fn renewal(config: &Config, known: &Membership) {
     loop {
         let left = until_due(config.node_ip, known);
         // What is due already could not be had just now.
@@ -88,7 +143,7 @@ async fn renewed(config: &Config, known: &Membership) -> Option<Membership> {
     let renew = async {
         let wish = wish(config, &known.pki)?;
         let request = http::Request::post(DOOR).header(http::header::CONTENT_TYPE, "application/json").body(serde_json::to_vec(&wish)?)?;
-        let kit = tokio::time::timeout(RENEW_DEADLINE, known.client("node")?.request(request)).await.context("no answer in time")??;
+        let kit = tokio::time::timeout(DEADLINE, known.client("node")?.request(request)).await.context("no answer in time")??;
         keep(config, known.pki.clone(), kit)
     };
     match renew.await {
@@ -126,9 +181,15 @@ fn keep(config: &Config, pki: PathBuf, kit: AgentKit) -> Result<Membership> {
     {
         write_public(&pki.join(file), &certificate)?;
     }
-    let membership = Membership { name: config.name.clone(), servers: kit.servers, settings: kit.settings, name_is_kept: true, pki };
-    let path = config.data_dir.join(FILE);
-    write_public(&path, &(serde_json::to_string_pretty(&membership)? + "\n"))?;
+    let membership = Membership {
+        name: config.name.clone(),
+        servers: kit.servers,
+        settings: kit.settings,
+        name_is_kept: true,
+        pki,
+        in_use: Arc::default(),
+    };
+    membership.save(config)?;
     Ok(membership)
 }
 
@@ -179,12 +240,7 @@ fn remembered(config: &Config, pki: &Path) -> Result<Option<Membership>> {
     if left(pki, "node").is_none() {
         return Ok(None);
     }
-    // Whoever was named on the command line may be newer than what was remembered.
-    for url in &config.servers {
-        if !known.servers.contains(url) {
-            known.servers.push(url.clone());
-        }
-    }
+    known.use_servers(config)?;
     known.pki = pki.to_owned();
     Ok(Some(known))
 }

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use k8s_openapi::api::core::v1::Taint;
@@ -16,9 +15,6 @@ use tricorn_proxy::ProxyConfig;
 
 use crate::lock;
 use join::Membership;
-
-/// Pause before a proxy that ended by itself is started again.
-const PROXY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Everything a worker is told.
 #[derive(Clone, Debug)]
@@ -65,9 +61,9 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
         let mut serving = pin!(serve(&config, &membership, ending.clone()));
         tokio::select! {
             served = &mut serving => return served,
-            () = join::renewal(&config, &membership) => {
+            renewed = join::upkeep(&config, &membership) => {
                 ending.cancel();
-                serving.await?;
+                serving.await.and(renewed)?;
             }
         }
     }
@@ -82,7 +78,7 @@ async fn serve(config: &Config, membership: &Membership, stop: CancellationToken
     let proxy_config = ProxyConfig { cluster_cidr: membership.settings.cluster_cidr.clone(), ..ProxyConfig::new(&config.name) };
     tracing::info!(node = config.name, servers = membership.servers.join(","), "this worker is part of the cluster");
     let ending = stop.child_token();
-    let proxying = tokio::spawn(keep_proxy(proxy_config, proxy, ending.clone()));
+    let proxying = tokio::spawn(tricorn_proxy::run(proxy_config, proxy, ending.clone()));
     let ran = Kubelet::run(kubelet, node, stop).await;
     ending.cancel();
     proxying.await.context("end the proxy")?;
@@ -113,17 +109,4 @@ fn kubelet_config(config: &Config, membership: &Membership) -> Result<KubeletCon
         kubelet.cgroup_parent.clone_from(root);
     }
     Ok(kubelet)
-}
-
-/// The proxy, started again whenever it ends by itself.
-async fn keep_proxy(config: ProxyConfig, client: kube::Client, stop: CancellationToken) {
-    while !stop.is_cancelled() {
-        if let Err(error) = tricorn_proxy::run(config.clone(), client.clone(), stop.clone()).await {
-            tracing::error!(%error, "the proxy ended; it is started again");
-        }
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(PROXY_PAUSE) => {}
-        }
-    }
 }

@@ -383,7 +383,8 @@ fn host(one: &tricorn_store::MemberInfo) -> Option<String> {
 impl Desk {
     /// URLs of all API servers, as far as the store's members tell.
     async fn servers(&self) -> Result<Vec<String>, Refusal> {
-        let members = self.store.members(false).await?;
+        // Workers forget those that are not in it, so it must not be the old list of a server that is cut off.
+        let members = self.store.members(true).await?;
         Ok(members.iter().filter_map(host).map(|host| format!("https://{host}:{}", self.api_port)).collect())
     }
 

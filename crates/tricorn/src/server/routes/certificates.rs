@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow, bail};
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use http::{Request, StatusCode};
-use tricorn_client::{ClientIdentity, RemoteConfig, remote};
+use tricorn_client::{ClientIdentity, RemoteConfig, Servers, remote};
 use tricorn_meta::{Timestamp, UserInfo};
 use tricorn_pki::Profile;
 
@@ -58,7 +58,7 @@ impl Desk {
     async fn pass_on(&self, url: &str) -> anyhow::Result<NewCertificates> {
         let pass = self.trust.ca.issue(&Profile::client("system:admin", &[MASTERS], PASS_LIFETIME), SystemTime::now())?;
         let client = remote(&RemoteConfig {
-            servers: vec![url.parse()?],
+            servers: Servers::new(&[url.parse()?])?,
             ca_pem: self.trust.ca.certificate_pem().to_owned(),
             identity: Some(Arc::new(ClientIdentity::new(&pass.certificate_pem, &pass.key_pem)?)),
             bearer_token: None,
