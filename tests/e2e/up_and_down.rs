@@ -168,6 +168,8 @@ async fn wrong_usage_gets_an_answer_that_helps() {
     let data = dir.path().join("d");
     let data = data.to_str().unwrap();
     tricorn(&["sever"]).await.fails(2, &["server"]);
+    std::fs::write(dir.path().join("letter"), "").unwrap();
+    tricorn(&["up", "--detach", "--data-dir", dir.path().to_str().unwrap()]).await.fails(1, &["holds other things than a cluster"]);
     tricorn(&["up", "--servers", "many"]).await.fails(2, &["--servers"]);
     // Ports of its own: another test may have servers on the usual ones just now.
     let [api, etcd, peer] = free_ports();

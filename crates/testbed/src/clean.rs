@@ -18,7 +18,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 /// Removes what the cluster of `file` has on the machine: processes, namespaces (with their links, mounts and rules) and
 /// control groups. Its data stays. Safe to repeat, and safe after any crash.
 pub async fn clean(file: &StateFile) -> Result<()> {
-    if let Ok(state) = file.read() {
+    if let Some(state) = file.own_state() {
         for record in &state.hosts {
             host::power_off(record).await?;
         }

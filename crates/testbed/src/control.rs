@@ -22,14 +22,14 @@ pub fn load(file: &StateFile) -> Result<ClusterState> {
 
 /// Takes a host away as a power cut would: every process on it is gone when this returns.
 pub async fn kill(file: &StateFile, name: &str) -> Result<()> {
-    let record = switch_off(file, name)?;
+    let record = switch(file, name, Desired::Off)?;
     host::power_off(&record).await
 }
 
-fn switch_off(file: &StateFile, name: &str) -> Result<HostRecord> {
+fn switch(file: &StateFile, name: &str, to: Desired) -> Result<HostRecord> {
     file.update(|state| {
         let host = state.host_mut(name)?;
-        host.desired = Desired::Off;
+        host.desired = to;
         host.paused = false;
         host.last_exit = None;
         Ok(host.clone())
@@ -38,7 +38,7 @@ fn switch_off(file: &StateFile, name: &str) -> Result<HostRecord> {
 
 /// Stops a host in an orderly way: SIGTERM to its main process, `grace` to end, then the rest is taken away.
 pub async fn stop(file: &StateFile, name: &str, grace: Duration) -> Result<()> {
-    let record = switch_off(file, name)?;
+    let record = switch(file, name, Desired::Stopping)?;
     if let Some(main) = record.main {
         host::resume(&record);
         main.signal(Signal::SIGTERM);
@@ -46,7 +46,7 @@ pub async fn stop(file: &StateFile, name: &str, grace: Duration) -> Result<()> {
             tracing::warn!(host = name, %error, "it is taken away instead");
         }
     }
-    host::power_off(&record).await
+    kill(file, name).await
 }
 
 fn need_supervisor(file: &StateFile, name: &str) -> Result<()> {

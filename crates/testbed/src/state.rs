@@ -35,6 +35,8 @@ pub enum Mode {
 pub enum Desired {
     /// Powered on, its main process running.
     On,
+    /// Powered off once its main process, which has been asked to, has ended.
+    Stopping,
     /// Powered off.
     Off,
 }
@@ -104,7 +106,7 @@ impl HostRecord {
         match (self.desired, main, self.paused) {
             (_, true, true) => "paused",
             (_, true, false) => "running",
-            (Desired::Off, false, _) => "off",
+            (Desired::Off | Desired::Stopping, false, _) => "off",
             (Desired::On, false, _) if self.last_exit.is_some() => "failed",
             (Desired::On, false, _) => "starting",
         }
@@ -229,6 +231,9 @@ impl StateFile {
     pub fn update<T>(&self, change: impl FnOnce(&mut ClusterState) -> Result<T>) -> Result<T> {
         let _lock = self.lock()?;
         let mut state = self.read()?;
+        if state.id != self.id() {
+            return Err(Error::DataDir { dir: self.dir.clone(), problem: "was copied or moved here: start it with `tricorn up`".into() });
+        }
         let value = change(&mut state)?;
         self.replace(&state)?;
         Ok(value)
@@ -273,7 +278,22 @@ impl StateFile {
 
     /// The supervisor that looks after the cluster now, if any.
     pub fn supervisor(&self) -> Option<ProcessId> {
-        self.read().ok()?.supervisor.filter(ProcessId::alive)
+        self.own_state()?.supervisor.filter(ProcessId::alive)
+    }
+
+    /// The state, unless it is a copy of another directory's: that names the other's processes.
+    pub(crate) fn own_state(&self) -> Option<ClusterState> {
+        self.read().ok().filter(|state| state.id == self.id())
+    }
+
+    /// Whether the directory is a cluster's, or has nothing in it: `down --purge` deletes it with everything.
+    pub fn is_for_a_cluster(dir: &Path) -> bool {
+        let is_empty = std::fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .all(|entry| matches!(entry.file_name().to_str(), Some("lost+found" | ".state.lock")));
+        is_empty || [".lock", "cluster.json", "logs/up.log"].iter().any(|ours| dir.join(ours).exists())
     }
 }
 

@@ -76,8 +76,9 @@ impl Supervisor {
     }
 
     async fn look_at(&mut self, record: &HostRecord) -> Result<()> {
-        if record.desired == Desired::Off {
-            if let Some(held) = self.held.remove(&record.name) {
+        if record.desired != Desired::On {
+            let is_ending = record.desired == Desired::Stopping && record.main.is_some_and(|main| main.alive());
+            if !is_ending && let Some(held) = self.held.remove(&record.name) {
                 held.host.power_off().await?;
             }
             return Ok(());

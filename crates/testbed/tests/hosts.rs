@@ -114,6 +114,27 @@ fn sleeper(network: &Network, name: &str, last: u8) -> HostRecord {
     HostRecord::new(name, Role::Server, network.address(last), network.netns(name), argv, Vec::new())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_has_time_to_stop_and_is_not_ended_through_a_copy_of_its_directory() {
+    need_root!();
+    let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (up, down) = (copy.path().join("up"), copy.path().join("down"));
+    let script = format!("trap 'sleep 0.5; touch {}; exit' TERM; touch {}; while sleep 0.1; do :; done", down.display(), up.display());
+    let ground = Ground { mode: Mode::Namespaces, subnet: [172, 28, 2, 0].into(), restart: false };
+    let slow = |network: &Network| vec![HostRecord { argv: ["sh", "-c", &script].map(String::from).into(), ..sleeper(network, "n1", 11) }];
+    let hosts = Hosts::lay(dir.path(), ground, slow).await.unwrap();
+    tricorn_testbed::start(hosts.file(), "n1").await.unwrap();
+    let begin = Instant::now();
+    while !up.exists() {
+        assert!(begin.elapsed() < Duration::from_secs(30), "n1 did not start");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    std::fs::copy(dir.path().join("cluster.json"), copy.path().join("cluster.json")).unwrap();
+    clean(&StateFile::new(copy.path()).unwrap()).await.unwrap();
+    hosts.down().await.unwrap();
+    assert!(down.exists());
+}
+
 /// Whoever makes namespaces holds a lock while `ip` runs, and hears of its end from the runtime.
 #[test]
 fn hosts_that_are_dropped_let_the_other_tasks_go_on() {

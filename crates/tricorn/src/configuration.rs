@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use clap::Command;
+use clap::builder::ArgPredicate;
 
 /// Where the file is, unless `TRICORN_CONFIG` says otherwise.
 const FILE: &str = "/etc/tricorn/config.yaml";
@@ -54,6 +55,9 @@ fn flags(command: &Command) -> Vec<String> {
 
 fn with_defaults(command: Command, values: &BTreeMap<String, Vec<String>>) -> Command {
     let command = command.mut_args(|flag| match flag.get_long().and_then(|name| values.get(name)) {
+        Some(found) if flag.get_id() == "token" => {
+            flag.default_values(found.clone()).hide_default_value(true).default_value_if("token_file", ArgPredicate::IsPresent, None)
+        }
         // A flag that the file sets is no longer asked for.
         Some(found) => flag.default_values(found.clone()).required(false),
         None => flag,
@@ -83,6 +87,15 @@ mod tests {
         assert_eq!(server.get_one::<String>("name").unwrap(), "s2");
         assert!(server.get_flag("cluster-init"));
         assert_eq!(server.get_many::<String>("tls-san").unwrap().collect::<Vec<_>>(), ["a", "b"]);
+    }
+
+    #[test]
+    fn a_token_in_the_file_is_not_shown_and_gives_way_to_a_token_file() {
+        let agent = Command::new("agent").args([Arg::new("token").long("token"), Arg::new("token_file").long("token-file")]);
+        let mut agent = under(agent, "token: swordfish").unwrap();
+        assert!(!agent.render_long_help().to_string().contains("swordfish"));
+        let token = |line: &[&str]| agent.clone().get_matches_from(line).get_one::<String>("token").cloned();
+        assert_eq!((token(&["agent"]).as_deref(), token(&["agent", "--token-file", "a"])), (Some("swordfish"), None));
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub struct Args {
     /// The members of the group that begins anew, NAME=URL; each restores the same snapshot [default: this one alone]
     #[arg(long, value_delimiter = ',')]
     initial_cluster: Vec<String>,
-    /// Sets this group apart from others with the same members
+    /// Sets this group apart from others with the same members; a server draws one by chance
     #[arg(long, default_value = "etcd-cluster")]
     initial_cluster_token: String,
     /// Where other members reach this one [default: for a server, port 2380 of its address]

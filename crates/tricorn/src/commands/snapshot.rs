@@ -92,12 +92,13 @@ async fn save(cluster: &Cluster, file: &Path) -> Result<SnapshotInfo> {
     if file.exists() {
         bail!("{} is there already: choose another name, or delete it", file.display());
     }
-    let part = file.with_extension("part");
+    let mut part = file.to_owned();
+    part.as_mut_os_string().push(format!(".part{}", std::process::id()));
     let admin = cluster.admin().await?;
     let mut stream = pin!(admin.stream("/snapshot").await?);
     let result = async {
-        let mut options = std::fs::OpenOptions::new();
-        let mut out = options.write(true).create(true).truncate(true).mode(0o600).open(&part).context("open it")?;
+        // A file that is there already may be somebody else's to read.
+        let mut out = File::options().write(true).create_new(true).mode(0o600).open(&part).context("open it")?;
         let mut buffer = vec![0; 256 << 10];
         loop {
             let length = stream.read(&mut buffer).await.context("receive the snapshot")?;
@@ -109,6 +110,7 @@ async fn save(cluster: &Cluster, file: &Path) -> Result<SnapshotInfo> {
         out.sync_all().context("make it durable")?;
         let info = look(&part, false)?;
         std::fs::rename(&part, file).context("give it its name")?;
+        File::open(std::path::absolute(file)?.with_file_name(".")).and_then(|dir| dir.sync_all()).context("make its name durable")?;
         Ok(info)
     };
     let result: Result<SnapshotInfo> = result.await;

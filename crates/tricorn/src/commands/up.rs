@@ -81,6 +81,9 @@ impl Args {
     /// Starts the cluster and looks after it until a signal or `tricorn down`; with `--detach`, leaves that to a process of its own.
     pub async fn run(self) -> Result<()> {
         let begin = Instant::now();
+        if !StateFile::is_for_a_cluster(&self.data_dir.data_dir) {
+            bail!("{} holds other things than a cluster: give an empty --data-dir, or a new one", self.data_dir.data_dir.display());
+        }
         if self.detach && !self.report {
             let progress = shown();
             self.detached(progress.as_ref())?;
@@ -138,7 +141,15 @@ impl Args {
         } else {
             farewell(cluster.dir(), begin.elapsed(), cluster.file(), false)?;
         }
-        shutdown.cancelled().await;
+        let deleted = async {
+            while !matches!(cluster.file().read(), Err(tricorn_testbed::Error::NoCluster { .. })) {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        };
+        if shutdown.run_until_cancelled(deleted).await.is_some() {
+            // `down` could not find this process any more. A cluster that is dropped is cleared away.
+            bail!("{} was deleted: the cluster is down", cluster.dir().display());
+        }
         progress.steps().step("Taking the cluster down");
         cluster.down().await?;
         progress.finish();

@@ -287,6 +287,7 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
             config.data_dir.display()
         );
     }
+    check_networks(&config.settings.cluster_cidr, &config.settings.service_cidr)?;
     let trust = match Trust::load(&pki)? {
         Some(trust) => trust,
         None => {
@@ -438,5 +439,27 @@ fn ipv4_network(text: &str, flag: &str) -> Result<(Ipv4Addr, u8)> {
     match parsed {
         Some((ip, bits)) if bits <= 30 => Ok((ip, bits)),
         _ => bail!("{flag} {text}: want a network such as 10.43.0.0/16"),
+    }
+}
+
+/// Refuses networks that no cluster can work with, before one has them for ever.
+fn check_networks(pods: &str, services: &str) -> Result<()> {
+    let ((of_pods, pod_bits), (of_services, bits)) = (ipv4_network(pods, "--cluster-cidr")?, ipv4_network(services, "--service-cidr")?);
+    if !(8..=24).contains(&pod_bits) {
+        bail!("--cluster-cidr {pods}: want a prefix of 8 to 24 bits, since each node gets a /24 of it");
+    }
+    if (of_pods.to_bits() ^ of_services.to_bits()).leading_zeros() >= pod_bits.min(bits).into() {
+        bail!("--cluster-cidr {pods} and --service-cidr {services} overlap: give networks that are apart");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_cluster_begins_only_with_networks_that_can_work() {
+        let is_good = |pods| super::check_networks(pods, "10.43.0.0/16").is_ok();
+        assert_eq!(["10.42.0.0/16", "192.168.0.0/24", "11.0.0.0/8"].map(is_good), [true; 3]);
+        assert_eq!(["10.42.0.0", "10.42.0.0/25", "fd00::/16", "10.0.0.0/8", "10.43.7.0/24"].map(is_good), [false; 5]);
     }
 }
