@@ -161,12 +161,18 @@ impl Rbac {
             "Role" => {
                 if let Some(roles) = self.roles.get_mut(namespace) {
                     roles.remove(name);
+                    if roles.is_empty() {
+                        self.roles.remove(namespace);
+                    }
                 }
             }
             "ClusterRoleBinding" => self.cluster_bindings.remove(name),
             "RoleBinding" => {
                 if let Some(bindings) = self.bindings.get_mut(namespace) {
                     bindings.remove(name);
+                    if bindings.by_name.is_empty() {
+                        self.bindings.remove(namespace);
+                    }
                 }
             }
             _ => {}

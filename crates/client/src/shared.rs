@@ -89,8 +89,9 @@ struct State<K> {
 
 struct Inner<K> {
     state: RwLock<State<K>>,
-    /// Held while one event is stored and told, so that a handler that comes later misses and repeats nothing.
-    handlers: Mutex<Vec<Handler<K>>>,
+    /// Held while one event is stored and told, so that a handler that comes later misses and repeats nothing. None once the feed has
+    /// ended: handlers hold their controllers, and those this cache, so that none of them would ever be dropped.
+    handlers: Mutex<Option<Vec<Handler<K>>>>,
     synced: watch::Sender<bool>,
 }
 
@@ -115,7 +116,9 @@ impl<K: Resource + Send + Sync + 'static> Shared<K> {
     /// An empty cache that nothing feeds yet: see [`Shared::feed`].
     pub fn new() -> Self {
         let state = State { objects: BTreeMap::new(), by_owner: HashMap::new(), unowned: BTreeSet::new() };
-        Self { inner: Arc::new(Inner { state: RwLock::new(state), handlers: Mutex::new(Vec::new()), synced: watch::Sender::new(false) }) }
+        Self {
+            inner: Arc::new(Inner { state: RwLock::new(state), handlers: Mutex::new(Some(Vec::new())), synced: watch::Sender::new(false) }),
+        }
     }
 
     /// One object.
@@ -179,7 +182,9 @@ impl<K: Resource + Send + Sync + 'static> Shared<K> {
         for object in self.all() {
             handler(&Change::Added(object));
         }
-        handlers.push(Box::new(handler));
+        if let Some(handlers) = handlers.as_mut() {
+            handlers.push(Box::new(handler));
+        }
     }
 
     /// Whether the first list has arrived.
@@ -204,7 +209,7 @@ impl<K: Resource + Send + Sync + 'static> Shared<K> {
             Some(old) => Change::Updated { old, new },
             None => Change::Added(new),
         };
-        handlers.iter().for_each(|handler| handler(&change));
+        handlers.iter().flatten().for_each(|handler| handler(&change));
     }
 
     /// Forgets one object and tells the handlers.
@@ -212,7 +217,7 @@ impl<K: Resource + Send + Sync + 'static> Shared<K> {
         let handlers = self.inner.handlers.lock();
         if self.inner.state.write().remove(&Key::of(&object)).is_some() {
             let change = Change::Deleted(Arc::new(object));
-            handlers.iter().for_each(|handler| handler(&change));
+            handlers.iter().flatten().for_each(|handler| handler(&change));
         }
     }
 
@@ -240,7 +245,7 @@ impl<K: Resource + Send + Sync + 'static> Shared<K> {
         let gone = self.inner.state.write().remove(key);
         if let Some(object) = gone {
             let change = Change::Deleted(object);
-            handlers.iter().for_each(|handler| handler(&change));
+            handlers.iter().flatten().for_each(|handler| handler(&change));
         }
     }
 }
@@ -250,6 +255,7 @@ impl<K: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static> Sha
     pub async fn feed(self, api: Api<K>, config: watcher::Config, shutdown: CancellationToken) {
         let mut fresh: Option<Vec<K>> = None;
         follow(api, config, shutdown, |event| self.take(event, &mut fresh)).await;
+        self.inner.handlers.lock().take();
     }
 
     fn take(&self, event: Event<K>, fresh: &mut Option<Vec<K>>) {
@@ -377,5 +383,17 @@ mod tests {
         assert!(shared.controlled_by("x").is_empty());
         assert_eq!(shared.uncontrolled_in("default").len(), 2);
         assert!(shared.uncontrolled_in("other").is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_cache_goes_with_its_feed_though_its_handlers_hold_it() {
+        let (shared, shutdown) = (Shared::<ConfigMap>::new(), CancellationToken::new());
+        let hold = |own: Shared<ConfigMap>| shared.on_change(move |_| assert!(!own.is_empty()));
+        hold(shared.clone());
+        shutdown.cancel();
+        let away = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>(std::io::Error::other("away")));
+        shared.clone().feed(Api::all(kube::Client::new(away, "default")), watcher::Config::default(), shutdown).await;
+        hold(shared.clone());
+        assert_eq!(Arc::strong_count(&shared.inner), 1);
     }
 }

@@ -14,6 +14,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::GracefulShutdown;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -302,6 +303,8 @@ impl Door {
         let _open = permit;
         // Small answers must not wait for more to come.
         let _best_effort = stream.set_nodelay(true);
+        // HTTP/1.1 has no pings, and a watch may have nothing to send for ever to a client that has gone without a word.
+        let _best_effort = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(30)));
         match &self.tls {
             None => self.converse(Mended::new(stream), None, watcher).await,
             Some(acceptor) => match tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await {

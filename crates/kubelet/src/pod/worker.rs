@@ -122,7 +122,8 @@ struct Worker {
     graces: HashMap<String, Duration>,
     hooks: JoinSet<(String, bool)>,
     posted: Option<PodStatus>,
-    told: HashSet<(String, String)>,
+    /// What was last told of each container.
+    told: HashMap<String, String>,
     refreshed: Option<Instant>,
 }
 
@@ -154,7 +155,7 @@ impl Worker {
             graces: HashMap::new(),
             hooks: JoinSet::new(),
             posted: None,
-            told: HashSet::new(),
+            told: HashMap::new(),
             refreshed: None,
         }
     }
@@ -361,7 +362,7 @@ impl Worker {
                 "ImagePullBackOff" => waiting.message.split(": ").next().unwrap_or_default().to_owned(),
                 _ => continue,
             };
-            if self.told.insert((name.clone(), waiting.message.clone())) {
+            if self.told.insert(name.clone(), waiting.message.clone()).as_ref() != Some(&waiting.message) {
                 let reference = pod_reference(pod, Some(format!("spec.containers{{{name}}}")));
                 if waiting.reason == "CrashLoopBackOff" {
                     self.context.recorder.warning(reference, "BackOff", message);
