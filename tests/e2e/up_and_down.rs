@@ -106,7 +106,18 @@ async fn one_command_brings_a_cluster_up_and_another_takes_it_down() {
     let join = [&["--join", "https://127.0.0.1:1", "--bind-address", "127.0.0.1"][..], &ports[..]].concat();
     let others = ["server", "--name", "s2", "--data-dir", &server, "--token", &token("server")];
     tricorn(&[&others[..], &join[..]].concat()).await.fails(1, &["belongs to another cluster"]);
-    let others = ["agent", "--name", "w1", "--data-dir", &worker, "--server", "https://127.0.0.1:1", "--token", &token("agent")];
+    let others = [
+        "agent",
+        "--node-ip=127.0.0.1",
+        "--name",
+        "w1",
+        "--data-dir",
+        &worker,
+        "--server",
+        "https://127.0.0.1:1",
+        "--token",
+        &token("agent"),
+    ];
     tricorn(&others).await.fails(1, &["belongs to another cluster"]);
 
     // It comes up again with what it had.
@@ -173,7 +184,20 @@ async fn wrong_usage_gets_an_answer_that_helps() {
     tricorn(&["up", "--servers", "many"]).await.fails(2, &["--servers"]);
     // Ports of its own: another test may have servers on the usual ones just now.
     let [api, etcd, peer] = free_ports();
-    let server = ["server", "--name", "a", "--data-dir", data, "--api-port", &api, "--etcd-port", &etcd, "--peer-port", &peer];
+    let server = [
+        "server",
+        "--advertise-address=127.0.0.1",
+        "--name",
+        "a",
+        "--data-dir",
+        data,
+        "--api-port",
+        &api,
+        "--etcd-port",
+        &etcd,
+        "--peer-port",
+        &peer,
+    ];
     tricorn(&server).await.fails(1, &["is empty", "--cluster-init", "--join"]);
     let joining = [&server[..], &["--join", "https://127.0.0.1:1"]].concat();
     tricorn(&joining).await.fails(1, &["no join token", "token create"]);
@@ -185,9 +209,11 @@ async fn wrong_usage_gets_an_answer_that_helps() {
     let nowhere = [&server[..], &["--token", &token, "--join", "http://127.0.0.1:1"]].concat();
     tricorn(&nowhere).await.fails(1, &["http://127.0.0.1:1", "want https://HOST:6443"]);
     if is_root() {
-        let agent = ["agent", "--name", "w", "--data-dir", data, "--containerd", "/nowhere/containerd"];
+        let agent = ["agent", "--node-ip=127.0.0.1", "--name", "w", "--data-dir", data, "--containerd", "/nowhere/containerd"];
         tricorn(&agent).await.fails(1, &["/nowhere/containerd", "--containerd"]);
-        tricorn(&["agent", "--name", "w", "--data-dir", data, "--node-taint", "a:Never"]).await.fails(1, &["NoSchedule"]);
+        tricorn(&["agent", "--node-ip=127.0.0.1", "--name", "w", "--data-dir", data, "--node-taint", "a:Never"])
+            .await
+            .fails(1, &["NoSchedule"]);
     }
     let config = dir.path().join("config.yaml");
     std::fs::write(&config, "data-dri: /x\n").unwrap();
@@ -207,7 +233,18 @@ async fn a_server_that_reaches_nobody_says_so_and_asks_again() {
     let [api, etcd, peer] = free_ports();
     let token = format!("TC1{}::server:secret", "ab".repeat(32));
     let ports = ["--api-port", &api, "--etcd-port", &etcd, "--peer-port", &peer];
-    let joining = ["server", "--name", "a", "--data-dir", data.to_str().unwrap(), "--join", "https://127.0.0.1:1", "--token", &token];
+    let joining = [
+        "server",
+        "--advertise-address=127.0.0.1",
+        "--name",
+        "a",
+        "--data-dir",
+        data.to_str().unwrap(),
+        "--join",
+        "https://127.0.0.1:1",
+        "--token",
+        &token,
+    ];
     let joining: Vec<_> = joining.iter().chain(&ports).map(ToString::to_string).collect();
     let mut server = spawn(&joining, &log);
     until("the server has asked twice", UP, async || {

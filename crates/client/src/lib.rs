@@ -20,7 +20,7 @@ pub use follow::{follow, retry_pause};
 pub use informers::Informers;
 pub use objects::{Deletion, Kind, Objects};
 pub use queue::{Next, Queue};
-pub use remote::{ClientIdentity, RemoteConfig, RemoteError, Servers, from_kubeconfig, remote};
+pub use remote::{ClientIdentity, RemoteConfig, RemoteError, Servers, from_kubeconfig, remote, server_name};
 pub use shared::{Change, Key, Shared};
 
 use http::{Request, Response};

@@ -19,6 +19,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kube::client::Body;
 use rustls::RootCertStore;
 use rustls::client::ResolvesClientCert;
+use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use rustls::sign::CertifiedKey;
 use tower::{BoxError, Service};
 use tracing::{debug, info};
@@ -164,6 +165,15 @@ impl Servers {
     }
 }
 
+/// What the certificate of the server at `url` must name. Workers have theirs from the same authority, for whatever address they say; so an address
+/// proves nothing, and a name that only servers are given stands in for it.
+pub fn server_name(url: &Uri) -> Result<ServerName<'static>, InvalidDnsNameError> {
+    match ServerName::try_from(url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned())? {
+        ServerName::IpAddress(_) => "kubernetes".try_into(),
+        name => Ok(name),
+    }
+}
+
 /// Makes a client from explicit parts: several servers with fail-over, mutual TLS, HTTP/2.
 pub fn remote(config: &RemoteConfig) -> Result<kube::Client, RemoteError> {
     let mut roots = RootCertStore::empty();
@@ -184,7 +194,12 @@ pub fn remote(config: &RemoteConfig) -> Result<kube::Client, RemoteError> {
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(Duration::from_millis(CONNECT_TIMEOUT_MS)));
-    let https = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_all_versions().wrap_connector(tcp);
+    let https = HttpsConnectorBuilder::new()
+        .with_tls_config(tls)
+        .https_or_http()
+        .with_server_name_resolver(server_name)
+        .enable_all_versions()
+        .wrap_connector(tcp);
     let connector = WithDeadline { inner: https, deadline: Duration::from_millis(CONNECT_TIMEOUT_MS) };
     let http = HttpClient::builder(TokioExecutor::new())
         .timer(TokioTimer::new())

@@ -9,7 +9,7 @@ use http::{Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::CertificateDer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
@@ -81,7 +81,7 @@ impl Https {
             .map_err(|_| anyhow!("connecting took longer than {} s", CONNECT.as_secs()))?
             .context("connect")?;
         stream.set_nodelay(true)?;
-        let name = ServerName::try_from(host.clone()).context("read the server's name")?;
+        let name = tricorn_client::server_name(&self.server).context("read the server's name")?;
         let stream = TlsConnector::from(self.tls.clone()).connect(name, stream).await.context("TLS")?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let driver = tokio::spawn(connection);
@@ -144,11 +144,13 @@ pub async fn join<B: Serialize, A: DeserializeOwned>(
     }
 }
 
-/// SHA-256 of an authority's certificate, as join tokens have it.
+/// SHA-256 of an authority's certificate, as join tokens have it. There must be no other beside it: that would be trusted too, and no hash tells of it.
 pub fn authority_hash(authority_pem: &str) -> Result<String> {
     use rustls::pki_types::pem::PemObject;
-    let der = CertificateDer::from_pem_slice(authority_pem.as_bytes()).context("read the certificate authority")?;
-    Ok(sha256_hex(&der))
+    let all: Vec<_> =
+        CertificateDer::pem_slice_iter(authority_pem.as_bytes()).collect::<Result<_, _>>().context("read the certificate authority")?;
+    let [only] = all.as_slice() else { bail!("read the certificate authority: want one certificate, not {}", all.len()) };
+    Ok(sha256_hex(only))
 }
 
 /// What a Status says, or the text itself.
@@ -191,6 +193,50 @@ pub fn read_token(token: Option<&str>, file: Option<&std::path::Path>) -> Result
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use std::time::SystemTime;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+    use tricorn_pki::{Authority, ClientAuth, Profile, RotatingIdentity, server_config};
+
+    /// Whether a joiner with a token for `real` gets as far as to say it, to a listener that offers `offered` as its authority, and shows a certificate of `signer`.
+    async fn says_token(real: &Authority, offered: String, signer: &Authority, names: &[&str]) -> bool {
+        let profile = Profile::server("someone", names.iter().map(ToString::to_string).collect(), DEADLINE);
+        let identity = RotatingIdentity::new(&signer.issue(&profile, SystemTime::now()).unwrap()).unwrap();
+        let tls = TlsAcceptor::from(Arc::new(server_config(identity, &ClientAuth::None, &[]).unwrap()));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = listener.local_addr().unwrap().to_string();
+        let overhear = async {
+            loop {
+                let Ok(mut stream) = tls.accept(listener.accept().await.unwrap().0).await else { continue };
+                let mut request = vec![0; 4096];
+                let length = stream.read(&mut request).await.unwrap();
+                if String::from_utf8_lossy(&request[..length]).contains("Bearer") {
+                    return;
+                }
+                stream
+                    .write_all(format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{offered}", offered.len()).as_bytes())
+                    .await
+                    .unwrap();
+                let _gone = stream.shutdown().await;
+            }
+        };
+        let token = JoinToken { authority_hash: real.hash(), role: tricorn_pki::Role::Server, secret: "s".into() };
+        tokio::select! {
+            () = overhear => true,
+            _ = async { Https::by_token(&url, &token).await?.0.post::<_, ()>("/", &()).await } => false,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_token_is_said_to_the_servers_of_its_cluster_alone() {
+        let [real, forged] = ["real", "forged"].map(|name| Authority::create(name, SystemTime::now(), DEADLINE).unwrap());
+        let (pem, server) = (|authority: &Authority| authority.certificate_pem().to_owned(), ["127.0.0.1", "kubernetes"]);
+        assert!(says_token(&real, pem(&real), &real, &server).await);
+        assert!(!says_token(&real, pem(&forged), &forged, &server).await);
+        assert!(!says_token(&real, pem(&real) + &pem(&forged), &forged, &server).await, "one more authority behind the real one");
+        assert!(!says_token(&real, pem(&real), &real, &["127.0.0.1", "w1"]).await, "a worker that has asked for this address");
+    }
 
     #[test]
     fn scheme_and_port_may_be_left_out() {

@@ -83,10 +83,15 @@ pub(crate) async fn allow(
         }
     };
     let trusted = context.config.allowed_clients.contains(&subject.name) || subject.groups.iter().any(|group| group == MASTERS);
-    if trusted || review_access(context, &subject, method, path).await {
+    if trusted {
         return Ok(());
     }
-    let (verb, resource) = (verb(method), subresource(path));
+    for subresource in subresources(path) {
+        if review_access(context, &subject, method, subresource).await {
+            return Ok(());
+        }
+    }
+    let (verb, resource) = (verb(method), subresources(path).join(" "));
     let message = format!("Forbidden (user={}, verb={verb}, resource=nodes, subresource(s)=[{resource}])", subject.name);
     Err(text(StatusCode::FORBIDDEN, message))
 }
@@ -101,14 +106,15 @@ fn verb(method: &Method) -> &'static str {
     }
 }
 
-fn subresource(path: &str) -> &'static str {
+/// Of a Node: whoever may use one of these may ask for the path.
+fn subresources(path: &str) -> &'static [&'static str] {
     match path.trim_start_matches('/').split('/').next() {
-        Some("stats") => "stats",
-        Some("metrics") => "metrics",
-        Some("logs") => "log",
-        Some("healthz") => "healthz",
-        Some("pods" | "runningpods") => "pods",
-        _ => "proxy",
+        Some("stats") => &["stats"],
+        Some("metrics") => &["metrics"],
+        Some("logs") => &["log"],
+        Some("healthz") => &["healthz", "proxy"],
+        Some("pods" | "runningpods") => &["pods", "proxy"],
+        _ => &["proxy"],
     }
 }
 
@@ -120,7 +126,7 @@ async fn review_token(context: &Context, token: &str) -> Option<Subject> {
     Some(Subject { name: user.username?, groups: user.groups.unwrap_or_default() })
 }
 
-async fn review_access(context: &Context, subject: &Subject, method: &Method, path: &str) -> bool {
+async fn review_access(context: &Context, subject: &Subject, method: &Method, subresource: &str) -> bool {
     let review = SubjectAccessReview {
         spec: SubjectAccessReviewSpec {
             user: Some(subject.name.clone()),
@@ -129,7 +135,7 @@ async fn review_access(context: &Context, subject: &Subject, method: &Method, pa
                 verb: Some(verb(method).into()),
                 version: Some("v1".into()),
                 resource: Some("nodes".into()),
-                subresource: Some(subresource(path).into()),
+                subresource: Some(subresource.into()),
                 name: Some(context.config.node_name.clone()),
                 ..Default::default()
             }),

@@ -19,7 +19,9 @@ use crate::protocol::{AgentKit, JoinAgent, RENEW_BEFORE, Settings};
 
 const FILE: &str = "agent.json";
 /// A running worker looks this often whether its certificates run out, if not sooner.
-const LOOK: Duration = Duration::from_secs(24 * 3600);
+const LOOK: Duration = Duration::from_secs(3600);
+/// The first pause after a renewal that has failed; it doubles.
+const RETRY: Duration = Duration::from_secs(2);
 /// It asks this often which servers there are.
 const ASK_FOR_SERVERS: Duration = Duration::from_secs(30);
 /// Such a question, or renewing, takes at most this long; with what it has the worker can go on.
@@ -94,7 +96,7 @@ pub async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<M
     kit.map(|kit| keep(config, pki, kit)).transpose()
 }
 
-/// Keeps a running worker's membership up to date. Returns when it has new certificates, which it should be started again with.
+/// Keeps a running worker's membership up to date. Returns when it should be started again: it has new certificates, or none that count.
 pub async fn upkeep(config: &Config, known: &Membership) -> Result<()> {
     let client = known.client("node")?;
     tokio::select! {
@@ -128,12 +130,17 @@ async fn follow_servers(config: &Config, mut known: Membership, client: kube::Cl
 }
 
 async fn renewal(config: &Config, known: &Membership) {
+    let mut pause = RETRY;
     loop {
         let left = until_due(config.node_ip, known);
         // What is due already could not be had just now.
-        tokio::time::sleep(if left.is_zero() { LOOK } else { left.min(LOOK) }).await;
-        if until_due(config.node_ip, known).is_zero() && renewed(config, known).await.is_some() {
-            return;
+        tokio::time::sleep(if left.is_zero() { pause } else { left.min(LOOK) }).await;
+        if until_due(config.node_ip, known).is_zero() {
+            // With a certificate that has ended nothing can be asked for: it has to join again.
+            if self::left(&known.pki, "node").is_none() || renewed(config, known).await.is_some() {
+                return;
+            }
+            pause = (pause * 2).min(LOOK);
         }
     }
 }
@@ -153,10 +160,7 @@ async fn renewed(config: &Config, known: &Membership) -> Option<Membership> {
         }
         Err(error) => {
             let error = format!("{error:#}");
-            tracing::warn!(
-                error,
-                "could not renew the certificates of this worker; it goes on with the old ones, and tries again in a day"
-            );
+            tracing::warn!(error, "could not renew the certificates of this worker; it goes on with the old ones, and tries again");
             None
         }
     }
@@ -238,6 +242,10 @@ fn remembered(config: &Config, pki: &Path) -> Result<Option<Membership>> {
         check_directory(&config.data_dir, &authority_hash(&authority)?, config.token.as_deref(), config.token_file.as_deref())?;
     }
     if left(pki, "node").is_none() {
+        tracing::warn!(
+            servers = known.servers.join(","),
+            "this worker's certificate has ended or is lost: it needs a good join token, and a --server that is there"
+        );
         return Ok(None);
     }
     known.use_servers(config)?;

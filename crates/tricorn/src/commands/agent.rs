@@ -89,7 +89,7 @@ impl Args {
             servers: self.server,
             token: self.token,
             token_file: self.token_file,
-            node_ip: self.node_ip.unwrap_or_else(own_address),
+            node_ip: self.node_ip.map_or_else(|| own_address("--node-ip"), Ok)?,
             pod_logs_dir: self.pod_logs_dir,
             cgroup_root: self.cgroup_root,
             labels: self.node_label.iter().map(|label| read_label(label)).collect::<Result<BTreeMap<_, _>>>()?,

@@ -26,15 +26,20 @@ pub mod version;
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
-/// The address that this machine would be reached at: the one that packets to elsewhere leave from. None are sent.
-fn own_address() -> IpAddr {
+use anyhow::Context;
+
+/// The address that this machine would be reached at: the one that packets to elsewhere leave from. None are sent. An error names `flag`: with a wrong
+/// address a member would run, and never be found.
+fn own_address(flag: &str) -> anyhow::Result<IpAddr> {
     let route = || -> std::io::Result<IpAddr> {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         // An address for documentation: nobody is there, and nothing is sent.
         socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9))?;
         Ok(socket.local_addr()?.ip())
     };
-    route().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+    route().with_context(|| {
+        format!("this machine has no default route that tells its address: start again when its network is up, or give {flag}")
+    })
 }
 
 /// The machine's name, as nodes and servers are called by default.

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::BufReader;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -96,7 +97,8 @@ impl Args {
         let aside = dir.join(format!("replaced-{seconds}"));
         set_aside(dir, &aside).with_context(|| format!("set the old state aside in {}", aside.display()))?;
         let peers = match self.initial_advertise_peer_urls.as_slice() {
-            [] => vec![format!("https://{}", std::net::SocketAddr::new(own_address(), 2380))],
+            // A guess, which the server mends when it starts.
+            [] => vec![format!("https://{}", SocketAddr::new(own_address("").unwrap_or(Ipv4Addr::LOCALHOST.into()), 2380))],
             urls => urls.to_vec(),
         };
         // Nobody has to come to the same id, and who joined after an earlier restore of this very file must not.

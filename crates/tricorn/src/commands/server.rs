@@ -103,7 +103,7 @@ impl Args {
         let advertise_address = match (self.advertise_address, self.bind_address) {
             (Some(address), _) => address,
             (None, bound) if !bound.is_unspecified() => bound,
-            (None, _) => own_address(),
+            (None, _) => own_address("--advertise-address")?,
         };
         let config = server::Config {
             name,

@@ -496,6 +496,20 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn tokens_that_have_long_ended_go_and_a_store_that_fails_calls_none_bad() {
+        use tricorn_apiserver::TokenAuthenticator;
+        let desk = desk().await;
+        let make = async |ttl| desk.tokens.create(Role::Agent, "", Some(ttl)).await.unwrap().0.to_string();
+        let (_long_ended, ended, good) = (make(-30 * 24 * 3600).await, make(-1).await, make(600).await);
+        assert_eq!(desk.tokens.list().await.unwrap().len(), 2);
+        let is_good =
+            async |token: &str| desk.tokens.authenticate(token).await.map(|user| user.is_some()).map_err(|refusal| refusal.code());
+        assert_eq!([is_good(&ended).await, is_good(&good).await], [Ok(false), Ok(true)]);
+        desk.store.shutdown().await.unwrap();
+        assert_eq!(is_good(&good).await, Err(503));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn no_worker_gets_a_certificate_for_where_servers_are() {
         let (desk, key) = (desk().await, new_key().unwrap().1);
         for (name, address) in [

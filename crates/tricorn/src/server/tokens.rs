@@ -16,8 +16,8 @@ use crate::protocol::TokenInfo;
 const PREFIX: &str = "/tricorn/tokens/";
 /// Digits of the digest that name a token.
 const ID_DIGITS: usize = 10;
-/// More tokens than this are not looked at.
-const TOKENS: i64 = 1000;
+/// A token that has ended is listed so long, in seconds, and goes when another is made after that.
+const LISTED: i64 = 7 * 24 * 3600;
 
 /// The group of whoever shows a server's join token.
 pub const SERVER_JOINERS: &str = "tricorn:joiners:server";
@@ -58,6 +58,9 @@ impl Tokens {
         let token = JoinToken { authority_hash: self.authority_hash.clone(), role, secret: new_secret() };
         let digest = sha256_hex(token.secret.as_bytes());
         let created = seconds_now();
+        for old in self.list().await?.iter().filter(|old| old.expires.is_some_and(|end| end < created - LISTED)) {
+            self.delete(&old.id).await?;
+        }
         let info = TokenInfo {
             id: digest.chars().take(ID_DIGITS).collect(),
             role: role.as_str().to_owned(),
@@ -73,7 +76,7 @@ impl Tokens {
 
     /// All tokens, those that have ended too.
     pub async fn list(&self) -> Result<Vec<TokenInfo>> {
-        Ok(self.records().await?.into_iter().map(|record| record.info).collect())
+        Ok(self.records("").await?.into_iter().map(|record| record.info).collect())
     }
 
     /// Takes a token back; whether there was one.
@@ -82,9 +85,9 @@ impl Tokens {
         Ok(self.store.delete_range(request, None).await.context("delete the join token")?.deleted > 0)
     }
 
-    async fn records(&self) -> Result<Vec<Record>> {
-        let range_end = prefix_end(PREFIX.as_bytes()).into();
-        let request = RangeRequest { key: PREFIX.into(), range_end, limit: TOKENS, ..RangeRequest::default() };
+    /// Those whose ids begin so.
+    async fn records(&self, id: &str) -> Result<Vec<Record>> {
+        let request = RangeRequest { key: key(id).into(), range_end: prefix_end(&key(id)).into(), ..RangeRequest::default() };
         let found = self.store.range(request).await.context("read the join tokens")?;
         Ok(found.kvs.iter().filter_map(|kv| serde_json::from_slice(&kv.value).ok()).collect())
     }
@@ -94,9 +97,9 @@ impl Tokens {
 impl TokenAuthenticator for Tokens {
     async fn authenticate(&self, token: &str) -> Result<Option<UserInfo>, Status> {
         let Ok(token) = token.parse::<JoinToken>() else { return Ok(None) };
-        // Who is told that a token is bad gives up.
-        let records = self.records().await.map_err(|error| Status::service_unavailable(format!("{error:#}")))?;
         let (digest, now) = (sha256_hex(token.secret.as_bytes()), seconds_now());
+        // Who is told that a token is bad gives up.
+        let records = self.records(&digest[..ID_DIGITS]).await.map_err(|error| Status::service_unavailable(format!("{error:#}")))?;
         let known = records.iter().find(|record| same_secret(&record.secret_sha256, &digest));
         let good = known.filter(|known| known.info.role == token.role.as_str() && known.info.expires.is_none_or(|end| end > now));
         let group = match token.role {

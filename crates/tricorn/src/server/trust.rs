@@ -12,7 +12,7 @@ use tricorn_pki::{Authority, Credentials, Identity, Kubeconfig, Profile, Rotatin
 
 use crate::protocol::{RENEW_BEFORE, ServerKit};
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const HOUR: Duration = Duration::from_secs(3600);
 /// How long an authority is good for.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// How long what it issues is good for.
@@ -141,15 +141,15 @@ impl Certificates {
         })
     }
 
-    /// Looks once a day, until `stop`, whether something runs out, and issues it anew.
+    /// Looks once an hour, until `stop`, whether something runs out, and issues it anew.
     pub async fn keep(self: Arc<Self>, stop: CancellationToken) {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(DAY) => {}
+                () = tokio::time::sleep(HOUR) => {}
             }
             if let Err(error) = self.renew(Which::Due) {
-                tracing::error!(error = format!("{error:#}"), "renew certificates: another try follows in a day");
+                tracing::error!(error = format!("{error:#}"), "renew certificates: another try follows in an hour");
             }
         }
     }
@@ -228,8 +228,11 @@ fn can_stay(pki: &Path, name: &str, profile: &Profile, authority: &Authority, no
     };
     let mut said = info.names.clone();
     said.sort();
+    // It was issued while the clock was ahead; unless that is behind now, as at the start of a machine without a battery.
+    let is_early = (ca.not_before..info.not_before).contains(&now);
     // A server that ended while it wrote has left a new key beside the old certificate.
     RotatingIdentity::new(&known).is_ok()
+        && !is_early
         && said == profile.names
         && info.issuer == ca.subject.common_name
         && info.remaining(now).is_some_and(|left| left > RENEW_BEFORE)
@@ -275,6 +278,17 @@ mod tests {
         assert!(certificate_info(&second).unwrap().names.contains(&"api.example.org".to_owned()));
         let admin = certificate_info(&read_identity(&pki, "admin").unwrap().certificate_pem).unwrap();
         assert_eq!(admin.subject.organizations, ["system:masters"]);
+    }
+
+    #[test]
+    fn a_certificate_from_the_future_does_not_stay() {
+        let (dir, trust, now) = (tempfile::tempdir().unwrap(), Trust::create().unwrap(), SystemTime::now());
+        let profile = profile(&names(&[]), "server");
+        let stays = |made: SystemTime, now: SystemTime| {
+            write_identity(dir.path(), "server", &trust.ca.issue(&profile, made).unwrap()).unwrap();
+            can_stay(dir.path(), "server", &profile, &trust.ca, now)
+        };
+        assert_eq!([stays(now, now), stays(now + HOUR * 48, now), stays(now, SystemTime::UNIX_EPOCH)], [true, false, true]);
     }
 
     #[test]
