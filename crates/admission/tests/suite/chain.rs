@@ -106,8 +106,13 @@ fn an_account_must_exist() {
 
 #[test]
 fn an_account_may_limit_the_secrets_of_its_pods() {
+    secrets_are_limited_by("true");
+    secrets_are_limited_by("True");
+}
+
+fn secrets_are_limited_by(word: &str) {
     let world = World::new();
-    let metadata = json!({"name": "default", "namespace": "a", "annotations": {"kubernetes.io/enforce-mountable-secrets": "True"}});
+    let metadata = json!({"name": "default", "namespace": "a", "annotations": {"kubernetes.io/enforce-mountable-secrets": word}});
     world.put("", "serviceaccounts", json!({"metadata": metadata, "secrets": [{"name": "own"}]}));
     let container = |secret: &str, way: &str| match way {
         "env" => json!({"name": "c", "env": [{"name": "E", "valueFrom": {"secretKeyRef": {"name": secret, "key": "k"}}}]}),

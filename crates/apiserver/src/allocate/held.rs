@@ -52,9 +52,10 @@ impl Held {
         self.taken.contains(allocation)
     }
 
-    /// The names of what this request has made. Some may be left from an attempt that wanted something else.
-    pub(super) fn taken(&self, resource: &StoredResource) -> impl Iterator<Item = &str> {
-        self.taken.iter().filter(move |one| one.resource == *resource).map(|one| one.name.as_str())
+    /// An allocation of this request whose name is not in use: left from an attempt that wanted something else.
+    pub(super) fn spare(&self, resource: &StoredResource, is_used: impl Fn(&str) -> bool) -> Option<String> {
+        let spare = self.taken.iter().find(|one| one.resource == *resource && !is_used(&one.name))?;
+        Some(spare.name.clone())
     }
 
     /// What a Service that uses `now` after this request does not need any more.
@@ -133,10 +134,14 @@ mod tests {
     }
 
     #[test]
-    fn a_later_attempt_finds_what_an_earlier_one_left() {
+    fn a_later_attempt_uses_what_an_earlier_one_left() {
         let held = held(&["30001", "30002"], &[]);
-        assert_eq!(held.taken(&port("").resource).collect::<Vec<_>>(), ["30001", "30002"]);
+        let used = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+        let cases = [(used(&[]), Some("30001")), (used(&["30001"]), Some("30002")), (used(&["30001", "30002"]), None)];
+        for (used, expected) in cases {
+            assert_eq!(held.spare(&port("").resource, |name| used.iter().any(|used| used == name)).as_deref(), expected, "{used:?}");
+        }
         let addresses = StoredResource::builtin("networking.k8s.io", "ipaddresses", false);
-        assert_eq!(held.taken(&addresses).next(), None);
+        assert_eq!(held.spare(&addresses, |_| false), None);
     }
 }

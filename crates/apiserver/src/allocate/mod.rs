@@ -122,8 +122,8 @@ impl Server {
 
     async fn random_address(&self, write: Write<'_>, new: &Value, held: &mut Held) -> Result<String, Status> {
         let addresses = &self.allocator.addresses;
-        if let Some(spare) = held.taken(addresses).next() {
-            return Ok(spare.to_owned());
+        if let Some(spare) = held.spare(addresses, |_| false) {
+            return Ok(spare);
         }
         let taken = self.registry.cache(addresses);
         let is_free = |address: &Ipv4Addr| taken.get(&addresses.key("", &address.to_string())).is_none();

@@ -100,7 +100,8 @@ impl Server {
     /// A port that is none of those that the Service has `used` so far.
     async fn random_port(&self, write: Write<'_>, service: &Value, used: &HashSet<i64>, held: &mut Held) -> Result<i64, Status> {
         let ports = &self.allocator.ports;
-        if let Some(spare) = held.taken(ports).filter_map(|name| name.parse().ok()).find(|port| !used.contains(port)) {
+        let is_used = |name: &str| name.parse().is_ok_and(|port| used.contains(&port));
+        if let Some(spare) = held.spare(ports, is_used).and_then(|name| name.parse().ok()) {
             return Ok(spare);
         }
         let taken = self.registry.cache(ports);
