@@ -10,10 +10,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use tricorn_mvcc::HistoryLimits;
+use tricorn_mvcc::{History, HistoryLimits};
 use tricorn_proto::mvccpb::Event;
 use tricorn_proto::mvccpb::event::EventType;
 
@@ -43,14 +42,21 @@ impl Default for Past {
 
 impl Past {
     /// Reads when its turn has come. A task waits for that: a watch whose client does not read is not polled, and would keep its turn for ever.
-    async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    fn read<T: Send + 'static>(&self, read: impl FnOnce() -> Result<T> + Send + 'static) -> AbortOnDropHandle<Result<T>> {
         let turn = self.readers.clone().acquire_owned();
-        let waiting = host::spawn(async move {
+        AbortOnDropHandle::new(host::spawn(async move {
             let turn = turn.await;
-            host::blocking(move || (read(), drop(turn)).0).await
-        });
-        AbortOnDropHandle::new(waiting).await.flatten().unwrap_or(Err(Error::Stopped))
+            host::blocking(move || (read(), drop(turn)).0).await.unwrap_or(Err(Error::Stopped))
+        }))
     }
+}
+
+/// What a watch is reading from history.
+enum Reading {
+    /// The events of a revision, since too much has changed for the feed to say what was before.
+    Whole(i64, AbortOnDropHandle<Result<Events>>),
+    /// What it has missed; none if that cannot be found by its keys.
+    Missed(AbortOnDropHandle<Result<Option<History>>>),
 }
 
 /// What to watch.
@@ -103,9 +109,8 @@ pub struct Watcher {
     feed: Arc<Feed>,
     options: WatchOptions,
     ready: VecDeque<WatchMessage>,
-    /// A revision whose events are being read from history, since too much has changed for the feed to say what was before. That goes on while
-    /// nobody waits for the next message.
-    whole: Option<(i64, JoinHandle<Result<Events>>)>,
+    /// That goes on while nobody waits for the next message: who does may be called away more often than a read takes.
+    reading: Option<Reading>,
     /// Its keys have had too many versions for history to be found by them.
     is_wide: bool,
     /// Held while `ready` has a whole piece of history.
@@ -137,7 +142,7 @@ impl WatchHandle {
 impl Watcher {
     pub(crate) fn new(hub: Arc<Hub>, state: Arc<State>, options: WatchOptions) -> Self {
         let feed = hub.add(options.key.clone(), options.range_end.clone(), options.start_revision);
-        Self { hub, state, feed, options, ready: VecDeque::new(), whole: None, is_wide: false, piece: None, due: None, ended: false }
+        Self { hub, state, feed, options, ready: VecDeque::new(), reading: None, is_wide: false, piece: None, due: None, ended: false }
     }
 
     /// A handle for requests beside the messages.
@@ -158,28 +163,33 @@ impl Watcher {
             if let Some(message) = self.say() {
                 return Some(message);
             }
-            self.piece = None;
             if self.ended {
                 return None;
             }
-            if let Some((revision, read)) = &mut self.whole {
-                let (revision, read) = (*revision, read.await);
-                self.whole = None;
-                match read.unwrap_or(Err(Error::Stopped)) {
-                    Ok(events) => self.ready.extend(self.wanted(&events).map(|events| WatchMessage::Events { revision, events })),
-                    Err(error) => return self.end(0, error.to_string()),
+            if let Some(reading) = &mut self.reading {
+                let taken = match reading {
+                    Reading::Whole(revision, read) => {
+                        let (revision, read) = (*revision, read.await.unwrap_or(Err(Error::Stopped)));
+                        read.map(|events| self.keep(revision, &events))
+                    }
+                    Reading::Missed(read) => read.await.unwrap_or(Err(Error::Stopped)).map(|history| self.take_history(history)),
+                };
+                self.reading = None;
+                match taken {
+                    Ok(()) => continue,
+                    Err(error) => return Some(self.end(&error)),
                 }
-                continue;
             }
+            self.piece = None;
             match self.feed.step() {
                 Step::Deliver(item) => self.take(item),
-                Step::CatchUp(from) => self.catch_up(from).await,
+                Step::CatchUp(from) => self.catch_up(from),
                 Step::Wait => {
                     if let Some(message) = self.wait().await {
                         return Some(message);
                     }
                 }
-                Step::Closed => return self.end(0, Error::Stopped.to_string()),
+                Step::Closed => return Some(self.end(&Error::Stopped)),
             }
         }
     }
@@ -187,7 +197,7 @@ impl Watcher {
     /// The next message if it is there already. Who only looks for more asks here: a look at [`Watcher::next`] sets timers and begins to read
     /// history, both in vain.
     pub fn at_hand(&mut self) -> Option<WatchMessage> {
-        while self.ready.is_empty() && self.whole.is_none() && !self.ended {
+        while self.ready.is_empty() && self.reading.is_none() && !self.ended {
             let Step::Deliver(item) = self.feed.step() else { return None };
             self.take(item);
         }
@@ -203,14 +213,15 @@ impl Watcher {
         match item {
             Item::Events(revision, events) if self.options.prev_kv && events.lack_previous() => {
                 let read = read_again(self.state.clone(), self.feed.clone(), revision, events);
-                self.whole = Some((revision, host::spawn(read)));
+                self.reading = Some(Reading::Whole(revision, AbortOnDropHandle::new(host::spawn(read))));
             }
-            Item::Events(revision, events) => {
-                let message = self.wanted(&events).map(|events| WatchMessage::Events { revision, events });
-                self.ready.extend(message);
-            }
+            Item::Events(revision, events) => self.keep(revision, &events),
             Item::Progress(revision) => self.ready.push_back(WatchMessage::Progress { revision }),
         }
+    }
+
+    fn keep(&mut self, revision: i64, events: &Events) {
+        self.ready.extend(self.wanted(events).map(|events| WatchMessage::Events { revision, events }));
     }
 
     async fn wait(&mut self) -> Option<WatchMessage> {
@@ -225,7 +236,7 @@ impl Watcher {
         self.hub.idle_progress(&self.feed).map(|revision| WatchMessage::Progress { revision })
     }
 
-    async fn catch_up(&mut self, from: i64) {
+    fn catch_up(&mut self, from: i64) {
         if self.hub.attach(&self.feed) {
             return;
         }
@@ -241,42 +252,39 @@ impl Watcher {
                 false => reader.history(from, feed.span(), limits).map(Some),
             })
         });
-        match read.await {
-            Ok(None) => self.is_wide = true,
-            Ok(Some(history)) => {
-                let (mut next, mut bytes) = (history.next, 0);
-                for (revision, events) in history.revisions {
-                    // What was found by its keys may be more than a small piece.
-                    if self.piece.is_none() && bytes > SMALL_PIECE {
-                        next = revision;
-                        break;
-                    }
-                    let events = Events::from(events);
-                    bytes += events.bytes();
-                    if let Some(events) = self.wanted(&events) {
-                        self.ready.push_back(WatchMessage::Events { revision, events });
-                    }
-                }
-                self.feed.caught_up_to(next);
-            }
-            Err(Error::Refused(tricorn_mvcc::Error::Compacted)) => {
-                // The rows have it a moment before the state tells of it.
-                let last = match self.state.read(|reader| Ok(reader.compacted())) {
-                    Ok(compacted) => self.end(compacted, tricorn_mvcc::Error::Compacted.to_string()),
-                    Err(error) => self.end(0, error.to_string()),
-                };
-                self.ready.extend(last);
-            }
-            Err(error) => {
-                let last = self.end(0, error.to_string());
-                self.ready.extend(last);
-            }
-        }
+        self.reading = Some(Reading::Missed(read));
     }
 
-    fn end(&mut self, compact_revision: i64, reason: String) -> Option<WatchMessage> {
-        self.ended = true;
-        Some(WatchMessage::Canceled { compact_revision, reason })
+    fn take_history(&mut self, history: Option<History>) {
+        let Some(history) = history else {
+            self.is_wide = true;
+            return;
+        };
+        let (mut next, mut bytes) = (history.next, 0);
+        for (revision, events) in history.revisions {
+            // What was found by its keys may be more than a small piece.
+            if self.piece.is_none() && bytes > SMALL_PIECE {
+                next = revision;
+                break;
+            }
+            let events = Events::from(events);
+            bytes += events.bytes();
+            self.keep(revision, &events);
+        }
+        self.feed.caught_up_to(next);
+    }
+
+    fn end(&mut self, error: &Error) -> WatchMessage {
+        (self.ended, self.piece) = (true, None);
+        let canceled = |compact_revision, error: &Error| WatchMessage::Canceled { compact_revision, reason: error.to_string() };
+        if !matches!(error, Error::Refused(tricorn_mvcc::Error::Compacted)) {
+            return canceled(0, error);
+        }
+        // The rows have it a moment before the state tells of it.
+        match self.state.read(|reader| Ok(reader.compacted())) {
+            Ok(compacted) => canceled(compacted, error),
+            Err(error) => canceled(0, &error),
+        }
     }
 
     /// What the filters leave; shared when that is everything.
@@ -299,9 +307,6 @@ impl Watcher {
 impl Drop for Watcher {
     fn drop(&mut self) {
         self.hub.remove(&self.feed);
-        if let Some((_, read)) = &self.whole {
-            read.abort();
-        }
     }
 }
 
@@ -310,7 +315,8 @@ async fn read_again(state: Arc<State>, feed: Arc<Feed>, revision: i64, bare: Eve
     let events = bare.clone();
     let read = async move {
         let limits = HistoryLimits { rows: 1, bytes: 1, previous: true };
-        match state.hub.clone().past.read(move || state.read(|reader| reader.history(revision, feed.span(), limits))).await {
+        let read = state.hub.clone().past.read(move || state.read(|reader| reader.history(revision, feed.span(), limits)));
+        match read.await.unwrap_or(Err(Error::Stopped)) {
             Ok(history) => {
                 let found = history.revisions.into_iter().find(|(found, _)| *found == revision);
                 Ok(found.map_or(events, |(_, whole)| whole.into()))
@@ -327,6 +333,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::fixtures::alone;
+    use futures::FutureExt;
     use tricorn_mvcc::{Change, Table};
     use tricorn_proto::etcdserverpb::PutRequest;
 
@@ -381,6 +388,19 @@ mod tests {
         assert_eq!(past.at_hand(), None);
         assert_eq!(revision(past.next().await), Some(2));
         assert_eq!(revision(past.at_hand()), Some(3), "read with the one before it");
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn history_is_read_though_nobody_waits_for_as_long_as_that_takes() {
+        let store = alone().await;
+        store.put(PutRequest { key: "k".into(), ..PutRequest::default() }, None).await.unwrap();
+        let mut watch = store.watch(WatchOptions { key: "k".into(), start_revision: 2, ..WatchOptions::default() });
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while !matches!(watch.next().now_or_never(), Some(Some(WatchMessage::Events { revision: 2, .. }))) {
+            assert!(Instant::now() < deadline, "it begins anew each time");
+            tokio::task::yield_now().await;
+        }
         store.shutdown().await.unwrap();
     }
 }

@@ -149,6 +149,8 @@ impl Reader<'_> {
     pub(crate) async fn all(self, kvs: Vec<KeyValue>) -> Result<Vec<Arc<Object>>, Status> {
         let mut objects = Vec::with_capacity(kvs.len());
         for kv in kvs {
+            // A hundred thousand take a second.
+            tokio::task::consume_budget().await;
             objects.extend(self.one(&kv).await?);
         }
         Ok(objects)
