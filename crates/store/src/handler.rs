@@ -104,8 +104,9 @@ impl Handler {
     pub async fn install(&self, mut chunks: BoxStream<'static, peer::SnapshotChunk>) -> io::Result<peer::SnapshotReply> {
         let first = chunks.next().await.and_then(|chunk| chunk.meta).ok_or_else(|| invalid("a snapshot without a head"))?;
         let vote = vote_from_wire(first.vote.ok_or_else(|| invalid("a snapshot without a vote"))?);
+        let state = self.node.state.clone();
         // Loader and engine go along to whoever writes, so that neither is dropped while it is written to.
-        let mut staged = self.node.state.stage()?;
+        let mut staged = host::blocking(move || state.stage()).await.map_err(io::Error::other)??;
         let mut loader = Loader::new(staged.engine()?.clone());
         while let Some(chunk) = chunks.next().await {
             add(&self.node.counters.peer_received_bytes, chunk.data.len() as u64);

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 use tricorn_mvcc::{Access, Lease, Reader};
 use tricorn_proto::etcdserverpb::{
     LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
@@ -166,7 +167,7 @@ impl Node {
     }
 
     /// Renews a lease on the leader. What was written down of its end is cleared before anybody hears of the renewal.
-    pub async fn renew_here(&self, id: i64) -> Result<Renewal> {
+    pub async fn renew_here(self: &Arc<Self>, id: i64) -> Result<Renewal> {
         let leadership = self.leadership.borrow().clone();
         let leads = leadership.is_leader && self.heard_of_lately() && self.handed_over.load(Ordering::SeqCst) != leadership.term;
         if !leads && !active(Mutation::DeposedRenews) {
@@ -176,8 +177,13 @@ impl Node {
         if let Renewal::Renewed { lease, marked: true } = renewal
             && !active(Mutation::MarkNotCleared)
         {
-            let _order = self.marking.read().await;
-            match self.write_marks(&[Lease { remaining: 0, ..lease }], leadership.term).await {
+            // By a task: a stream whose client does not read is not polled, and no lease would end while it held the lock.
+            let node = self.clone();
+            let clearing = host::spawn(async move {
+                let _order = node.marking.read().await;
+                node.write_marks(&[Lease { remaining: 0, ..lease }], leadership.term).await
+            });
+            match AbortOnDropHandle::new(clearing).await.unwrap_or(Err(Error::Stopped)) {
                 Err(Error::Fenced { .. } | Error::Refused(tricorn_mvcc::Error::Fenced { .. }) | Error::LeaderChanged) => {
                     return Err(Error::NotLeader);
                 }
@@ -197,7 +203,7 @@ impl Node {
     }
 
     /// Renews a lease wherever the leader is.
-    pub async fn renew(&self, id: i64) -> Result<i64> {
+    pub async fn renew(self: &Arc<Self>, id: i64) -> Result<i64> {
         let deadline = self.deadline();
         let mut leadership = self.leadership.subscribe();
         loop {
@@ -254,5 +260,32 @@ impl Node {
             }
             self.await_leader(&mut leadership, deadline).await?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::fixtures::alone;
+    use futures::FutureExt;
+    use tricorn_mvcc::LeaseChange;
+
+    #[tokio::test]
+    async fn a_renewal_that_nobody_looks_after_keeps_no_other_lease_from_ending() {
+        let store = alone().await;
+        let grant = |id, ttl| store.lease_grant(LeaseGrantRequest { id, ttl });
+        grant(1, 600).await.unwrap();
+        let lessor = &store.node().state.lessor;
+        let Renewal::Renewed { lease, .. } = lessor.renew(1) else { panic!("it has just been granted") };
+        lessor.changed(&[LeaseChange::Marked(Lease { remaining: 500, ..lease })]);
+        let mut left_alone = Box::pin(store.lease_keep_alive(1));
+        assert!(left_alone.as_mut().now_or_never().is_none());
+        grant(2, 1).await.unwrap();
+        let mut applied = store.node().state.applied.subscribe();
+        let ended = tokio::time::timeout(Duration::from_secs(30), applied.wait_for(|_| lessor.ids() == [1])).await.is_ok();
+        assert!(ended);
+        drop(left_alone);
+        store.shutdown().await.unwrap();
     }
 }

@@ -211,8 +211,9 @@ impl Store {
     pub async fn defragment(&self) -> Result<()> {
         self.require_root().await?;
         let node = self.node().clone();
-        // It goes on when the caller gives up, and ends with the member.
-        let done = host::spawn(async move { node.stop.run_until_cancelled(node.reclaim()).await }).await;
+        let place = node.defragmenting.clone().acquire_owned().await;
+        // Once it has begun it goes on when the caller gives up, and ends with the member.
+        let done = host::spawn(async move { (node.stop.run_until_cancelled(node.reclaim()).await, drop(place)).0 }).await;
         done.ok().flatten().filter(|_| !self.node().stop.is_cancelled()).unwrap_or(Err(Error::Stopped))
     }
 }

@@ -68,6 +68,8 @@ pub(crate) struct Node {
     pub scans: Arc<Semaphore>,
     /// Places for snapshots that go to clients.
     pub snapshots: Arc<Semaphore>,
+    /// The one place for a defragmentation.
+    pub defragmenting: Arc<Semaphore>,
     /// Readers of this member.
     pub barriers: mpsc::Sender<Waiter<()>>,
     /// Members that ask this one, when it leads, how far a reader must have applied.

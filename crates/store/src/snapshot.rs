@@ -31,6 +31,8 @@ const REST: u32 = 3;
 const LONGEST_REST: Duration = Duration::from_millis(20);
 /// For so long a snapshot gives way to other work. One that went on so would be outrun by the writes that follow it.
 const GENTLE: Duration = Duration::from_secs(20);
+/// Who takes nothing of a snapshot for so long gets no more: while it is read, no file of the state can go.
+const STALLED: Duration = Duration::from_secs(120);
 /// Largest key or value that is believed.
 const MAX_FIELD: usize = 1 << 30;
 
@@ -116,9 +118,30 @@ pub(crate) async fn send(
         drop(reading);
     }
     match head.await {
-        Ok(head) => Ok((head, receiver)),
+        Ok(head) => Ok((head, while_taken(receiver))),
         Err(_) => Err(io::Error::other("the state could not be read for a snapshot")),
     }
+}
+
+/// The same chunks, until none has been taken for too long. Then their sender hears that nobody is there, and the last of them is an error.
+fn while_taken(mut read: mpsc::Receiver<io::Result<Bytes>>) -> mpsc::Receiver<io::Result<Bytes>> {
+    let (chunks, taken) = mpsc::channel(4);
+    drop(host::spawn(async move {
+        let Ok(last) = chunks.reserve().await else { return };
+        loop {
+            let chunk = tokio::select! {
+                biased;
+                chunk = read.recv() => chunk,
+                () = chunks.closed() => None,
+            };
+            let Some(chunk) = chunk else { return };
+            if chunks.send_timeout(chunk, STALLED).await.is_err() {
+                return last
+                    .send(Err(io::Error::new(io::ErrorKind::TimedOut, format!("nothing of the snapshot was taken for {STALLED:?}"))));
+            }
+        }
+    }));
+    taken
 }
 
 /// What the thread does, for a host without threads: everything is read at once, and sent bit by bit.
@@ -355,5 +378,19 @@ mod tests {
         assert_eq!(rest(ms(1), ms(0)), Some(ms(3)));
         assert_eq!(rest(ms(500), ms(19_000)), Some(ms(60)));
         assert_eq!(rest(ms(1), ms(20_000)), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_takes_nothing_is_given_up_and_told_so_but_not_who_is_slow() {
+        let (chunks, read) = mpsc::channel(1);
+        let mut taken = while_taken(read);
+        let sending = tokio::spawn(async move { while chunks.send(Ok(Bytes::new())).await.is_ok() {} });
+        for _ in 0..20 {
+            tokio::time::sleep(STALLED / 2).await;
+            assert!(matches!(taken.recv().await, Some(Ok(_))));
+        }
+        assert!(tokio::time::timeout(STALLED * 2, sending).await.is_ok());
+        let last = std::iter::from_fn(|| taken.try_recv().ok()).last();
+        assert!(matches!(last, Some(Err(error)) if error.kind() == io::ErrorKind::TimedOut));
     }
 }

@@ -356,6 +356,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         marking: RwLock::default(),
         proposals,
         changing: Mutex::default(),
+        defragmenting: Arc::new(Semaphore::new(1)),
         stop: stop.clone(),
     });
     let handler = Arc::new(Handler::new(node.clone()));
