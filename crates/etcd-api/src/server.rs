@@ -111,7 +111,8 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
         request.map(|body| Body::new(Bounded::new(body, largest, claim)))
     });
     let services = counting(services.layer(bound), metrics.clone());
-    let gateway = if config.gateway { gateway::routes(&services, largest, &of_streams) } else { Ok(Router::new()) };
+    let most_ops = shared.store.limits().all_ops();
+    let gateway = if config.gateway { gateway::routes(&services, largest, most_ops, &of_streams) } else { Ok(Router::new()) };
     let http = gateway.map_err(ServeError::Gateway)?.merge(endpoints.clone());
     let clients = if config.http_listen.is_empty() { services.merge(http.clone()) } else { services.fallback(unknown) };
 

@@ -26,6 +26,14 @@ impl Default for Limits {
     }
 }
 
+impl Limits {
+    /// Operations and comparisons of a transaction with all that are within it.
+    #[must_use]
+    pub fn all_ops(self) -> usize {
+        self.txn_ops.saturating_mul(LISTS)
+    }
+}
+
 /// So many transactions within each other. What is decoded a second time, within a command of the log, may have a hundred layers of messages,
 /// and each transaction is two.
 const LAYERS: usize = 40;

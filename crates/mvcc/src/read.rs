@@ -245,6 +245,8 @@ impl<'v> Reader<'v> {
         })?;
         plan.sort(&mut found);
         found.truncate(plan.limit);
+        // Nobody is charged for the room of those that were sorted out. A short list is not worth moving.
+        found.shrink_to(found.len() * 2 + 4);
         if request.keys_only {
             for found in &mut found {
                 found.value = Bytes::new();

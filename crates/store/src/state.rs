@@ -37,6 +37,8 @@ use tricorn_proto::peer::command::Op;
 pub(crate) const RAFT: &[u8] = b"raft";
 /// Log rows looked at by one step of giving compacted space back: what is to be applied waits for it.
 const SWEEP_ROWS: usize = 64;
+/// So many more keys may be changed than rows are looked at. Beyond that writes wait for it: else history would grow for as long as they come.
+const SWEEP_LAG: usize = 16 << 10;
 /// Bytes of rows written together.
 const BATCH_BYTES: usize = 4 << 20;
 
@@ -333,6 +335,8 @@ pub(crate) struct Applier {
     /// Where the log ended when the member started. Tokens from up to there may have ended long ago, and are not handed out again.
     pub logged_before: Option<LogId>,
     sweeping: bool,
+    /// By how many rows writes have outrun that.
+    lag: usize,
     recent: RefCell<Recent>,
     /// Engines that snapshots have replaced while somebody was reading them.
     replaced: Vec<Retired>,
@@ -358,6 +362,7 @@ impl Applier {
             position,
             logged_before: None,
             sweeping: true,
+            lag: 0,
             state: state.clone(),
             recent: RefCell::default(),
             replaced: Vec::new(),
@@ -380,6 +385,9 @@ impl Applier {
         let mut rest = batch.into_iter();
         while rest.len() > 0 {
             self.apply_some(&mut rest)?;
+        }
+        while self.lag > SWEEP_LAG {
+            self.idle()?;
         }
         Ok(())
     }
@@ -440,6 +448,9 @@ impl Applier {
             }
             self.state.compacted.store(self.machine.compacted(), Ordering::Release);
             self.sweeping = true;
+        }
+        if self.sweeping {
+            self.lag += effects.published.iter().map(|published| published.events.len()).sum::<usize>();
         }
         self.state.lessor.changed(&effects.leases);
         self.state.tokens.changed(&effects.tokens);
@@ -510,8 +521,9 @@ impl Applier {
             self.recent.borrow_mut().written(&changes);
             engine.write(changes, false)
         })?;
+        self.lag = self.lag.saturating_sub(SWEEP_ROWS);
         if done {
-            self.sweeping = false;
+            (self.sweeping, self.lag) = (false, 0);
             self.state.swept.send_replace(self.machine.compacted());
         }
         Ok(())
@@ -701,5 +713,20 @@ mod tests {
         let mut room = 10_000;
         let given = [6000, 6000, 3500, 2000, 900, 900].map(|bytes| fitting(answer(bytes), &mut room).is_ok());
         assert_eq!(given, [true, false, true, false, true, true]);
+    }
+
+    #[test]
+    fn what_is_compacted_goes_though_writes_never_pause() {
+        use tricorn_proto::etcdserverpb::{CompactionRequest, PutRequest};
+        let state = open(&Doubtful::default());
+        let mut applier = Applier::new(state.clone()).unwrap();
+        let put = || Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        let compact = Op::Compact(CompactionRequest { revision: 1000, physical: false });
+        let ops = std::iter::repeat_with(put).take(1000).chain([compact]).chain(std::iter::repeat_with(put).take(SWEEP_LAG + 1000));
+        for (index, op) in (0..).zip(ops) {
+            let payload = EntryPayload::Normal(Proposal { bytes: crate::leases::command(op, None).encode_to_vec().into(), commands: 1 });
+            applier.apply(vec![(EntryOf { log_id: log_id(1, index), payload }, None)]).unwrap();
+        }
+        assert_eq!(*state.swept.borrow(), 1000);
     }
 }

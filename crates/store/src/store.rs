@@ -358,6 +358,12 @@ impl Store {
         self.node().counters.clone()
     }
 
+    /// How large a request may be.
+    #[must_use]
+    pub fn limits(&self) -> tricorn_mvcc::Limits {
+        self.node().limits
+    }
+
     /// This member's id.
     #[must_use]
     pub fn member_id(&self) -> u64 {

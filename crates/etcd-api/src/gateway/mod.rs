@@ -34,6 +34,7 @@ use raw::Raw;
 use refusal::{chunk, refused};
 
 use crate::arriving::{Claim, Room};
+use crate::error::status_of;
 use crate::kv::has_pages;
 
 /// Where the paths begin. The older name is a fact of etcd's API as well.
@@ -43,6 +44,7 @@ const JSON_FACTOR: usize = 2;
 /// The call that answers with a range at once, and the one that does so in parts.
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const RANGE_IN_PARTS: &str = "/etcdserverpb.KV/RangeStream";
+const TXN: &str = "/etcdserverpb.KV/Txn";
 
 /// One path's call.
 struct Call {
@@ -51,11 +53,13 @@ struct Call {
     path: PathAndQuery,
     /// Bytes of JSON that a message may take.
     largest: usize,
+    /// Operations that a transaction may have in all.
+    most_ops: usize,
     of_streams: Room,
 }
 
 /// The gateway to `services`. Fails, with the reason, when a call of the table is none of theirs.
-pub(crate) fn routes(services: &Router, max_message_bytes: usize, of_streams: &Room) -> Result<Router, String> {
+pub(crate) fn routes(services: &Router, max_message_bytes: usize, most_ops: usize, of_streams: &Room) -> Result<Router, String> {
     let pool = DescriptorPool::decode(ETCD_DESCRIPTORS).map_err(|error| error.to_string())?;
     let mut router = Router::new();
     for (path, service, method) in table::PATHS {
@@ -66,6 +70,7 @@ pub(crate) fn routes(services: &Router, max_message_bytes: usize, of_streams: &R
             method: found.ok_or_else(|| format!("{service} has no {method}"))?,
             path: called,
             largest: max_message_bytes * JSON_FACTOR,
+            most_ops,
             of_streams: of_streams.clone(),
         });
         let handler = post(move |request| call.clone().answer(request)).fallback(not_allowed);
@@ -128,7 +133,12 @@ impl Call {
     /// The one message in a body.
     async fn message(&self, body: Body) -> Result<Bytes, Status> {
         let text = to_bytes(body, self.largest).await;
-        json::to_message(&self.method.input(), &text.map_err(|error| Status::try_from_error(error.into()).unwrap_or_else(|_| too_large()))?)
+        let text = text.map_err(|error| Status::try_from_error(error.into()).unwrap_or_else(|_| too_large()))?;
+        // To convert a million of them takes seconds, and nobody has been asked yet who he is. An operation is two objects.
+        if self.path.as_str() == TXN && text.iter().filter(|byte| **byte == b'{').count() / 2 > self.most_ops {
+            return Err(status_of(&tricorn_store::mvcc::Error::TooManyOps.into()));
+        }
+        json::to_message(&self.method.input(), &text)
     }
 
     /// The messages in a body, one JSON object after the other. The first is read before the call is made, so that a bad one is refused

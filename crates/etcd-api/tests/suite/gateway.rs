@@ -272,9 +272,11 @@ async fn requests_have_limits() {
         let (status, text) = post(&address, path, &large).await.whole().await;
         assert_eq!((status, text.contains("request is too large")), (400, true), "{text}");
     }
-    let deep = format!("{}{}", r#"{"success":[{"request_txn":"#.repeat(10_000), "{}");
-    let (status, text) = post(&address, "/v3/kv/txn", &deep).await.whole().await;
-    assert_eq!(status, 400, "{text}");
+    for (layers, why) in [(8_000, "recursion limit"), (10_000, "too many operations")] {
+        let deep = format!("{}{}", r#"{"success":[{"request_txn":"#.repeat(layers), "{}");
+        let (status, text) = post(&address, "/v3/kv/txn", &deep).await.whole().await;
+        assert_eq!((status, text.contains(why)), (400, true), "{text}");
+    }
     // Ours says what is wrong with a request on a stream as with any other; etcd 3.4 calls it unknown.
     for body in [r#"{"bad"#, "[]", r#"{"create_request":5}"#] {
         let (status, text) = post(&address, "/v3/watch", body).await.whole().await;

@@ -5,10 +5,11 @@ use super::rows::AuthState;
 use crate::read::Reader;
 use crate::table::View;
 use crate::{Error, Result};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::request_op::Request;
-use tricorn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use tricorn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 use tricorn_proto::peer::command::Op;
 use tricorn_proto::peer::{AuthCommand, Caller, auth_command};
 
@@ -85,13 +86,23 @@ impl Access {
         self.keys(|rights| rights.may_write(key, range_end))
     }
 
-    fn put(&self, reader: &Reader<'_>, put: &PutRequest) -> Result<()> {
+    /// Adds its lease to those that have to be looked at: whoever may end the lease may delete the key, and the other way round.
+    fn put(&self, put: &PutRequest, leases: &mut BTreeSet<i64>) -> Result<()> {
         self.write(&put.key, &[])?;
         if put.lease != 0 {
-            // Whoever may end the lease may delete the key, and the other way round.
-            self.write_lease(reader, put.lease)?;
+            leases.insert(put.lease);
         }
         if put.prev_kv { self.read(&put.key, &[]) } else { Ok(()) }
+    }
+
+    /// Looks at each lease that `check` comes across, once: a transaction may have thousands of puts, and a lease any number of keys.
+    fn with_leases(&self, reader: &Reader<'_>, check: impl FnOnce(&mut BTreeSet<i64>) -> Result<()>) -> Result<()> {
+        if self.who.is_none() {
+            return Ok(());
+        }
+        let mut leases = BTreeSet::new();
+        check(&mut leases)?;
+        leases.into_iter().try_for_each(|id| self.write_lease(reader, id))
     }
 
     fn delete(&self, delete: &DeleteRangeRequest) -> Result<()> {
@@ -101,23 +112,20 @@ impl Access {
 
     /// Refuses unless every comparison and every operation, of all branches and all nested transactions, is allowed.
     pub fn txn(&self, reader: &Reader<'_>, txn: &TxnRequest) -> Result<()> {
-        if self.who.is_none() {
-            return Ok(());
-        }
+        self.with_leases(reader, |leases| self.branches(txn, leases))
+    }
+
+    fn branches(&self, txn: &TxnRequest, leases: &mut BTreeSet<i64>) -> Result<()> {
         for compare in &txn.compare {
             self.read(&compare.key, &compare.range_end)?;
         }
-        txn.success.iter().chain(&txn.failure).try_for_each(|op| self.operation(reader, op))
-    }
-
-    fn operation(&self, reader: &Reader<'_>, op: &RequestOp) -> Result<()> {
-        match &op.request {
+        txn.success.iter().chain(&txn.failure).try_for_each(|op| match &op.request {
             Some(Request::RequestRange(range)) => self.read(&range.key, &range.range_end),
-            Some(Request::RequestPut(put)) => self.put(reader, put),
+            Some(Request::RequestPut(put)) => self.put(put, leases),
             Some(Request::RequestDeleteRange(delete)) => self.delete(delete),
-            Some(Request::RequestTxn(inner)) => self.txn(reader, inner),
+            Some(Request::RequestTxn(inner)) => self.branches(inner, leases),
             None => Ok(()),
-        }
+        })
     }
 
     /// Refuses unless every key that hangs on the lease may be written.
@@ -158,7 +166,7 @@ impl Access {
             return Ok(());
         }
         match op {
-            Some(Op::Put(put)) => self.put(reader, put),
+            Some(Op::Put(put)) => self.with_leases(reader, |leases| self.put(put, leases)),
             Some(Op::DeleteRange(delete)) => self.delete(delete),
             Some(Op::Txn(txn)) => self.txn(reader, txn),
             Some(Op::LeaseGrant(_) | Op::Group(_)) | None => self.named(),

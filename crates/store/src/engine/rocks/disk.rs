@@ -156,6 +156,7 @@ impl RocksDisk {
         options.set_max_background_jobs(2);
         options.set_keep_log_file_num(2);
         options.set_max_log_file_size(8 << 20);
+        options.set_max_manifest_file_size(8 << 20);
         options.set_max_open_files(512);
         options.set_bytes_per_sync(BURST_BYTES);
         options.set_writable_file_max_buffer_size(BURST_BYTES);
