@@ -58,7 +58,8 @@ impl Server {
             }
             None => None,
         };
-        self.authorizer.read().rbac.check_escalation(&context.user, &target.endpoint.kind, new, old, bound.as_deref())
+        let grant = self.authorizer.read().rbac.grant(&context.user, &target.endpoint.kind, new, old, bound.as_deref())?;
+        grant.map_or(Ok(()), |grant| crate::heavy::apart(|| grant.confirm()))
     }
 }
 

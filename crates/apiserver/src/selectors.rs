@@ -14,14 +14,16 @@ pub(crate) fn predicate(context: &Context, endpoint: &Arc<Endpoint>) -> Result<P
         None => LabelSelector::everything(),
         Some(text) => LabelSelector::parse(text).map_err(Status::bad_request)?,
     };
-    // Each is looked for among all labels of each object, while the cache is held.
-    if labels.requirements().len() > MAX_REQUIREMENTS {
-        return Err(Status::bad_request(format!("a labelSelector may have {MAX_REQUIREMENTS} requirements at most")));
-    }
     let fields = match context.query.get("fieldSelector") {
         None => FieldSelector::everything(),
         Some(text) => FieldSelector::parse(text).map_err(|error| Status::bad_request(error.to_string()))?,
     };
+    // Each is looked for in each object, while the cache is held.
+    for (selector, count) in [("labelSelector", labels.requirements().len()), ("fieldSelector", fields.requirements.len())] {
+        if count > MAX_REQUIREMENTS {
+            return Err(Status::bad_request(format!("a {selector} may have {MAX_REQUIREMENTS} requirements at most")));
+        }
+    }
     if let Some(unknown) = fields.requirements.iter().map(|one| one.path.as_str()).find(|field| !endpoint.selects_by(field)) {
         return Err(Status::bad_request(endpoint.unselectable(unknown)));
     }
@@ -83,6 +85,8 @@ mod tests {
         for (count, code) in [(128, 200), (129, 400)] {
             let keys: Vec<String> = (0..count).map(|number| format!("k{number}")).collect();
             assert_eq!(world.get(&format!("/api/v1/configmaps?labelSelector={}", keys.join(",")), "").await.0, code);
+            let names: Vec<String> = keys.iter().map(|key| format!("metadata.name!%3D{key}")).collect();
+            assert_eq!(world.get(&format!("/api/v1/configmaps?fieldSelector={}", names.join(",")), "").await.0, code);
         }
         world.stop().await;
     }

@@ -8,12 +8,12 @@ use tricorn_meta::{Status, UserInfo};
 
 use crate::rbac::RoleRef;
 use crate::rule::{quoted, rules_of, url_covers};
-use crate::{Attributes, Rbac, Rule, SUPERUSERS};
+use crate::{Attributes, Rbac, Rule, Rules, SUPERUSERS};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 /// What an update may change of an object's metadata without a check: the garbage collector has to, and holds next to nothing.
 const FREE: [&str; 5] = ["finalizers", "managedFields", "ownerReferences", "resourceVersion", "selfLink"];
-/// A role of some pages can grant more single permissions than there is memory for. So many words are compared at most: all who ask wait for that.
+/// A role of some pages can grant more single permissions than there is memory for. So many words are compared at most.
 const MOST_COMPARED: usize = 1 << 26;
 /// Whoever holds next to nothing counts as holding so many words: the pieces themselves take time, too.
 const FEWEST_WORDS: usize = 1 << 10;
@@ -27,64 +27,74 @@ pub fn bound_role<'a>(kind: &str, object: &'a Value) -> Option<(&'static str, &'
     Some((role.resource(), if role.cluster { "" } else { identity(object).0 }, role.name))
 }
 
+/// What the write of a role or a binding would grant, and what its writer holds. To compare the two may take long, and needs no authorizer.
+#[derive(Debug)]
+pub struct Grant<'a> {
+    user: &'a UserInfo,
+    held: Rules,
+    /// Of the object that is written.
+    resource: &'static str,
+    name: &'a str,
+    /// The rules of each role.
+    wanted: Vec<Vec<Rule>>,
+    is_aggregated: bool,
+}
+
 impl Rbac {
-    /// Checks a create (`old` is `None`) or update of a `Role`, `ClusterRole`, `RoleBinding` or `ClusterRoleBinding` by `user`.
-    /// Those who hold the verb `escalate` on the role, or `bind` on the role that is bound, may grant what they do not hold.
-    /// `bound` is what [`bound_role`] names, as it is now, if it is there.
-    pub fn check_escalation(
+    /// What has to be confirmed before `user` may create (`old` is `None`) or update a `Role`, `ClusterRole`, `RoleBinding` or
+    /// `ClusterRoleBinding`. Nothing for those who hold the verb `escalate` on the role, or `bind` on the role that is bound.
+    /// `bound` is what [`bound_role`] names, as it is now; where that is needed and not there, this fails.
+    pub fn grant<'a>(
         &self,
-        user: &UserInfo,
+        user: &'a UserInfo,
         kind: &str,
-        new: &Value,
+        new: &'a Value,
         old: Option<&Value>,
         bound: Option<&Value>,
-    ) -> Result<(), Status> {
-        if user.in_group(SUPERUSERS) || old.is_some_and(|old| grants_as_before(new, old)) {
-            return Ok(());
-        }
-        match kind {
-            "Role" | "ClusterRole" => self.check_role(user, kind, new, old),
-            "RoleBinding" | "ClusterRoleBinding" => self.check_binding(user, kind, new, bound),
-            _ => Ok(()),
-        }
-    }
-
-    fn check_role(&self, user: &UserInfo, kind: &str, new: &Value, old: Option<&Value>) -> Result<(), Status> {
+    ) -> Result<Option<Grant<'a>>, Status> {
+        let resource = match kind {
+            _ if user.in_group(SUPERUSERS) || old.is_some_and(|old| grants_as_before(new, old)) => return Ok(None),
+            "Role" => "roles",
+            "ClusterRole" => "clusterroles",
+            "RoleBinding" => "rolebindings",
+            "ClusterRoleBinding" => "clusterrolebindings",
+            _ => return Ok(None),
+        };
         let (namespace, name) = identity(new);
-        let resource = if kind == "Role" { "roles" } else { "clusterroles" };
-        let escalate = Attributes { namespace, name, ..Attributes::resource(user, "escalate", GROUP, resource) };
-        if self.authorize(&escalate).allowed() {
-            return Ok(());
-        }
-        self.confirm(user, namespace, &rules_of(new)).map_err(|why| Status::forbidden(GROUP, resource, name, why))?;
+        let may = |verb: &str, resource: &str, name: &str| {
+            self.authorize(&Attributes { namespace, name, ..Attributes::resource(user, verb, GROUP, resource) }).allowed()
+        };
+        let wanted = match kind.ends_with("Binding").then(|| RoleRef::of(new)) {
+            None if may("escalate", resource, name) => return Ok(None),
+            None => vec![rules_of(new)],
+            Some(role) if may("bind", role.resource(), &role.name) => return Ok(None),
+            Some(role) => {
+                // As upstream has it: the role's name with the binding's resource.
+                let rules = rules_of(bound.ok_or_else(|| Status::not_found(GROUP, resource, &role.name))?);
+                // Until a change of the role has arrived here, the binding would grant what it was before.
+                vec![rules, self.rules_of_role(&role, namespace).map_or_else(Vec::new, |known| known.to_vec())]
+            }
+        };
+        let aggregates = |role: &Value| role.get("aggregationRule").is_some_and(|rule| !rule.is_null());
+        let is_aggregated = kind == "ClusterRole" && (aggregates(new) || old.is_some_and(aggregates));
+        Ok(Some(Grant { user, held: self.rules_for(user, namespace), resource, name, wanted, is_aggregated }))
+    }
+}
+
+impl Grant<'_> {
+    /// Refuses unless the writer holds all of it, and tells what is missing.
+    pub fn confirm(&self) -> Result<(), Status> {
+        let forbidden = |why: String| Status::forbidden(GROUP, self.resource, self.name, why);
+        self.wanted.iter().try_for_each(|rules| self.holds(rules)).map_err(forbidden)?;
         // An aggregated role may come to hold anything.
-        let is_aggregated = |role: &Value| role.get("aggregationRule").is_some_and(|rule| !rule.is_null());
-        if kind == "ClusterRole" && (is_aggregated(new) || old.is_some_and(is_aggregated)) {
-            let why = "must have cluster-admin privileges to use the aggregationRule";
-            self.confirm(user, namespace, &everything()).map_err(|_| Status::forbidden(GROUP, resource, name, why))?;
+        if self.is_aggregated && self.holds(&everything()).is_err() {
+            return Err(forbidden("must have cluster-admin privileges to use the aggregationRule".into()));
         }
         Ok(())
     }
 
-    fn check_binding(&self, user: &UserInfo, kind: &str, new: &Value, bound: Option<&Value>) -> Result<(), Status> {
-        let (namespace, name) = identity(new);
-        let resource = if kind == "RoleBinding" { "rolebindings" } else { "clusterrolebindings" };
-        let role = RoleRef::of(new);
-        let bind = Attributes { namespace, name: &role.name, ..Attributes::resource(user, "bind", GROUP, role.resource()) };
-        if self.authorize(&bind).allowed() {
-            return Ok(());
-        }
-        // As upstream has it: the role's name with the binding's resource.
-        let rules = rules_of(bound.ok_or_else(|| Status::not_found(GROUP, resource, &role.name))?);
-        // Until a change of the role has arrived here, the binding would grant what it was before.
-        let known = self.rules_of_role(&role, namespace).map_or(&[][..], |known| known);
-        let confirmed = self.confirm(user, namespace, &rules).and_then(|()| self.confirm(user, namespace, known));
-        confirmed.map_err(|why| Status::forbidden(GROUP, resource, name, why))
-    }
-
-    /// Whether the user holds all of `wanted`; tells what is missing.
-    fn confirm(&self, user: &UserInfo, namespace: &str, wanted: &[Rule]) -> Result<(), String> {
-        let held = self.rules_for(user, namespace);
+    fn holds(&self, wanted: &[Rule]) -> Result<(), String> {
+        let Self { user, held, .. } = self;
         let own: Vec<&Rule> = held.resources.iter().chain(&held.paths).collect();
         let words: usize = own.iter().map(|rule| words(rule)).sum();
         let count = wanted.iter().map(count).fold(0, usize::saturating_add);

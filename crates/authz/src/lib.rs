@@ -22,7 +22,7 @@ use tricorn_meta::UserInfo;
 
 pub use attributes::{Attributes, Decision};
 pub use bootstrap::bootstrap_objects;
-pub use escalation::bound_role;
+pub use escalation::{Grant, bound_role};
 pub use node::{NodeAuthorizer, node_of};
 pub use rbac::Rbac;
 pub use reconcile::reconcile;

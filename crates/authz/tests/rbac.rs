@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use tricorn_authz::{Attributes, Authorizer, Decision, Rbac, bound_role};
-use tricorn_meta::UserInfo;
+use tricorn_meta::{Status, UserInfo};
 
 fn role(namespace: &str, name: &str, rules: Value) -> Value {
     json!({"metadata": {"namespace": namespace, "name": name}, "rules": rules})
@@ -24,6 +24,17 @@ fn readers() -> Rbac {
 
 fn pods<'a>(user: &'a UserInfo, verb: &'a str, namespace: &'a str) -> Attributes<'a> {
     Attributes { namespace, ..Attributes::resource(user, verb, "", "pods") }
+}
+
+fn check_escalation(
+    rbac: &Rbac,
+    user: &UserInfo,
+    kind: &str,
+    new: &Value,
+    old: Option<&Value>,
+    bound: Option<&Value>,
+) -> Result<(), Status> {
+    rbac.grant(user, kind, new, old, bound)?.map_or(Ok(()), |grant| grant.confirm())
 }
 
 #[test]
@@ -93,36 +104,36 @@ fn nobody_grants_more_than_they_hold() {
     rbac.apply("ClusterRoleBinding", &binding("", "r", "ClusterRole", "reader", json!([{"kind": "User", "name": "me"}])));
     let me = UserInfo::new("me", ["devs"]);
     let wider = role("a", "wider", json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "delete", "list", "create"]}]));
-    let refused = rbac.check_escalation(&me, "Role", &wider, None, None).unwrap_err();
+    let refused = check_escalation(&rbac, &me, "Role", &wider, None, None).unwrap_err();
     assert_eq!(
         refused.message(),
         "roles.rbac.authorization.k8s.io \"wider\" is forbidden: user \"me\" (groups=[\"devs\"]) is attempting to grant RBAC permissions not currently held:\n\
          {APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"delete\" \"create\"]}"
     );
     let same = role("a", "same", json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]}]));
-    assert!(rbac.check_escalation(&me, "Role", &same, None, None).is_ok());
-    assert!(rbac.check_escalation(&me, "Role", &wider, Some(&wider), None).is_ok(), "rules unchanged");
+    assert!(check_escalation(&rbac, &me, "Role", &same, None, None).is_ok());
+    assert!(check_escalation(&rbac, &me, "Role", &wider, Some(&wider), None).is_ok(), "rules unchanged");
 
     let bind = binding("a", "x", "Role", "local", json!([]));
     assert_eq!((bound_role("RoleBinding", &bind), bound_role("Role", &bind)), (Some(("roles", "a", "local".into())), None));
     let local = role("a", "local", same["rules"].clone());
     let widened = role("a", "local", wider["rules"].clone());
-    assert_eq!(rbac.check_escalation(&me, "RoleBinding", &bind, None, Some(&widened)).unwrap_err().code(), 403, "the role as it is now");
+    assert_eq!(check_escalation(&rbac, &me, "RoleBinding", &bind, None, Some(&widened)).unwrap_err().code(), 403, "the role as it is now");
     rbac.apply("Role", &widened);
-    assert!(rbac.check_escalation(&me, "RoleBinding", &bind, None, Some(&local)).is_err(), "and as it still grants here");
+    assert!(check_escalation(&rbac, &me, "RoleBinding", &bind, None, Some(&local)).is_err(), "and as it still grants here");
     rbac.apply("Role", &local);
-    assert!(rbac.check_escalation(&me, "RoleBinding", &bind, None, Some(&local)).is_ok(), "holds the same rules");
+    assert!(check_escalation(&rbac, &me, "RoleBinding", &bind, None, Some(&local)).is_ok(), "holds the same rules");
     let you = UserInfo::new("you", ["devs"]);
-    assert!(rbac.check_escalation(&you, "RoleBinding", &bind, None, Some(&local)).is_err());
+    assert!(check_escalation(&rbac, &you, "RoleBinding", &bind, None, Some(&local)).is_err());
     rbac.apply("ClusterRoleBinding", &binding("", "g", "ClusterRole", "granter", json!([{"kind": "User", "name": "you"}])));
-    assert!(rbac.check_escalation(&you, "RoleBinding", &bind, None, Some(&local)).is_ok(), "may bind it");
+    assert!(check_escalation(&rbac, &you, "RoleBinding", &bind, None, Some(&local)).is_ok(), "may bind it");
     assert!(
-        rbac.check_escalation(&you, "ClusterRoleBinding", &binding("", "x", "ClusterRole", "nope", json!([])), None, None)
+        check_escalation(&rbac, &you, "ClusterRoleBinding", &binding("", "x", "ClusterRole", "nope", json!([])), None, None)
             .unwrap_err()
             .is_not_found()
     );
     let aggregated = json!({"metadata": {"name": "all"}, "aggregationRule": {"clusterRoleSelectors": []}, "rules": []});
-    assert!(rbac.check_escalation(&you, "ClusterRole", &aggregated, None, None).is_err());
+    assert!(check_escalation(&rbac, &you, "ClusterRole", &aggregated, None, None).is_err());
 }
 
 #[test]
@@ -140,12 +151,12 @@ fn an_update_that_can_grant_something_is_checked() {
     ] {
         let mut new = strong.clone();
         new["metadata"][field] = value;
-        assert_eq!(rbac.check_escalation(&me, "ClusterRole", &new, Some(&strong), None).is_ok(), may, "{field}");
+        assert_eq!(check_escalation(&rbac, &me, "ClusterRole", &new, Some(&strong), None).is_ok(), may, "{field}");
     }
     let mut gathered = role("", "gathered", json!([]));
     gathered["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]});
     let own = role("", "gathered", json!([]));
-    let refused = rbac.check_escalation(&me, "ClusterRole", &own, Some(&gathered), None).unwrap_err();
+    let refused = check_escalation(&rbac, &me, "ClusterRole", &own, Some(&gathered), None).unwrap_err();
     assert!(refused.message().ends_with("must have cluster-admin privileges to use the aggregationRule"), "{refused}");
 }
 
@@ -155,10 +166,10 @@ fn a_rule_that_grants_too_much_to_look_at_is_refused() {
     let rbac = readers();
     let words = |length: usize| (0..length).map(|number| format!("w{number}")).collect::<Vec<_>>();
     let rule = json!({"apiGroups": words(1000), "resources": words(1000), "resourceNames": words(1000), "verbs": words(1000)});
-    let refused = rbac.check_escalation(&UserInfo::new("me", ["devs"]), "Role", &role("a", "r", json!([rule])), None, None).unwrap_err();
+    let refused = check_escalation(&rbac, &UserInfo::new("me", ["devs"]), "Role", &role("a", "r", json!([rule])), None, None).unwrap_err();
     assert!(refused.message().contains("the rules make 1000000000000 permissions"), "{refused}");
     let rule = json!({"apiGroups": [""], "resources": words(2), "resourceNames": words(20_000), "verbs": ["get"]});
-    let refused = rbac.check_escalation(&UserInfo::new("me", ["devs"]), "Role", &role("a", "r", json!([rule])), None, None).unwrap_err();
+    let refused = check_escalation(&rbac, &UserInfo::new("me", ["devs"]), "Role", &role("a", "r", json!([rule])), None, None).unwrap_err();
     assert!(refused.message().len() < 1 << 20, "all of it is told");
 }
 
@@ -252,7 +263,7 @@ proptest! {
         let me = UserInfo::new("me", [""; 0]);
         let may_escalate = Attributes { name: "new", ..Attributes::resource(&me, "escalate", "rbac.authorization.k8s.io", "clusterroles") };
         prop_assume!(!rbac.authorize(&may_escalate).allowed());
-        if rbac.check_escalation(&me, "ClusterRole", &role("", "new", json!([wanted])), None, None).is_ok() {
+        if check_escalation(&rbac, &me, "ClusterRole", &role("", "new", json!([wanted])), None, None).is_ok() {
             let request = Attributes { name: &name, ..Attributes::resource(&me, &verb, &group, &resource) };
             let grants = serde_json::from_value::<tricorn_authz::Rule>(wanted).unwrap().allows(&request);
             prop_assert!(!grants || rbac.authorize(&request).allowed());

@@ -12,9 +12,9 @@ use crate::names;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Requirement {
     /// The label is there, with one of these values.
-    In(String, Vec<String>),
+    In(String, BTreeSet<String>),
     /// The label is not there, or has none of these values.
-    NotIn(String, Vec<String>),
+    NotIn(String, BTreeSet<String>),
     /// The label is there.
     Exists(String),
     /// The label is not there.
@@ -30,8 +30,8 @@ impl Requirement {
     fn matches<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> bool {
         let number = |key: &str| get(key).and_then(|value| value.parse::<i64>().ok());
         match self {
-            Self::In(key, values) => get(key).is_some_and(|value| values.iter().any(|v| v == value)),
-            Self::NotIn(key, values) => get(key).is_none_or(|value| values.iter().all(|v| v != value)),
+            Self::In(key, values) => get(key).is_some_and(|value| values.contains(value)),
+            Self::NotIn(key, values) => get(key).is_none_or(|value| !values.contains(value)),
             Self::Exists(key) => get(key).is_some(),
             Self::DoesNotExist(key) => get(key).is_none(),
             Self::GreaterThan(key, than) => number(key).is_some_and(|n| n > *than),
@@ -88,7 +88,7 @@ impl LabelSelector {
             return Ok(Self::nothing());
         }
         let mut requirements: Vec<Requirement> =
-            json::strings(value, "matchLabels").into_iter().map(|(key, value)| Requirement::In(key, vec![value])).collect();
+            json::strings(value, "matchLabels").into_iter().map(|(key, value)| Requirement::In(key, [value].into())).collect();
         for expression in json::list(value, "matchExpressions") {
             let key = json::text(expression, "key").to_owned();
             let values = json::list(expression, "values").iter().filter_map(Value::as_str).map(str::to_owned).collect();
@@ -105,7 +105,7 @@ impl LabelSelector {
 
     /// A selector for exactly these labels.
     pub fn from_labels(labels: &BTreeMap<String, String>) -> Self {
-        let requirements = labels.iter().map(|(key, value)| Requirement::In(key.clone(), vec![value.clone()])).collect();
+        let requirements = labels.iter().map(|(key, value)| Requirement::In(key.clone(), [value.clone()].into())).collect();
         Self { requirements, nothing: false }
     }
 
@@ -138,15 +138,16 @@ impl LabelSelector {
 
 impl fmt::Display for LabelSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let joined = |values: &BTreeSet<String>| values.iter().map(String::as_str).collect::<Vec<_>>().join(",");
         for (index, requirement) in self.requirements.iter().enumerate() {
             if index > 0 {
                 f.write_str(",")?;
             }
             match requirement {
-                Requirement::In(key, values) if values.len() == 1 => write!(f, "{key}={}", values[0])?,
-                Requirement::In(key, values) => write!(f, "{key} in ({})", values.join(","))?,
-                Requirement::NotIn(key, values) if values.len() == 1 => write!(f, "{key}!={}", values[0])?,
-                Requirement::NotIn(key, values) => write!(f, "{key} notin ({})", values.join(","))?,
+                Requirement::In(key, values) if values.len() == 1 => write!(f, "{key}={}", joined(values))?,
+                Requirement::In(key, values) => write!(f, "{key} in ({})", joined(values))?,
+                Requirement::NotIn(key, values) if values.len() == 1 => write!(f, "{key}!={}", joined(values))?,
+                Requirement::NotIn(key, values) => write!(f, "{key} notin ({})", joined(values))?,
                 Requirement::Exists(key) => f.write_str(key)?,
                 Requirement::DoesNotExist(key) => write!(f, "!{key}")?,
                 Requirement::GreaterThan(key, than) => write!(f, "{key}>{than}")?,
@@ -229,8 +230,8 @@ impl<'a> Parser<'a> {
         }
         match operator {
             "" | "," => Ok(Requirement::Exists(key)),
-            "=" | "==" => self.value(&key).map(|value| Requirement::In(key, vec![value])),
-            "!=" => self.value(&key).map(|value| Requirement::NotIn(key, vec![value])),
+            "=" | "==" => self.value(&key).map(|value| Requirement::In(key, [value].into())),
+            "!=" => self.value(&key).map(|value| Requirement::NotIn(key, [value].into())),
             ">" => self.number().map(|than| Requirement::GreaterThan(key, than)),
             "<" => self.number().map(|than| Requirement::LessThan(key, than)),
             "in" => self.values(&key).map(|values| Requirement::In(key, values)),
@@ -258,7 +259,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Values in brackets, in order and each once. There may be nothing between commas, which is a value as well.
-    fn values(&mut self, key: &str) -> Result<Vec<String>, String> {
+    fn values(&mut self, key: &str) -> Result<BTreeSet<String>, String> {
         if !self.take("(") {
             return Err(format!("found '{}' expected: '('", self.peek()));
         }

@@ -12,9 +12,9 @@ use crate::respond;
 use crate::selectors;
 use crate::server::Server;
 use futures::StreamExt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tricorn_meta::Status;
-use tricorn_registry::{ListQuery, Paged};
+use tricorn_registry::{ListQuery, Object, Paged};
 
 /// This many objects are deleted at a time.
 const PARALLEL: usize = 16;
@@ -35,19 +35,19 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
         Paged::Page(listing) => listing,
         Paged::Expired { message, .. } => return Err(Status::expired(message)),
     };
-    let parameters = &parameters;
-    let deletions = listing.objects.clone().into_iter().map(|object| async move {
+    let (parameters, refused) = (&parameters, &OnceLock::new());
+    // After a refusal none is begun. Those under way come to their end: some take several writes.
+    let wanted = listing.objects.clone().into_iter().take_while(|_| refused.get().is_none());
+    let delete = |object: Arc<Object>| async move {
         let target = Target { endpoint, subresource: "", namespace: object.namespace(), name: object.name() };
-        match delete_object(server, context, target, parameters).await {
-            Err(refusal) if !refusal.is_not_found() => Err(refusal),
-            _ => Ok(()),
+        if let Some(refusal) = delete_object(server, context, target, parameters).await.err().filter(|refusal| !refusal.is_not_found()) {
+            refused.get_or_init(|| refusal);
         }
-    });
-    let mut running = futures::stream::iter(deletions).buffer_unordered(PARALLEL);
-    while let Some(result) = running.next().await {
-        result?;
+    };
+    futures::stream::iter(wanted).for_each_concurrent(PARALLEL, delete).await;
+    if let Some(refusal) = refused.get() {
+        return Err(refusal.clone());
     }
-    drop(running);
     respond::list(context, endpoint, listing)
 }
 
