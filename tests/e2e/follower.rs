@@ -4,7 +4,7 @@
 use futures::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 use std::time::Duration;
-use tricorn_e2e::{LoneServer, until, within};
+use tricorn_e2e::{LoneServer, lone, spawn, until, within};
 
 /// Each is a race, which a server that does not wait loses nearly always.
 const TRIES: usize = 10;
@@ -112,4 +112,22 @@ async fn a_server_without_a_leader_lets_nobody_wait_for_changes() {
     drop(leader);
     within("the watch ends", SOON, open.into_body().collect_bytes()).await.unwrap();
     assert_eq!(client.send(watch()).await.unwrap().status(), 503);
+}
+
+/// Then the first one has no quorum without it, and could not answer if it asked to join again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_server_that_ends_just_when_it_has_got_its_vote_comes_back() {
+    let first = LoneServer::start().await;
+    let (data, log) = (first.scratch("second"), first.scratch("second.log"));
+    let (mut arguments, _) = lone::arguments(&data);
+    arguments.retain(|word| !["--cluster-init", "--name", "a"].contains(&word.as_str()));
+    arguments.extend(first.join_flags());
+    // That is the next thing that it writes.
+    std::fs::create_dir_all(data.join("kubeconfig")).unwrap();
+    assert!(!within("it ends", SOON, spawn(&arguments, &log).wait()).await.unwrap().success());
+    std::fs::remove_dir(data.join("kubeconfig")).unwrap();
+    let _second = spawn(&arguments, &log);
+    let said = || std::fs::read_to_string(&log).unwrap();
+    until("it is back", SOON, async || if data.join("kubeconfig").is_file() { Ok(()) } else { Err(said()) }).await;
+    until("both take a write", SOON, async || first.store().await.put("/k", "v", None).await).await;
 }

@@ -71,10 +71,18 @@ impl LoneServer {
     /// # Panics
     /// When it does not come up.
     pub async fn follower(&self) -> Self {
+        Self::in_turn(&self.join_flags().each_ref().map(String::as_str), None).await
+    }
+
+    /// What a second server is started with in the place of `--cluster-init` and its name.
+    ///
+    /// # Panics
+    /// When this one has written no kubeconfig.
+    pub fn join_flags(&self) -> [String; 6] {
         let config = kube::config::Kubeconfig::read_from(self.kubeconfig()).expect("the kubeconfig");
         let url = config.clusters.into_iter().find_map(|named| named.cluster?.server).expect("the server's address");
         let token = self.scratch("d/token/server").display().to_string();
-        Self::in_turn(&["--name", "b", "--join", &url, "--token-file", &token], None).await
+        ["--name", "b", "--join", &url, "--token-file", &token].map(str::to_owned)
     }
 
     async fn in_turn(flags: &[&str], turn: Option<RwLockReadGuard<'static, ()>>) -> Self {

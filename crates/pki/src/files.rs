@@ -57,7 +57,8 @@ fn replace(path: &Path, contents: &str, mode: u32) -> Result<(), Error> {
         file.set_permissions(Permissions::from_mode(mode))?;
         file.write_all(contents.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&temporary, path)
+        fs::rename(&temporary, path)?;
+        File::open(path.with_file_name("."))?.sync_all()
     };
     write().map_err(|source| {
         let _ = fs::remove_file(&temporary);

@@ -138,8 +138,8 @@ pub fn restore_etcd(file: &File, copied: bool, config: RestoreConfig) -> Result<
 pub fn set_aside(dir: &Path, aside: &Path) -> std::io::Result<()> {
     let engines = disk_of(&Storage::Dir { path: dir.to_owned(), options: RocksOptions::default() }).engines()?;
     std::fs::create_dir_all(aside)?;
-    // The identity goes last: until then the directory is known to hold a member.
-    for name in engines.iter().map(String::as_str).chain([current::FILE, crate::identity::FILE]) {
+    // The identity goes first: with it and without its log, a member that is alone would begin anew.
+    for name in [crate::identity::FILE, current::FILE].into_iter().chain(engines.iter().map(String::as_str)) {
         match std::fs::rename(dir.join(name), aside.join(name)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             _ => {}
