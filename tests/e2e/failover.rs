@@ -234,6 +234,9 @@ spec:
     lab.kubectl("rollout status deployment/mover --timeout=120s").await.ok();
     let nodes = lab.kubectl("get pods -l app=mover -o jsonpath={.items[*].spec.nodeName}").await.ok();
     assert!(nodes.contains("w1") && nodes.contains("w2"), "pods should be spread: {nodes}");
+    // As a loss of power leaves what was not synced.
+    let emptied = lab.on("w1", "find /var/lib/cni/results -type f -print -exec truncate -s 0 {} +").await.ok();
+    assert!(emptied.contains("/tricorn-"), "{emptied}");
     kill(lab.file(), "w1").await.unwrap();
     lab.cluster.node_ready("w1", false).await.unwrap();
     until("two pods run on w2", SOON, async || {
@@ -249,6 +252,11 @@ spec:
     std::fs::write(&membership, early.to_string()).unwrap();
     tricorn_testbed::start(lab.file(), "w1").await.unwrap();
     lab.cluster.node_ready("w1", true).await.unwrap();
+    until("the pod that has moved is gone from it", SOON, async || {
+        let left = lab.kubectl("get pods -l app=mover --field-selector=spec.nodeName=w1 -o name").await.ok();
+        if left.is_empty() { Ok(()) } else { Err(left) }
+    })
+    .await;
     until("it knows of all servers", SOON, async || known()["servers"].get(2).map(drop).ok_or("not yet")).await;
     // As the controller leaves a node that was only cut off. Its kubelet has nothing new to say, and says it all the same.
     let unknown = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;

@@ -11,6 +11,23 @@ use crate::error::{Error, Result};
 
 /// File name of the configuration.
 pub const FILE: &str = "10-tricorn.conflist";
+/// Where the runtime keeps what the plug-ins have said of each sandbox.
+const RESULTS: &str = "/var/lib/cni/results";
+
+/// Removes results that a loss of power has left unreadable, while no runtime writes any: it can stop a sandbox that has none, but not one of these.
+pub fn drop_torn_results() {
+    let ours = std::fs::read_dir(RESULTS)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|file| file.file_name().as_encoded_bytes().starts_with(b"tricorn-"));
+    for path in ours.map(|file| file.path()) {
+        let is_torn = std::fs::read(&path).is_ok_and(|text| serde_json::from_slice::<serde_json::Value>(&text).is_err());
+        if is_torn && let Err(error) = std::fs::remove_file(&path) {
+            tracing::warn!(path = %path.display(), %error, "remove a damaged result of the pod network");
+        }
+    }
+}
 
 /// The configuration list for a node's pod range. `state_dir` is where addresses that are in use are remembered.
 pub fn conflist(pod_cidr: &str, state_dir: &Path) -> String {

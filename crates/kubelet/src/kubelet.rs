@@ -48,6 +48,7 @@ impl Kubelet {
             cgroup::ensure(&format!("{}/{class}", config.cgroup_root()), limits)?;
         }
         let cri = Cri::new(&config.containerd_socket());
+        crate::cni::drop_torn_results();
         let containerd = Containerd::start(&config, &cri).await?;
         let result = Self::with_runtime(config.clone(), client, cri, stop).await;
         containerd.stop().await;

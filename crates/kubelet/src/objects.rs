@@ -39,7 +39,6 @@ impl<T: Clone> Kept<T> {
 struct Token {
     text: String,
     made: Timestamp,
-    expires: Timestamp,
 }
 
 /// Objects of the API, with a memory.
@@ -104,9 +103,10 @@ fn is_away(error: &kube::Error) -> bool {
 }
 
 /// Whether a token is to be replaced: four fifths of its life are over, or a day.
-fn stale(token: &Token, now: Timestamp) -> bool {
+fn stale(token: &Token, seconds: i64, now: Timestamp) -> bool {
     let age = Duration::try_from(now.duration_since(token.made)).unwrap_or_default();
-    let life = Duration::try_from(token.expires.duration_since(token.made)).unwrap_or_default();
+    // Not by when it expires: that is told by another host's clock.
+    let life = Duration::from_secs(seconds.unsigned_abs());
     age > TOKEN_AGE_MOST || age >= life * 4 / 5
 }
 
@@ -123,7 +123,7 @@ impl Objects for ApiObjects {
     async fn token(&self, pod: &Pod, audience: Option<&str>, seconds: i64) -> Result<String, String> {
         let key = (spec::uid(pod).to_owned(), audience.unwrap_or_default().to_owned(), seconds);
         let now = Timestamp::now();
-        if let Some(token) = self.tokens.lock().get(&key).filter(|token| !stale(token, now)) {
+        if let Some(token) = self.tokens.lock().get(&key).filter(|token| !stale(token, seconds, now)) {
             return Ok(token.text.clone());
         }
         let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.clone()).unwrap_or_else(|| "default".into());
@@ -151,7 +151,7 @@ impl Objects for ApiObjects {
         };
         let status = answer.status.ok_or_else(|| "the token request was answered without a token".to_owned())?;
         let text = status.token.unwrap_or_default();
-        let token = Token { text: text.clone(), made: now, expires: status.expiration_timestamp.map_or(now, |time| time.0) };
+        let token = Token { text: text.clone(), made: now };
         self.tokens.lock().insert(key, token);
         Ok(text)
     }
@@ -185,6 +185,7 @@ mod tests {
         let served = async |answer: u16| {
             code.store(answer, Ordering::Relaxed);
             objects.config_maps.lock().values_mut().for_each(|kept| kept.asked -= FRESH);
+            objects.tokens.lock().values_mut().for_each(|token| token.made -= Duration::from_secs(480));
             (objects.config_map(&pod, "c").await.is_ok_and(|found| found.is_some()), objects.token(&pod, None, 600).await.is_ok())
         };
         assert_eq!(served(500).await, (false, false), "nothing is known yet");

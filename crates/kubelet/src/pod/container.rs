@@ -282,7 +282,10 @@ fn mounts(parts: &Ingredients<'_>, known: &BTreeMap<String, String>) -> Result<V
     if !taken("/etc/hosts", &mounts) && parts.member.role != Role::Ephemeral {
         let file = pod_dir.join("etc-hosts");
         let text = hosts(parts.config, parts.pod, parts.addresses);
-        std::fs::write(&file, text).map_err(Error::io("write", &file))?;
+        // Containers that run have this very file, and would see it empty.
+        if std::fs::read_to_string(&file).ok().as_ref() != Some(&text) {
+            std::fs::write(&file, text).map_err(Error::io("write", &file))?;
+        }
         mounts.push(plain_mount("/etc/hosts", &file));
     }
     let termination = termination_path(container);

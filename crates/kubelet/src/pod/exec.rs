@@ -218,15 +218,14 @@ pub struct Start<'a> {
 }
 
 impl Start<'_> {
-    /// Image, volumes, environment: what may take long, and may be given up at any point.
-    pub async fn prepare(&self) -> Result<cri::CreateContainerRequest, StartFailure> {
+    /// Volumes and environment: what may take long, and may be given up at any point.
+    pub async fn prepare(&self, image: &cri::Image) -> Result<cri::CreateContainerRequest, StartFailure> {
         let context = self.context;
         let Some(sandbox) = self.observed.sandbox() else { return Err(failure("RunContainerError", "the pod has no sandbox")) };
-        let image = self.image().await?;
         let volumes = set_up_volumes(context, self.pod, &sandbox.addresses)
             .await
             .map_err(|failed| failure("CreateContainerConfigError", failed.waiting.message))?;
-        let config = self.config(&image, &volumes, sandbox).await.map_err(|message| {
+        let config = self.config(image, &volumes, sandbox).await.map_err(|message| {
             self.warning("Failed", format!("Error: {message}"));
             failure("CreateContainerConfigError", message)
         })?;
@@ -267,7 +266,8 @@ impl Start<'_> {
         self.context.recorder.warning(pod_reference(self.pod, event_field(self.member)), reason, message);
     }
 
-    async fn image(&self) -> Result<cri::Image, StartFailure> {
+    /// The image, pulled if the policy says so. That may be given up at any point.
+    pub async fn image(&self) -> Result<cri::Image, StartFailure> {
         let name = self.member.container.image.clone().unwrap_or_default();
         let policy = self.member.container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
         let present = self.context.cri.image(&name).await.map_err(|error| failure("ImageInspectError", error))?;

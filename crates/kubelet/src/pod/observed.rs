@@ -127,10 +127,10 @@ impl Observed {
         self.sandbox().filter(|sandbox| sandbox.ready).map(|sandbox| sandbox.addresses.as_slice()).unwrap_or_default()
     }
 
-    /// Puts the newest first.
+    /// Puts the newest first, whatever the clock has done between two attempts.
     pub fn sort(&mut self) {
         self.sandboxes.sort_by_key(|one| Reverse((one.attempt, one.created)));
-        self.containers.sort_by_key(|one| Reverse((one.created, one.attempt)));
+        self.containers.sort_by_key(|one| Reverse((one.attempt, one.created)));
     }
 }
 

@@ -137,8 +137,11 @@ impl<'a> Planner<'a> {
             });
             return self.terminate(self.own_grace(), false);
         }
+        if spec::ended(pod) || self.all_done() {
+            return self.terminate(self.own_grace(), false);
+        }
         if let Some(deadline) = spec::deadline(pod) {
-            if self.input.now >= deadline && !spec::ended(pod) && !self.all_done() {
+            if self.input.now >= deadline {
                 self.plan.ending = Some(Waiting {
                     reason: "DeadlineExceeded".into(),
                     message: "Pod was active on the node longer than the specified deadline".into(),
@@ -146,9 +149,6 @@ impl<'a> Planner<'a> {
                 return self.terminate(self.own_grace(), false);
             }
             self.wake_at(deadline);
-        }
-        if spec::ended(pod) || self.all_done() {
-            return self.terminate(self.own_grace(), false);
         }
         match self.input.observed.sandbox() {
             Some(sandbox) if sandbox.ready && (spec::host_network(pod) || !sandbox.addresses.is_empty()) => {
@@ -306,10 +306,10 @@ impl<'a> Planner<'a> {
     fn init(&mut self, member: &'a Member, sandbox: &str) -> bool {
         let name = &member.container.name;
         match self.input.observed.latest_in(name, sandbox) {
-            None => self.start(member, None),
+            None => self.start(member),
             Some(instance) => match self.over(instance) {
                 Some(0) => return true,
-                Some(code) if spec::restarts(self.input.pod, member, code) => self.start(member, Some(instance)),
+                Some(code) if spec::restarts(self.input.pod, member, code) => self.start(member),
                 _ if matches!(instance.state, State::Created) => self.stale(instance),
                 _ => {}
             },
@@ -322,11 +322,11 @@ impl<'a> Planner<'a> {
         if self.last_code(member).is_some() {
             return;
         }
-        let Some(instance) = self.input.observed.latest_in(&member.container.name, sandbox) else { return self.start(member, None) };
+        let Some(instance) = self.input.observed.latest_in(&member.container.name, sandbox) else { return self.start(member) };
         match &instance.state {
             State::Running { .. } => self.supervise(member, instance),
             State::Created => self.stale(instance),
-            State::Exited { .. } | State::Unknown => self.start(member, Some(instance)),
+            State::Exited { .. } | State::Unknown => self.start(member),
         }
     }
 
@@ -355,9 +355,11 @@ impl<'a> Planner<'a> {
     }
 
     /// Starts a container unless a back-off says to wait.
-    fn start(&mut self, member: &'a Member, last: Option<&Instance>) {
+    fn start(&mut self, member: &'a Member) {
         let name = &member.container.name;
         let now = self.input.now;
+        // In whichever sandbox: a container can take its own down with it.
+        let last = self.input.observed.latest(name);
         if let Some(instance) = last
             && let Some(backoff) = self.input.memory.restarts.get(name)
         {
@@ -382,7 +384,7 @@ impl<'a> Planner<'a> {
                 return self.wake_at(at);
             }
         }
-        let attempt = self.input.observed.latest(name).map_or(0, |instance| instance.attempt + 1);
+        let attempt = last.map_or(0, |instance| instance.attempt + 1);
         self.plan.actions.push(Action::Start { name: name.clone(), attempt });
     }
 
@@ -555,5 +557,35 @@ mod tests {
             let memory = Memory { terminating_since: Timestamp::from_second(-spent).ok(), ..Memory::default() };
             assert_eq!(actions(&pod, &running(&pod, alive), &memory), [expected]);
         }
+    }
+
+    /// A time to wake that is past is due again at once, for ever.
+    #[test]
+    fn a_deadline_is_nothing_to_a_pod_that_is_done() {
+        let spec = json!({"activeDeadlineSeconds": 5, "restartPolicy": "Never", "containers": [{"name": "one"}]});
+        let pod: Pod = serde_json::from_value(json!({"spec": spec, "status": {"startTime": "1970-01-01T00:00:00Z"}})).unwrap();
+        let after = |seconds, names: &[&str]| {
+            let (now, observed) = (Timestamp::from_second(seconds).unwrap(), running(&pod, names));
+            let made = plan(Input { pod: &pod, members: &spec::members(&pod), observed: &observed, memory: &Memory::default(), now });
+            (made.wake.map(Timestamp::as_second), made.ending.is_some())
+        };
+        assert_eq!([after(4, &["one"]), after(6, &["one"]), after(6, &[])], [(Some(5), false), (None, true), (None, false)]);
+    }
+
+    #[test]
+    fn a_new_sandbox_is_no_way_around_the_back_off() {
+        let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [{"name": "one"}]}})).unwrap();
+        let (observed, mut memory) = (after_a_restart(&[("one", 137)]), having_stopped(&["0"]));
+        assert_eq!(actions(&pod, &observed, &memory), ["start one (1)"]);
+        memory.restarts.insert("one".into(), super::super::backoff::Backoff::next(None, Timestamp::UNIX_EPOCH));
+        assert!(actions(&pod, &observed, &memory).is_empty());
+    }
+
+    #[test]
+    fn the_last_attempt_is_the_latest_though_the_clock_went_back() {
+        let mut observed = after_a_restart(&[("one", 1), ("one", 1)]);
+        (observed.containers[0].created, observed.containers[1].attempt) = (Timestamp::MAX, 1);
+        observed.sort();
+        assert_eq!(observed.latest("one").map(|instance| instance.attempt), Some(1));
     }
 }

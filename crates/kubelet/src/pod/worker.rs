@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use tricorn_proto::cri::Image;
 
 use super::backoff::Backoff;
 use super::observed::{Failure, Observed, ProbeResults, State};
@@ -37,6 +38,8 @@ const LOOK: Duration = Duration::from_secs(60);
 /// After containerd has told of a container's end, CRI is asked this often until it says the same, and no longer than that.
 const LAG: Duration = Duration::from_millis(25);
 const LAG_LIMIT: Duration = Duration::from_secs(5);
+/// How long a step waits for an image. A pull goes on after that, and the other containers are looked after meanwhile.
+const IMAGE_PATIENCE: Duration = Duration::from_millis(250);
 const REPORTS_LIMIT: usize = 64;
 /// Actions that follow each other without waiting for a change.
 const STEPS_AT_ONCE: usize = 32;
@@ -121,10 +124,18 @@ struct Worker {
     kills: JoinSet<String>,
     graces: HashMap<String, Duration>,
     hooks: JoinSet<(String, bool)>,
+    /// By the name of the container that waits for it.
+    pulls: HashMap<String, Pull>,
     posted: Option<PodStatus>,
     /// What was last told of each container.
     told: HashMap<String, String>,
     refreshed: Option<Instant>,
+}
+
+/// An image that is on its way.
+struct Pull {
+    name: Option<String>,
+    task: AbortOnDropHandle<Result<Image, exec::StartFailure>>,
 }
 
 /// What to do after a step.
@@ -154,6 +165,7 @@ impl Worker {
             kills: JoinSet::new(),
             graces: HashMap::new(),
             hooks: JoinSet::new(),
+            pulls: HashMap::new(),
             posted: None,
             told: HashMap::new(),
             refreshed: None,
@@ -216,13 +228,17 @@ impl Worker {
             let results = self.memory.probes.entry(report.container_id).or_default();
             match report.kind {
                 Kind::Startup => results.startup = Some(decision),
-                Kind::Liveness => results.liveness = Some(decision),
+                Kind::Liveness => results.liveness = Some(decision && results.liveness != Some(false)),
                 Kind::Readiness => results.readiness = Some(decision),
             }
         }
     }
 
     async fn step(&mut self, pod: &Arc<Pod>) -> Result<Next> {
+        // While servers are silent a step takes longer than probes do.
+        while let Ok(report) = self.reports.1.try_recv() {
+            self.take(report);
+        }
         self.looked = Instant::now();
         self.observed = exec::observe(&self.context, spec::uid(pod), &self.observed).await?;
         let members = spec::members(pod);
@@ -243,22 +259,35 @@ impl Worker {
         self.sync_probes(pod, &members);
         self.tell(pod, &plan);
         let reported = if self.memory.forgotten { Ok(()) } else { self.report(pod, &members, &plan).await };
-        let mut changed = false;
         // Containers are looked after while no server answers. Only the pod's end waits: with it goes what there is to tell.
-        for action in plan.actions.iter().filter(|action| reported.is_ok() || !matches!(action, Action::Finish { .. })) {
+        plan.actions.retain(|action| reported.is_ok() || !matches!(action, Action::Finish { .. }));
+        let acted = self.carry_out(pod, &members, &plan.actions).await;
+        if matches!(acted, Ok(Next::Done | Next::Again)) {
+            return acted;
+        }
+        if reported.is_ok() {
+            // Also beside a dead container that cannot be removed.
+            self.refresh(pod, &plan).await;
+        }
+        acted.and(reported).map(|()| Next::Wait(self.next_look(&plan)))
+    }
+
+    async fn carry_out(&mut self, pod: &Arc<Pod>, members: &[Member], actions: &[Action]) -> Result<Next> {
+        self.pulls.retain(|waiting, _| actions.iter().any(|action| matches!(action, Action::Start { name, .. } if name == waiting)));
+        let (mut next, mut is_held_up) = (Next::Wait(Instant::now()), false);
+        for action in actions {
+            // Containers begin in their order. One that has had its turn before waits for nobody.
+            if is_held_up && matches!(action, Action::Start { name, attempt: 0 } if !self.pulls.contains_key(name)) {
+                continue;
+            }
             tracing::debug!(pod = spec::display(pod), %action, "act");
-            match self.act(pod, &members, action).await? {
+            match self.act(pod, members, action).await? {
                 Next::Done => return Ok(Next::Done),
-                Next::Again => changed = true,
-                Next::Wait(_) => {}
+                Next::Again => next = Next::Again,
+                Next::Wait(_) => is_held_up |= matches!(action, Action::Start { attempt: 0, .. }),
             }
         }
-        if changed {
-            return Ok(Next::Again);
-        }
-        reported?;
-        self.refresh(pod, &plan).await;
-        Ok(Next::Wait(self.next_look(&plan)))
+        Ok(next)
     }
 
     fn plan(&self, pod: &Pod, members: &[Member]) -> Plan {
@@ -428,9 +457,9 @@ impl Worker {
                 Ok(Next::Again)
             }
             Action::Start { name, attempt } => {
-                if let Some(member) = members.iter().find(|member| member.container.name == *name) {
-                    self.start(pod, member, *attempt).await;
-                }
+                let Some(member) = members.iter().find(|member| member.container.name == *name) else { return Ok(Next::Again) };
+                let Some(image) = self.image(pod, member, *attempt).await else { return Ok(Next::Wait(Instant::now())) };
+                self.start(pod, member, *attempt, image).await;
                 Ok(Next::Again)
             }
             Action::Kill { id, name, grace, message } => {
@@ -458,7 +487,27 @@ impl Worker {
         }
     }
 
-    async fn start(&mut self, pod: &Arc<Pod>, member: &Member, attempt: u32) {
+    /// The image of a container, or why there is none. Nothing while it is on its way: the worker is woken when it has come.
+    async fn image(&mut self, pod: &Arc<Pod>, member: &Member, attempt: u32) -> Option<Result<Image, exec::StartFailure>> {
+        let container = &member.container;
+        let mut pull = self.pulls.remove(&container.name).filter(|pull| pull.name == container.image).unwrap_or_else(|| {
+            let (context, pod, member, observed, wake) =
+                (self.context.clone(), pod.clone(), member.clone(), self.observed.clone(), self.wake.clone());
+            let task = tokio::spawn(async move {
+                let image = exec::Start { context: &context, pod: &pod, member: &member, attempt, observed: &observed }.image().await;
+                wake.notify_one();
+                image
+            });
+            Pull { name: container.image.clone(), task: AbortOnDropHandle::new(task) }
+        });
+        let Ok(ended) = tokio::time::timeout(IMAGE_PATIENCE, &mut pull.task).await else {
+            self.pulls.insert(container.name.clone(), pull);
+            return None;
+        };
+        ended.ok()
+    }
+
+    async fn start(&mut self, pod: &Arc<Pod>, member: &Member, attempt: u32, image: Result<Image, exec::StartFailure>) {
         let name = &member.container.name;
         let now = Timestamp::now();
         if self.observed.latest(name).is_some_and(|last| last.exit_code().is_some()) {
@@ -468,11 +517,12 @@ impl Worker {
         let mut pods = self.pods.clone();
         let deleted = pods.wait_for(|pod| pod.metadata.deletion_timestamp.is_some());
         let start = exec::Start { context: &self.context, pod, member, attempt, observed: &self.observed };
-        // A pod that is deleted meanwhile does not wait for a pull.
+        // A pod that is deleted meanwhile does not wait for its volumes.
         let prepared = tokio::select! {
-            prepared = Box::pin(start.prepare()) => prepared,
+            biased;
             _ = deleted => return,
             () = self.forgotten.cancelled() => return,
+            prepared = Box::pin(async { start.prepare(&image?).await }) => prepared,
         };
         match async { start.launch(prepared?).await }.await {
             Ok(id) => {
@@ -548,16 +598,17 @@ impl Worker {
         if self.refreshed.is_some_and(|refreshed| refreshed.elapsed() < REFRESH) {
             return;
         }
-        let quiet = plan.over || self.memory.forgotten || pod.metadata.deletion_timestamp.is_some();
+        // One that is being deleted may take hours to end, and needs its token for that.
+        let quiet = plan.over || self.memory.forgotten;
         if quiet || !self.observed.containers.iter().any(super::observed::Instance::running) {
             // It is due when something runs again, and no reason to look before that.
             self.refreshed = None;
             return;
         }
-        self.refreshed = Some(Instant::now());
         if let Err(failed) = exec::set_up_volumes(&self.context, pod, self.observed.addresses()).await {
             tracing::warn!(pod = spec::display(pod), error = failed.waiting.message, "refresh volumes");
         }
+        self.refreshed = Some(Instant::now());
     }
 }
 
