@@ -58,7 +58,9 @@ fn aggregate(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Vec<PolicyRule> {
 async fn sync(objects: &Objects, roles: &Shared<ClusterRole>, key: &Key) -> Result<Next, RequestError> {
     let Some(role) = roles.get(key).filter(|role| role.aggregation_rule.is_some()) else { return Ok(Next::Done) };
     let rules = aggregate(&role, &roles.all());
-    if role.rules.clone().unwrap_or_default() == rules {
+    // In any order: roles that select each other would go on taking each other's.
+    let has = role.rules.as_deref().unwrap_or_default();
+    if has.len() == rules.len() && rules.iter().all(|rule| has.contains(rule)) {
         return Ok(Next::Done);
     }
     let patch = json!({"metadata": {"resourceVersion": role.metadata.resource_version}, "rules": rules});

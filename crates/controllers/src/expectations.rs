@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tricorn_client::{Change, Key, Kind, Shared};
+use tricorn_client::{Change, Key, Kind, Queue, Shared};
+
+use crate::owners::controller_key;
 
 /// After this many seconds an expectation is given up: the events must have been missed.
 const GIVE_UP_SECONDS: u64 = 300;
@@ -26,11 +28,14 @@ pub(crate) struct Expectations {
 impl Expectations {
     /// Whether everything asked for on behalf of `owner` has been seen (or given up).
     pub(crate) fn satisfied(&self, owner: &Key) -> bool {
+        self.left(owner).is_none()
+    }
+
+    /// How long it is until what has not been seen is given up. No event says so: the owner has to be looked at then.
+    pub(crate) fn left(&self, owner: &Key) -> Option<Duration> {
         let owners = self.owners.lock();
-        owners.get(owner).is_none_or(|expected| {
-            let done = expected.creations <= 0 && expected.deletions.is_empty();
-            done || expected.since.elapsed() > Duration::from_secs(GIVE_UP_SECONDS)
-        })
+        let open = owners.get(owner).filter(|expected| expected.creations > 0 || !expected.deletions.is_empty())?;
+        Duration::from_secs(GIVE_UP_SECONDS).checked_sub(open.since.elapsed())
     }
 
     /// Before asking: `creations` new objects are expected, and that `doomed` go from `cache`.
@@ -57,6 +62,16 @@ impl Expectations {
         if matches!(change, Change::Deleted(_)) || meta.deletion_timestamp.is_some() {
             self.deleted(owner, meta.uid.as_deref().unwrap_or_default());
         }
+    }
+
+    /// The same for the object's controller, if that is of this kind. It is woken, and so is one that has lost the object.
+    pub(crate) fn follow<K: Kind>(&self, kind: &str, change: &Change<K>, queue: &Queue<Key>) {
+        let owner = controller_key(kind, change.latest().meta());
+        let previous = change.old().and_then(|old| controller_key(kind, old.meta())).filter(|previous| owner.as_ref() != Some(previous));
+        if let Some(owner) = &owner {
+            self.saw(owner, change);
+        }
+        previous.into_iter().chain(owner).for_each(|key| queue.add(key));
     }
 
     /// One creation was seen, or failed.
@@ -144,6 +159,29 @@ mod tests {
             }
             expectations.expect(&owner, 0, &doomed, &cache);
             assert_eq!(expectations.satisfied(&owner), satisfied, "{case}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_is_never_seen_is_given_up_when_it_was_said_to_be() {
+        let (expectations, owner) = (Expectations::default(), Key::new("default", "web"));
+        expectations.expect::<k8s_openapi::api::core::v1::Pod>(&owner, 1, &[], &Shared::new());
+        tokio::time::advance(Duration::from_secs(100)).await;
+        assert_eq!(expectations.left(&owner), Some(Duration::from_secs(200)));
+        tokio::time::advance(Duration::from_secs(201)).await;
+        assert!(expectations.satisfied(&owner));
+    }
+
+    #[test]
+    fn who_loses_an_object_is_woken() {
+        let (mut old, new) = (pod("x", "Running"), Arc::new(pod("x", "Running")));
+        let owners = serde_json::json!([{"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "a", "uid": "u", "controller": true}]);
+        old.metadata.owner_references = serde_json::from_value(owners).ok();
+        let change = Change::Updated { old: Arc::new(old), new };
+        for (kind, woken) in [("DaemonSet", 1), ("StatefulSet", 0)] {
+            let queue = Queue::new("test");
+            Expectations::default().follow(kind, &change, &queue);
+            assert_eq!(queue.len(), woken);
         }
     }
 }

@@ -3,10 +3,17 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::Resource;
 use serde_json::{Value, json};
+use tricorn_client::Key;
 
 /// The owner that is marked as the controller.
 pub(crate) fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
     meta.owner_references.as_deref().unwrap_or_default().iter().find(|owner| owner.controller == Some(true))
+}
+
+/// The key of that controller, if it is of this kind.
+pub(crate) fn controller_key(kind: &str, meta: &ObjectMeta) -> Option<Key> {
+    let owner = controller_of(meta).filter(|owner| owner.kind == kind)?;
+    Some(Key::new(meta.namespace.clone().unwrap_or_default(), owner.name.clone()))
 }
 
 /// A reference to `owner` as the controller of what it makes.

@@ -14,7 +14,7 @@ use tricorn_client::{Informers, Shared};
 
 use crate::apply::Applier;
 use crate::compile::{CompileConfig, compile};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::health::{Health, NodePortChecks, serve_health};
 use crate::services::{ServicePort, service_ports};
 use crate::{conntrack, node, sysctl};
@@ -209,26 +209,22 @@ async fn keep_routes(config: &ProxyConfig, informers: &Informers, stop: &Cancell
         () = stop.cancelled() => return,
         () = nodes.synced() => {}
     }
-    let mut applied = None;
+    let (mut applied, mut due) = (None, Instant::now());
     loop {
         let wanted = node::wanted_routes(&nodes.all(), &config.node_name, &config.cluster_cidr);
         // Node objects change with every heartbeat; routes rarely.
-        let outcome: Result<(), Error> = if applied.as_ref() == Some(&wanted) { Ok(()) } else { node::apply_routes(&wanted).await };
-        let pause = match outcome {
-            Ok(()) => {
-                applied = Some(wanted);
-                VERIFY
-            }
-            Err(error) => {
-                tracing::warn!(%error, "routes to other nodes' pods: another try follows");
-                applied = None;
-                RETRY
-            }
-        };
+        if applied.as_ref() != Some(&wanted) || Instant::now() >= due {
+            let outcome = node::apply_routes(&wanted).await;
+            applied = outcome
+                .inspect_err(|error| tracing::warn!(%error, "routes to other nodes' pods: another try follows"))
+                .ok()
+                .map(|()| wanted);
+            due = Instant::now() + if applied.is_some() { VERIFY } else { RETRY };
+        }
         tokio::select! {
             () = stop.cancelled() => return,
             () = changed.notified() => tokio::time::sleep(GATHER).await,
-            () = tokio::time::sleep(pause) => applied = None,
+            () = tokio::time::sleep_until(due) => {}
         }
     }
 }

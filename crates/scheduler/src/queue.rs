@@ -167,6 +167,11 @@ impl Queue {
         self.timers.first().map(|(at, _)| *at)
     }
 
+    /// Whether a pod that was taken out is still wanted.
+    pub(crate) fn is_tried(&self, key: &Key) -> bool {
+        self.entries.get(key).is_some_and(|entry| entry.place == Place::Tried)
+    }
+
     /// No node fits: park the pod until something changes for `checks`; if that happened during the attempt, it is tried
     /// again after its back-off.
     pub(crate) fn no_fit(&mut self, key: &Key, checks: BTreeSet<Check>, now: Instant) {

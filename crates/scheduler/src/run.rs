@@ -247,7 +247,13 @@ impl Scheduler {
         let of_service = if pod.spread.is_empty() { self.siblings.selector(&pod) } else { None };
         let chance = Chance { start, tie: rand::rng().random() };
         let key = Key::new(pod.namespace(), pod.name());
-        let outcome = self.state.lock().attempt(&key, &pod, of_service.as_ref(), chance, Instant::now());
+        let mut state = self.state.lock();
+        // Deleted a moment ago: nothing would take its nomination back.
+        if !state.queue.is_tried(&key) {
+            return;
+        }
+        let outcome = state.attempt(&key, &pod, of_service.as_ref(), chance, Instant::now());
+        drop(state);
         let own = self.clone();
         writes.spawn(async move {
             match outcome {

@@ -5,6 +5,7 @@ use crate::kubectl::client::Kubectl;
 pub async fn all(k: &Kubectl) {
     chosen(k).await;
     owners(k).await;
+    ring(k).await;
     pods(k).await;
 }
 
@@ -80,6 +81,20 @@ async fn owners(k: &Kubectl) {
     k.says("wait --for=condition=Available deployment/owner --timeout=60s", &["condition met"]).await;
     k.says("delete deployment owner --cascade=background", &["deleted"]).await;
     k.until("get replicasets,pods -l app=owner -o name", &["!owner"]).await;
+}
+
+/// Two that own each other do not wait for each other.
+async fn ring(k: &Kubectl) {
+    for name in ["ring-a", "ring-b"] {
+        k.says(&format!("create configmap {name}"), &["created"]).await;
+    }
+    for (name, owner) in [("ring-a", "ring-b"), ("ring-b", "ring-a")] {
+        let uid = k.says(&format!("get configmap {owner} -o jsonpath={{.metadata.uid}}"), &[]).await;
+        let reference = format!("{{apiVersion: v1, kind: ConfigMap, name: {owner}, uid: '{}', blockOwnerDeletion: true}}", uid.trim());
+        k.apply(&format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}, ownerReferences: [{reference}]}}}}")).await;
+    }
+    k.says("delete configmap ring-a --cascade=foreground --timeout=60s", &["deleted"]).await;
+    k.until("get configmaps -o name", &["!ring-"]).await;
 }
 
 async fn pods(k: &Kubectl) {

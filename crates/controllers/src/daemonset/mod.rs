@@ -5,7 +5,7 @@ mod plan;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use kube::core::{Selector, SelectorExt};
 use kube::{Resource, ResourceExt};
 use tricorn_client::{Change, EventKind, Key, Next, Queue, RequestError, Shared};
@@ -13,7 +13,7 @@ use tricorn_client::{Change, EventKind, Key, Next, Queue, RequestError, Shared};
 use self::plan::{Plan, daemon_template, pin, plan, status};
 use crate::context::{Context, now};
 use crate::hands::{Hands, claim_all};
-use crate::owners::{controller_of, controller_reference};
+use crate::owners::controller_reference;
 use crate::supervise::Failure;
 use crate::{history, pods, templates};
 
@@ -50,11 +50,6 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
     Ok(())
 }
 
-fn owner_key(pod: &Pod) -> Option<Key> {
-    let owner = controller_of(&pod.metadata).filter(|owner| owner.kind == "DaemonSet")?;
-    Some(Key::new(pod.namespace().unwrap_or_default(), owner.name.clone()))
-}
-
 /// What of a node decides whether daemon pods go there.
 fn matters(old: &Node, new: &Node) -> bool {
     let spec = |node: &Node| node.spec.as_ref().map(|spec| (spec.taints.clone(), spec.unschedulable));
@@ -78,12 +73,7 @@ impl Controller {
             }
         });
         let (wake, own) = (queue.clone(), self.clone());
-        self.hands.pods.on_change(move |change| {
-            let pod = change.latest();
-            let Some(owner) = owner_key(pod) else { return };
-            own.hands.expectations.saw(&owner, change);
-            wake.add(owner);
-        });
+        self.hands.pods.on_change(move |change| own.hands.expectations.follow("DaemonSet", change, &wake));
     }
 
     async fn sync(&self, key: &Key) -> Result<Next, RequestError> {
@@ -133,7 +123,7 @@ impl Controller {
         let wait = spec.min_ready_seconds.unwrap_or(0);
         let soonest = owned.iter().filter_map(|pod| pods::available_at(pod, wait)).filter(|at| *at > now()).chain(due).min();
         let look_again = soonest.map(|at| std::time::Duration::try_from(at.duration_since(now())).unwrap_or_default());
-        failure.map_or(Ok(look_again.map_or(Next::Done, Next::After)), Err)
+        failure.map_or(Ok(look_again.into_iter().chain(self.hands.expectations.left(key)).min().map_or(Next::Done, Next::After)), Err)
     }
 
     async fn carry_out(

@@ -16,7 +16,7 @@ use super::revisions::{Sets, same_template};
 use super::status;
 use crate::context::{Context, now};
 use crate::hands::claim_all;
-use crate::owners::controller_of;
+use crate::owners::{controller_key, controller_of};
 use crate::supervise::Failure;
 
 /// Deployments that are worked on at a time.
@@ -54,8 +54,7 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
 }
 
 fn owner_key(set: &ReplicaSet) -> Option<Key> {
-    let owner = controller_of(&set.metadata).filter(|owner| owner.kind == "Deployment")?;
-    Some(Key::new(set.namespace().unwrap_or_default(), owner.name.clone()))
+    controller_key("Deployment", &set.metadata)
 }
 
 fn follow(controller: &Arc<Controller>, queue: &Queue<Key>) {
@@ -79,8 +78,7 @@ fn follow(controller: &Arc<Controller>, queue: &Queue<Key>) {
     let (wake, sets) = (queue.clone(), controller.sets.clone());
     controller.pods.on_change(move |change| {
         let Change::Deleted(pod) = change else { return };
-        let Some(owner) = controller_of(&pod.metadata).filter(|owner| owner.kind == "ReplicaSet") else { return };
-        let set = sets.get(&Key::new(pod.namespace().unwrap_or_default(), owner.name.clone()));
+        let set = controller_key("ReplicaSet", &pod.metadata).and_then(|key| sets.get(&key));
         set.and_then(|set| owner_key(&set)).into_iter().for_each(|key| wake.add(key));
     });
 }

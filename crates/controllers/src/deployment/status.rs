@@ -145,7 +145,8 @@ fn replica_failure(sets: &Sets) -> Option<DeploymentCondition> {
 /// When to look again so that a rollout that stands still is noticed.
 pub(super) fn look_again(deployment: &Deployment, status: &DeploymentStatus, now: Timestamp) -> Option<Duration> {
     let progressing = get(status.conditions.as_deref()?, PROGRESSING)?;
-    if is_complete(deployment, status) || reason(Some(progressing)) == "ProgressDeadlineExceeded" {
+    let has_no_deadline = matches!(reason(Some(progressing)), "ProgressDeadlineExceeded" | "NewReplicaSetAvailable" | "DeploymentPaused");
+    if is_complete(deployment, status) || has_no_deadline || deployment.metadata.deletion_timestamp.is_some() {
         return None;
     }
     let at = deadline_time(deployment, progressing)?;

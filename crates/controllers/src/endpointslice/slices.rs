@@ -74,8 +74,8 @@ fn service_of(slice: &EndpointSlice) -> Option<&String> {
 
 impl Controller {
     async fn sync(&self, key: &Key) -> Result<Next, RequestError> {
-        if !self.expectations.satisfied(key) {
-            return Ok(Next::Done);
+        if let Some(left) = self.expectations.left(key) {
+            return Ok(Next::After(left));
         }
         let Some(service) = self.services.get(key).filter(|service| is_selecting(service)) else { return Ok(Next::Done) };
         let existing: Vec<Arc<EndpointSlice>> = self.slices.in_namespace(&key.namespace);
@@ -105,6 +105,6 @@ impl Controller {
                 failure = Some(error);
             }
         }
-        failure.map_or(Ok(Next::Done), Err)
+        failure.map_or(Ok(self.expectations.left(key).map_or(Next::Done, Next::After)), Err)
     }
 }

@@ -119,7 +119,13 @@ impl Collector {
         match decide(&meta, &states, !item.dependents.is_empty()) {
             Decision::Keep => {}
             Decision::Disown(gone) => self.disown(&item.id, &meta, &gone).await?,
-            Decision::Delete(policy) => self.delete(&item.id, &meta, policy).await?,
+            Decision::Delete(policy) => {
+                // A dependent that waits may be one of its owners too: then each would wait for the other.
+                if policy == Policy::Foreground && self.graph.lock().has_waiting_dependent(uid) {
+                    self.unblock_owners(&item.id, &meta).await?;
+                }
+                self.delete(&item.id, &meta, policy).await?;
+            }
         }
         Ok(Next::Done)
     }
@@ -165,6 +171,13 @@ impl Collector {
     async fn disown(&self, id: &Identity, meta: &ObjectMeta, gone: &[String]) -> Result<(), RequestError> {
         let left: Vec<&OwnerReference> = meta.owner_references.iter().flatten().filter(|owner| !gone.contains(&owner.uid)).collect();
         self.patch(id, json!({"metadata": {"uid": id.uid, "resourceVersion": meta.resource_version, "ownerReferences": left}})).await
+    }
+
+    async fn unblock_owners(&self, id: &Identity, meta: &ObjectMeta) -> Result<(), RequestError> {
+        let unblocked =
+            |owner: &OwnerReference| OwnerReference { block_owner_deletion: owner.block_owner_deletion.and(Some(false)), ..owner.clone() };
+        let owners: Vec<OwnerReference> = meta.owner_references.iter().flatten().map(unblocked).collect();
+        self.patch(id, json!({"metadata": {"uid": id.uid, "resourceVersion": meta.resource_version, "ownerReferences": owners}})).await
     }
 
     /// Lets the dependents of an object go, then the object itself.

@@ -181,6 +181,11 @@ impl Graph {
         owner.dependents.iter().filter_map(|dependent| self.get(dependent)).filter(blocks).collect()
     }
 
+    /// Whether a dependent is being deleted, and waits for dependents of its own.
+    pub(super) fn has_waiting_dependent(&self, uid: &str) -> bool {
+        self.get(uid).is_some_and(|owner| owner.dependents.iter().filter_map(|dependent| self.get(dependent)).any(|item| item.foreground))
+    }
+
     /// All dependents.
     pub(super) fn dependents(&self, uid: &str) -> Vec<Item> {
         let Some(owner) = self.items.get(uid) else { return Vec::new() };

@@ -532,7 +532,8 @@ impl<'a> Planner<'a> {
         if !end.succeeds {
             return self.plan.events.push((EventKind::Warning, end.reason.clone(), end.message.clone()));
         }
-        self.plan.status.completion_time = Some(Time(self.now));
+        // It may have begun by the clock of another leader.
+        self.plan.status.completion_time = self.plan.status.start_time.clone().max(Some(Time(self.now)));
         if self.spec.completions.is_some_and(|completions| self.plan.status.succeeded.unwrap_or(0) > completions) {
             let text = "Too many succeeded pods running after completion count reached";
             self.plan.events.push((EventKind::Warning, "TooManySucceededPods".to_owned(), text.to_owned()));

@@ -192,7 +192,7 @@ impl Controller {
         released.into_iter().collect::<Result<(), _>>()?;
         let pod = |place: usize| new_pod(&job, &create[place]);
         self.hands.carry_out(key, &job.object_ref(&()), create.len(), pod, &delete).await?;
-        Ok(look_again.map_or(Next::Done, Next::After))
+        Ok(look_again.into_iter().chain(self.hands.expectations.left(key)).min().map_or(Next::Done, Next::After))
     }
 
     /// The pods of a Job. It adopts those that match it and are nobody's, and gives up those that do not match it any more.

@@ -38,11 +38,6 @@ pub(super) struct Outcome {
     pub(super) error: Option<RequestError>,
 }
 
-fn owner_key(kind: &str, pod: &Pod) -> Option<Key> {
-    let owner = controller_of(&pod.metadata).filter(|owner| owner.kind == kind)?;
-    Some(Key::new(pod.metadata.namespace.clone().unwrap_or_default(), owner.name.clone()))
-}
-
 impl Hands {
     /// Wakes the owner, of this kind, of every pod that changes, and keeps the expectations.
     pub(super) fn follow_pods(
@@ -53,22 +48,10 @@ impl Hands {
     ) {
         let (hands, queue) = (self.clone(), queue.clone());
         self.pods.on_change(move |change| {
-            let pod = change.latest();
-            let owner = owner_key(kind, pod);
-            if let Some(old) = change.old()
-                && let Some(previous) = owner_key(kind, old)
-                && owner.as_ref() != Some(&previous)
-            {
-                queue.add(previous);
+            hands.expectations.follow(kind, change, &queue);
+            if controller_of(&change.latest().metadata).is_none() && !matches!(change, Change::Deleted(_)) {
+                matching_owners(change.latest()).into_iter().for_each(|owner| queue.add(owner));
             }
-            let Some(owner) = owner else {
-                if controller_of(&pod.metadata).is_none() && !matches!(change, Change::Deleted(_)) {
-                    matching_owners(pod).into_iter().for_each(|owner| queue.add(owner));
-                }
-                return;
-            };
-            hands.expectations.saw(&owner, change);
-            queue.add(owner);
         });
     }
 
@@ -89,7 +72,8 @@ impl Hands {
         let wanted = wish.template.metadata.as_ref().and_then(|meta| meta.labels.as_ref()).unwrap_or(&empty);
         let carries_all = |pod: &Pod| wanted.iter().all(|(name, value)| pod.labels().get(name) == Some(value));
         outcome.counts = plan::count(&owned, wish.min_ready_seconds, now(), carries_all);
-        outcome.look_again = plan::next_available(&owned, wish.min_ready_seconds, now());
+        outcome.look_again =
+            plan::next_available(&owned, wish.min_ready_seconds, now()).into_iter().chain(self.expectations.left(key)).min();
         Ok(outcome)
     }
 

@@ -14,7 +14,7 @@ use self::plan::{Plan, Revisions, claim_name, new_pod, ordinal, plan, status};
 use crate::context::{Context, now};
 use crate::expectations::Expectations;
 use crate::hands::claim_all;
-use crate::owners::{controller_of, controller_reference};
+use crate::owners::controller_reference;
 use crate::supervise::Failure;
 use crate::{history, pods};
 
@@ -56,13 +56,7 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
         wake.add(key);
     });
     let (wake, own) = (queue.clone(), controller.clone());
-    controller.pods.on_change(move |change| {
-        let pod = change.latest();
-        let Some(owner) = controller_of(&pod.metadata).filter(|owner| owner.kind == "StatefulSet") else { return };
-        let owner = Key::new(pod.namespace().unwrap_or_default(), owner.name.clone());
-        own.expectations.saw(&owner, change);
-        wake.add(owner);
-    });
+    controller.pods.on_change(move |change| own.expectations.follow("StatefulSet", change, &wake));
     queue
         .run(WORKERS, context.shutdown.clone(), move |key| {
             let controller = controller.clone();
@@ -112,7 +106,7 @@ impl Controller {
         let wait = spec.min_ready_seconds.unwrap_or(0);
         let soonest = owned.iter().filter_map(|pod| pods::available_at(pod, wait)).filter(|at| *at > now()).min();
         let look_again = soonest.and_then(|at| std::time::Duration::try_from(at.duration_since(now())).ok());
-        failure.map_or(Ok(look_again.map_or(Next::Done, Next::After)), Err)
+        failure.map_or(Ok(look_again.into_iter().chain(self.expectations.left(key)).min().map_or(Next::Done, Next::After)), Err)
     }
 
     async fn carry_out(
