@@ -16,6 +16,9 @@ use crate::network::Cut;
 use crate::process::ProcessId;
 use crate::slow::Delay;
 
+/// An empty file that tells whose the directory is, also where a start has failed.
+const MARK: &str = ".tricorn";
+
 /// The format of the state file that this version reads and writes.
 pub(crate) const FORMAT: u32 = 1;
 
@@ -259,6 +262,7 @@ impl StateFile {
     /// Held by the supervisor for as long as it lives. A second one gets [`Error::AlreadyRunning`].
     pub fn supervise(&self) -> Result<Flock<File>> {
         let path = self.dir.join(".lock");
+        open_lock(&self.dir.join(MARK))?;
         match Flock::lock(open_lock(&path)?, FlockArg::LockExclusiveNonblock) {
             Ok(mut lock) => {
                 let write = lock
@@ -286,14 +290,13 @@ impl StateFile {
         self.read().ok().filter(|state| state.id == self.id())
     }
 
-    /// Whether the directory is a cluster's, or has nothing in it: `down --purge` deletes it with everything.
+    /// Whether the directory is a cluster's, or has nothing in it but what a start makes first: `down --purge` deletes it with everything.
     pub fn is_for_a_cluster(dir: &Path) -> bool {
-        let is_empty = std::fs::read_dir(dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .all(|entry| matches!(entry.file_name().to_str(), Some("lost+found" | ".state.lock")));
-        is_empty || [".lock", "cluster.json", "logs/up.log"].iter().any(|ours| dir.join(ours).exists())
+        let has_only = |dir: &Path, names: &[&str]| {
+            std::fs::read_dir(dir).into_iter().flatten().flatten().all(|entry| names.iter().any(|name| entry.file_name() == *name))
+        };
+        let is_new = has_only(dir, &["lost+found", ".state.lock", "logs"]) && has_only(&dir.join("logs"), &["up.log"]);
+        is_new || [MARK, "cluster.json"].iter().any(|ours| dir.join(ours).exists())
     }
 }
 
@@ -306,4 +309,27 @@ fn open_lock(path: &Path) -> Result<File> {
         .mode(0o600)
         .open(path)
         .map_err(|e| Error::io(format!("open {}", path.display()), e))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_directory_with_things_of_others_is_not_for_a_cluster() {
+        for (files, is_for) in [
+            ([].as_slice(), true),
+            (&["logs/up.log"], true),
+            (&[MARK, "s1"], true),
+            (&["cluster.json", "kubeconfig"], true),
+            (&[".lock", "thesis"], false),
+            (&["logs/up.log", "logs/diary"], false),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::create_dir(dir.path().join("logs")).unwrap();
+            files.iter().for_each(|file| std::fs::write(dir.path().join(file), "").unwrap());
+            assert_eq!(StateFile::is_for_a_cluster(dir.path()), is_for, "{files:?}");
+        }
+    }
 }
