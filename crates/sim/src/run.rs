@@ -161,6 +161,9 @@ async fn works(world: &Arc<World>) -> Option<String> {
     if running.len() < 2 {
         return Some(format!("only {running:?} run"));
     }
+    if let Some(off) = world.living(Life::Off).into_iter().find(|member| !world.has_left(*member) && world.repairing() != Some(*member)) {
+        return Some(format!("s{off} does not start"));
+    }
     for member in running {
         // It finds out by itself unless all whom it knows are gone, too.
         if world.has_left(member) {

@@ -5,8 +5,10 @@
 //! `{"begin": {"majority": ["s1", "s2"]}}`. When nothing is broken any more,
 //! it notes [`HEAL`], `{"end": {"members": ["s1", "s2"]}}` if not all who were asked are members still.
 
+use super::kv::realtime::may_be_stale;
 use super::{Judge, Verdict};
 use crate::history::{Entry, History, Phase, Process};
+use crate::kv::Request;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -108,6 +110,10 @@ struct Attempt<'a> {
     ended: Option<u64>,
     /// When it was served.
     done: Option<u64>,
+    /// It has ended without a word of a store that serves, for or against.
+    is_unanswered: bool,
+    /// A member may answer it from what it has.
+    is_local: bool,
 }
 
 /// What takes as long as it takes, or asks somebody else than the store.
@@ -117,7 +123,14 @@ const PATIENT: [&str; 6] =
 const SERVED: [&str; 8] =
     ["already exist", "AlreadyExists", "onflict", "not found", "NotFound", "compar", super::quota::FULL, super::resource_quota::EXCEEDED];
 /// Words of a refusal that a store makes when it does not serve.
-const UNSERVED: [&str; 5] = ["no leader", "timed out", "leader changed", "server stopped", "unhealthy cluster"];
+const UNSERVED: [&str; 6] = ["no answer within", "no leader", "timed out", "leader changed", "server stopped", "unhealthy cluster"];
+/// So many operations of one kind that go unanswered after the heal, and none that is served, are no chance.
+const UNANSWERED: usize = 3;
+
+fn is_local(entry: &Entry) -> bool {
+    entry.value["serializable"] == true
+        || (entry.f == "kv" && Request::deserialize(&entry.value).is_ok_and(|request| may_be_stale(&request)))
+}
 
 /// The kind of an operation: its name, and for `kv` what is asked for.
 fn kind(entry: &Entry) -> String {
@@ -134,10 +147,19 @@ fn attempts(history: &History) -> Vec<Attempt<'_>> {
         let Some(node) = entry.node.as_deref().filter(|_| !PATIENT.contains(&entry.f.as_str())) else { continue };
         if entry.phase == Phase::Invoke {
             open.insert((entry.process, &entry.f), attempts.len());
-            attempts.push(Attempt { kind: kind(entry), node, begun: entry.time, ended: None, done: None });
+            attempts.push(Attempt {
+                kind: kind(entry),
+                node,
+                begun: entry.time,
+                ended: None,
+                done: None,
+                is_unanswered: false,
+                is_local: is_local(entry),
+            });
         } else if let Some(place) = open.remove(&(entry.process, entry.f.as_str())) {
             attempts[place].ended = Some(entry.time);
             attempts[place].done = served(entry).then_some(entry.time);
+            attempts[place].is_unanswered = entry.phase == Phase::Info || is_turned_away(entry);
         }
     }
     attempts
@@ -145,13 +167,13 @@ fn attempts(history: &History) -> Vec<Attempt<'_>> {
 
 /// Whether an end shows a store that serves: one that says no for a reason of its own does, one that cannot say does not.
 fn served(entry: &Entry) -> bool {
-    let refused = entry.value.pointer("/result/refused").and_then(Value::as_str).unwrap_or_default();
-    let error = entry.error.as_deref().unwrap_or_default();
-    match entry.phase {
-        Phase::Ok => !UNSERVED.iter().any(|words| refused.contains(words)),
-        Phase::Fail => SERVED.iter().any(|words| error.contains(words)) && !UNSERVED.iter().any(|words| error.contains(words)),
-        Phase::Invoke | Phase::Info => false,
-    }
+    let has_reason = || SERVED.iter().any(|words| entry.error.as_deref().unwrap_or_default().contains(words));
+    !is_turned_away(entry) && (entry.phase == Phase::Ok || (entry.phase == Phase::Fail && has_reason()))
+}
+
+fn is_turned_away(entry: &Entry) -> bool {
+    let why = entry.error.as_deref().or_else(|| entry.value.pointer("/result/refused")?.as_str()).unwrap_or_default();
+    UNSERVED.iter().any(|words| why.contains(words))
 }
 
 fn seconds(nanoseconds: u64) -> f64 {
@@ -212,6 +234,14 @@ fn after_heal(judge: &mut Judge, history: &History, attempts: &[Attempt<'_>], bo
     for node in asked.into_iter().filter(|node| over < until && !served.contains(node)) {
         judge.unsure(format!("{node} served nothing after the heal, and the run was over before the bound"), [heal.index]);
     }
+    // Runs end long before the bound, and a member that only reads has served something.
+    for kind in kinds.keys().map(|(_, kind)| *kind).collect::<BTreeSet<_>>() {
+        let tried = || attempts.iter().filter(|attempt| attempt.kind == kind && attempt.begun >= heal.time);
+        let unanswered = tried().filter(|attempt| attempt.is_unanswered).count();
+        if over < until && unanswered >= UNANSWERED && tried().all(|attempt| attempt.done.is_none()) {
+            judge.unsure(format!("nobody served a {kind} after the heal, asked {unanswered} times before the run was over"), [heal.index]);
+        }
+    }
     for ((node, kind), (tries, soonest)) in kinds {
         judge.checked(usize::from(tries > 0));
         let took = soonest.map(seconds);
@@ -245,7 +275,7 @@ fn majorities(judge: &mut Judge, history: &History, attempts: &[Attempt<'_>], bo
             continue;
         }
         let asked = attempts.iter().filter(|attempt| majority.contains(&attempt.node) && attempt.begun > fault.done);
-        let asked: Vec<_> = asked.filter(|attempt| attempt.begun <= until).collect();
+        let asked: Vec<_> = asked.filter(|attempt| attempt.begun <= until && !attempt.is_local).collect();
         judge.checked(usize::from(!asked.is_empty()));
         match asked.iter().filter_map(|attempt| attempt.done).min() {
             Some(done) if done <= until => longest = longest.max(seconds(done - fault.done)),

@@ -84,7 +84,9 @@ fn judge(history: &History) -> Result<Verdict, Malformed> {
 /// No two believe at once that they lead.
 fn check_alone(judge: &mut Judge, lease: &str, terms: &mut [Term<'_>]) {
     terms.sort_by_key(|term| (term.from, term.until));
-    for pair in terms.windows(2) {
+    // Who heard of it when its time was over has never led.
+    let led: Vec<&Term<'_>> = terms.iter().filter(|term| term.from < term.until).collect();
+    for pair in led.windows(2) {
         let [before, after] = pair else { continue };
         if after.from < before.until {
             let seconds = (before.until.min(after.until).saturating_sub(after.from)) as f64 / 1e9;

@@ -1,9 +1,10 @@
-//! Informers: who lists and then watches ends with what the store holds, and never sees an object go back.
+//! Informers: who lists and then watches ends with what the store holds, never sees an object go back, and misses no change while it watches.
 
+use super::object::{CREATE, Create, UPDATE, Update, Written};
 use super::{Judge, Verdict};
 use crate::history::{Call, History, Malformed};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// An informer's cache, as it is now. Its request is an [`Informer`], its answer a [`Cache`].
 pub const INFORMER: &str = "informer";
@@ -39,10 +40,16 @@ pub struct Cache {
     /// Objects and their resourceVersions in the order in which they were told; a deletion has the revision of the deletion.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seen: Vec<(String, i64)>,
+    /// The first and the last resourceVersion that it was told by watching, for each time between two lists.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub watched: Vec<(i64, i64)>,
 }
 
 /// What an informer said, and the entry that says it.
 type Report<'a> = (&'a Call<Informer, Cache>, &'a Cache, usize);
+
+/// An object, a version of it that was made, and the entry that says so.
+type Write<'a> = (&'a String, i64, usize);
 
 /// Judges the informers of a history.
 pub fn check(history: &History) -> Verdict {
@@ -65,8 +72,13 @@ fn judge(history: &History) -> Result<Verdict, Malformed> {
             last_truths.insert(&call.request.resource, (call, truth, index));
         }
     }
+    let (creates, updates) = (history.calls::<Create, Written>(CREATE)?, history.calls::<Update, Written>(UPDATE)?);
+    let made = creates.iter().filter_map(|call| Some((&call.request.name, call.answer()?.resource_version, call.returned?)));
+    let changed = updates.iter().filter_map(|call| Some((&call.request.name, call.answer()?.resource_version, call.returned?)));
+    let writes: Vec<Write<'_>> = made.chain(changed).collect();
     for (name, reports) in &informers {
         check_one_way(&mut judge, name, reports);
+        reports.iter().for_each(|report| check_whole(&mut judge, name, report, &writes));
         let Some((call, cache, index)) = reports.last() else { continue };
         match last_truths.get(call.request.resource.as_str()) {
             None => judge.unsure(format!("{name}: nobody said what the store holds in the end"), [*index]),
@@ -96,6 +108,16 @@ fn check_end(judge: &mut Judge, name: &str, cache: &Cache, truth: &Cache, indexe
         let count = differences.len();
         differences.truncate(5);
         judge.wrong(format!("{name} ends with {count} objects that are not the store's: it has {}", differences.join(", ")), indexes);
+    }
+}
+
+/// Only a list may pass over changes.
+fn check_whole(judge: &mut Judge, name: &str, (_, cache, index): &Report<'_>, writes: &[Write<'_>]) {
+    let seen: HashSet<(&String, i64)> = cache.seen.iter().map(|(key, version)| (key, *version)).collect();
+    for (key, version, shows) in writes {
+        if !seen.contains(&(key, *version)) && cache.watched.iter().any(|(first, last)| (first..=last).contains(&version)) {
+            judge.wrong(format!("{name} did not see {key} at {version}, while it watched"), [*shows, *index]);
+        }
     }
 }
 

@@ -25,6 +25,7 @@ pub mod quota;
 pub mod register;
 pub mod resource_quota;
 pub mod revisions;
+pub mod sense;
 pub mod set;
 pub mod watch;
 pub mod wgl;
@@ -132,7 +133,7 @@ pub fn all(history: &History, options: &Options) -> Vec<Verdict> {
     let verdicts = [
         kv::check_with(history, options.kv),
         revisions::check(history),
-        watch::check_with(history, options.watch_tail_seconds),
+        watch::check_with(history, options.watch_tail_seconds, options.kv),
         lease::check_with(history, options.lease),
         register::check(history),
         append::check(history),
@@ -152,6 +153,7 @@ pub fn all(history: &History, options: &Options) -> Vec<Verdict> {
         damage::check(history),
         quota::check(history),
         auth::check(history),
+        sense::check(history),
         available::check_with(history, options.available),
     ];
     verdicts.into_iter().filter(|verdict| verdict.valid != Validity::NothingToCheck).collect()

@@ -106,8 +106,13 @@ fn judge(history: &History) -> Result<Verdict, Malformed> {
         }
     }
     check_values(&mut judge, &updates, &gets);
-    check_fresh(&mut judge, &creates, &updates, &gets);
+    check_fresh(&mut judge, &creates, &updates, &deletes, &gets);
     Ok(judge.verdict())
+}
+
+/// When a deletion has happened at the latest, if it has.
+fn done_by(delete: &Call<Delete, Value>) -> u64 {
+    delete.answer().and(delete.ended).unwrap_or(u64::MAX)
 }
 
 /// Between two creations of a name there is a deletion, each time another.
@@ -124,11 +129,10 @@ fn check_lives(judge: &mut Judge, creates: &[Call<Create, Written>], deletes: &[
         let windows = windows(&lives.iter().map(|(call, _)| *call).collect::<Vec<_>>());
         // Deletions that may have happened; each ends one life. Those that must have happened soonest are given away first:
         // then as many lives have an end as can have one.
-        let must = |end: &Call<Delete, Value>| if matches!(end.outcome, Outcome::Ok(_)) { end.ended.unwrap_or(u64::MAX) } else { u64::MAX };
         let mut ends: Vec<(u64, u64)> = deletes
             .iter()
             .filter(|call| call.request.name == name && !matches!(call.outcome, Outcome::Failed(_)))
-            .map(|call| (must(call), call.begun))
+            .map(|call| (done_by(call), call.begun))
             .collect();
         ends.sort_unstable();
         for (pair, window) in lives.windows(2).zip(windows.windows(2)) {
@@ -164,6 +168,9 @@ fn windows(creates: &[&Call<Create, Written>]) -> Vec<(u64, u64)> {
 /// What is read at a version is what was written at it.
 fn check_values(judge: &mut Judge, updates: &[Call<Update, Written>], gets: &[Call<Delete, Found>]) {
     let mut values: HashMap<(&str, i64), (i64, usize)> = HashMap::new();
+    let refused = updates.iter().filter(|call| matches!(call.outcome, Outcome::Failed(_)));
+    let refused: HashMap<(&str, i64), usize> =
+        refused.map(|call| ((call.request.name.as_str(), call.request.value), call.invoked)).collect();
     for call in updates {
         let (Some(written), Some(index)) = (call.answer(), call.returned) else { continue };
         values.insert((&call.request.name, written.resource_version), (call.request.value, index));
@@ -172,6 +179,9 @@ fn check_values(judge: &mut Judge, updates: &[Call<Update, Written>], gets: &[Ca
         let (Some(found), Some(index)) = (call.answer().filter(|found| found.resource_version > 0), call.returned) else { continue };
         judge.checked(1);
         let name = call.request.name.as_str();
+        if let Some(shows) = refused.get(&(name, found.value)) {
+            judge.wrong(format!("{name} holds {}, which was refused", found.value), [*shows, index]);
+        }
         let (value, shows) = *values.entry((name, found.resource_version)).or_insert((found.value, index));
         if value != found.value {
             let what = format!("{name} at version {} holds {}, and {value} was there", found.resource_version, found.value);
@@ -180,37 +190,76 @@ fn check_values(judge: &mut Judge, updates: &[Call<Update, Written>], gets: &[Ca
     }
 }
 
-/// A read that begins after a version was made, or read, has it or a later one.
-fn check_fresh(judge: &mut Judge, creates: &[Call<Create, Written>], updates: &[Call<Update, Written>], gets: &[Call<Delete, Found>]) {
-    let mut known: BTreeMap<&str, Vec<(u64, i64, usize)>> = BTreeMap::new();
-    let mut know = |name, version, ended: Option<u64>, index: Option<usize>| {
-        if let (Some(ended), Some(index)) = (ended, index) {
-            known.entry(name).or_default().push((ended, version, index));
+/// Of each object the most that had been noted by any time.
+struct Most<'a, T>(HashMap<&'a str, Vec<(u64, T)>>);
+
+impl<'a, T: Ord + Copy> Most<'a, T> {
+    fn of(notes: impl Iterator<Item = (&'a str, u64, T)>) -> Self {
+        let mut objects: HashMap<&str, Vec<(u64, T)>> = HashMap::new();
+        notes.for_each(|(name, time, note)| objects.entry(name).or_default().push((time, note)));
+        for notes in objects.values_mut() {
+            notes.sort_unstable();
+            for at in 1..notes.len() {
+                notes[at].1 = notes[at].1.max(notes[at - 1].1);
+            }
         }
-    };
-    for call in creates {
-        call.answer().into_iter().for_each(|written| know(&call.request.name, written.resource_version, call.ended, call.returned));
+        Self(objects)
     }
-    for call in updates {
-        call.answer().into_iter().for_each(|written| know(&call.request.name, written.resource_version, call.ended, call.returned));
+
+    fn before(&self, name: &str, time: u64) -> Option<T> {
+        let notes = self.0.get(name)?;
+        notes[..notes.partition_point(|(noted, _)| *noted < time)].last().map(|(_, note)| *note)
     }
-    for call in gets {
-        call.answer().into_iter().for_each(|found| know(&call.request.name, found.resource_version, call.ended, call.returned));
+}
+
+/// An object had a version at some moment of a call; 0 when it was not there.
+#[derive(Clone, Copy)]
+struct Sighting<'a> {
+    name: &'a str,
+    version: i64,
+    begun: u64,
+    ended: u64,
+    index: usize,
+}
+
+impl<'a> Sighting<'a> {
+    fn by<Q, A>(call: &Call<Q, A>, name: &'a str, version: impl FnOnce(&A) -> i64) -> Option<Self> {
+        Some(Self { name, version: version(call.answer()?), begun: call.begun, ended: call.ended?, index: call.returned? })
     }
-    for versions in known.values_mut() {
-        versions.sort_unstable();
-        let mut highest = (0, 0);
-        for (_, version, index) in versions.iter_mut() {
-            highest = highest.max((*version, *index));
-            (*version, *index) = highest;
+}
+
+/// Who reads or updates finds no version that was known to be replaced or deleted when it began, and misses an object only if somebody may have deleted it.
+fn check_fresh(
+    judge: &mut Judge,
+    creates: &[Call<Create, Written>],
+    updates: &[Call<Update, Written>],
+    deletes: &[Call<Delete, Value>],
+    gets: &[Call<Delete, Found>],
+) {
+    let made = creates.iter().filter_map(|call| Sighting::by(call, &call.request.name, |made| made.resource_version));
+    let changed = updates.iter().filter_map(|call| Sighting::by(call, &call.request.name, |made| made.resource_version));
+    let based = updates.iter().filter_map(|call| Sighting::by(call, &call.request.name, |_| call.request.resource_version));
+    let read = gets.iter().filter_map(|call| Sighting::by(call, &call.request.name, |found| found.resource_version));
+    let (read, missed): (Vec<_>, Vec<_>) = read.partition(|seen| seen.version > 0);
+    let there = made.chain(changed).chain(read.iter().copied());
+    let known = Most::of(there.clone().map(|seen| (seen.name, seen.ended, (seen.version, seen.index))));
+    let done = deletes.iter().filter_map(|call| Sighting::by(call, &call.request.name, |_| 0));
+    let deleted = Most::of(done.filter_map(|gone| Some((gone.name, gone.ended, (known.before(gone.name, gone.begun)?.0, gone.index)))));
+    let found = read.iter().map(|seen| ("read", *seen)).chain(based.map(|seen| ("updated", seen)));
+    for (how, Sighting { name, version, begun, index, .. }) in found {
+        if let Some((later, shows)) = known.before(name, begun).filter(|(later, _)| *later > version) {
+            judge.wrong(format!("{name} was {how} at version {version}, after {later} was known"), [shows, index]);
+        } else if let Some((_, shows)) = deleted.before(name, begun).filter(|(last, _)| *last >= version) {
+            judge.wrong(format!("{name} was {how} at version {version}, after that was deleted"), [shows, index]);
         }
     }
-    for call in gets {
-        let (Some(found), Some(index)) = (call.answer().filter(|found| found.resource_version > 0), call.returned) else { continue };
-        let name = call.request.name.as_str();
-        let before = known.get(name).and_then(|known| known.get(known.partition_point(|(ended, ..)| *ended < call.begun).checked_sub(1)?));
-        if let Some((_, version, shows)) = before.filter(|(_, version, _)| *version > found.resource_version) {
-            judge.wrong(format!("{name} was read at version {}, after {version} was known", found.resource_version), [*shows, index]);
+    let last_there = Most::of(there.map(|seen| (seen.name, seen.ended, (seen.begun, seen.index))));
+    let may_have = deletes.iter().filter(|call| !matches!(call.outcome, Outcome::Failed(_)));
+    let last_deleted = Most::of(may_have.map(|call| (call.request.name.as_str(), call.begun, done_by(call))));
+    for Sighting { name, begun, ended, index, .. } in missed {
+        let Some((since, shows)) = last_there.before(name, begun) else { continue };
+        if last_deleted.before(name, ended).is_none_or(|deleted| deleted < since) {
+            judge.wrong(format!("{name} was not found, and nobody had deleted it"), [shows, index]);
         }
     }
 }

@@ -13,7 +13,7 @@ pub const FILL: &str = "fill";
 pub const ALARM: &str = "alarm";
 /// Deletes all keys below one. Its request is a [`Clear`], its answer a [`Done`].
 pub const CLEAR: &str = "clear";
-/// Turns the alarm off. Neither request nor answer is looked at.
+/// Turns the alarm off. Its request is `{"tidied": false}` where room may not have been made on every member; its answer is not looked at.
 pub const DISARM: &str = "disarm";
 /// Reads which keys there are, and not from the past. Its request is not looked at, its answer is a [`Kept`].
 pub const KEPT: &str = "kept";
@@ -26,6 +26,8 @@ const LATE: u64 = 15_000_000_000;
 const MORE_THAN_FULL: usize = 800;
 /// So many writes that are told that there is no room, and none that finds some, show that there is none.
 const TRIES: usize = 5;
+/// The alarm may be back before anybody has tried, but not so often in a row, and up to the end.
+const CURES: usize = 3;
 
 /// `{"key": 7}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +138,14 @@ fn check_cured(judge: &mut Judge, fills: &[FillCall], alarms: &[Call<Value, Alar
         if full.len() >= TRIES && !tried.iter().any(|fill| fill.answer().is_some()) {
             judge.wrong(format!("after the alarm was turned off {} writes found no room, and none did", full.len()), [shows, full[0]]);
         }
+    }
+    let last = |is: fn(&FillCall) -> bool| fills.iter().filter(|fill| is(fill)).map(|fill| fill.invoked).max().unwrap_or(0);
+    let without_room = last(|fill| fill.answer().is_some())..last(is_full);
+    let done =
+        disarms.iter().filter(|disarm| disarm.answer().is_some() && disarm.request["tidied"] != false).filter_map(|disarm| disarm.returned);
+    let in_vain: Vec<usize> = done.filter(|index| without_room.contains(index)).collect();
+    if in_vain.len() >= CURES {
+        judge.wrong(format!("the alarm was turned off {} times, and no write found room again", in_vain.len()), in_vain);
     }
 }
 

@@ -8,9 +8,12 @@ use super::kv::sightings::{Calls, Sightings, WatchCall};
 use super::kv::store::{branch, changed, covers};
 use super::kv::{self, Options};
 use super::{Judge, Verdict};
-use crate::history::History;
+use crate::history::{History, Outcome};
 use crate::kv::{Answer, Event, Op, OpResult, Request, Result, Watch, WatchMessage};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+/// How the name of a watcher begins that asks for the last changes when nothing is broken any more.
+pub const LAST_LOOK: &str = "the last look";
 
 /// Every change that is known: by revision the keys, with an entry that shows it.
 struct Known {
@@ -76,12 +79,12 @@ struct Told<'a> {
 
 /// Judges the watches of a history.
 pub fn check(history: &History) -> Verdict {
-    check_with(history, None)
+    check_with(history, None, Options::default())
 }
 
 /// Judges the watches of a history. With `tail_seconds`, a watch that its client ended must by then have been told everything that was
 /// seen so many seconds before, if nothing was broken meanwhile.
-pub fn check_with(history: &History, tail_seconds: Option<f64>) -> Verdict {
+pub fn check_with(history: &History, tail_seconds: Option<f64>, options: Options) -> Verdict {
     let calls = match Calls::of(history) {
         Ok(calls) => calls,
         Err(error) => return Verdict::malformed("watch", &error),
@@ -91,7 +94,9 @@ pub fn check_with(history: &History, tail_seconds: Option<f64>) -> Verdict {
     let known = Known::of(history, &calls, &sightings);
     let faults = faults(history);
     let mut events = 0;
+    let compacted = if options.alone { compacted_at_most(&calls) } else { i64::MAX };
     for call in &calls.watches {
+        check_end(&mut judge, call, compacted);
         let (Some(watched), Some(index)) = (call.answer(), call.returned) else { continue };
         judge.checked(1);
         let start = if call.request.from > 0 { call.request.from } else { watched.created_at + 1 };
@@ -114,6 +119,27 @@ pub fn check_with(history: &History, tail_seconds: Option<f64>) -> Verdict {
     }
     judge.stat("events", events);
     judge.verdict()
+}
+
+/// The highest revision at which a client may have compacted.
+fn compacted_at_most(calls: &Calls) -> i64 {
+    let may_have = calls.kv.iter().filter(|call| match &call.outcome {
+        Outcome::Ok(answer) => answer.result == Result::Done,
+        Outcome::Unknown(_) => true,
+        Outcome::Failed(_) => false,
+    });
+    may_have.filter_map(|call| if let Request::Compact { revision } = call.request { Some(revision) } else { None }).max().unwrap_or(0)
+}
+
+/// A watch that is ended need not tell the rest. So it is not ended for a compaction that there was not, nor for nothing when all is well.
+fn check_end(judge: &mut Judge, call: &WatchCall, compacted: i64) {
+    let claimed = call.answer().and_then(|watched| watched.messages.iter().map(|message| message.compact_revision).max()).unwrap_or(0);
+    if claimed > compacted {
+        judge.wrong(format!("a watch was ended as compacted at {claimed}, and nobody compacted so far"), call.returned);
+    }
+    if claimed == 0 && call.request.watcher.starts_with(LAST_LOOK) && call.answer().is_none_or(|watched| watched.error.is_some()) {
+        judge.wrong(format!("{} has failed", call.request.watcher), call.returned);
+    }
 }
 
 /// The revision that a watch must have come to when its client ended it.

@@ -223,5 +223,5 @@ impl Actor {
 
 /// An answer that is not of the kind that was asked for: nobody knows what happened.
 pub(crate) fn strange(what: &impl std::fmt::Debug) -> Failure {
-    Failure::Unknown(format!("not an answer to what was asked: {what:?}"))
+    Failure::Unknown(format!("{}: {what:?}", crate::check::sense::STRANGE))
 }

@@ -54,7 +54,7 @@ async fn inform(system: &dyn System, recorder: &Recorder, number: usize, stop: C
     let Some(group) = system.api() else { return };
     let Ok(client) = group.client(&node).await else { return };
     let mut cache = Cache::default();
-    let mut listing = BTreeMap::new();
+    let (mut listing, mut has_listed) = (BTreeMap::new(), true);
     let mut events = watcher::watcher(client.objects.clone(), watcher::Config::default()).boxed();
     let leave = async {
         stop.cancelled().await;
@@ -67,6 +67,11 @@ async fn inform(system: &dyn System, recorder: &Recorder, number: usize, stop: C
             event = events.next() => event,
         };
         let name = |object: &ConfigMap| object.metadata.name.clone().unwrap_or_default();
+        if let Some(Ok(Event::Apply(object) | Event::Delete(object))) = &event {
+            let goes_on = !std::mem::take(&mut has_listed);
+            let first = cache.watched.pop_if(|_| goes_on).map_or(version(object), |(first, _)| first);
+            cache.watched.push((first, version(object)));
+        }
         match event {
             Some(Ok(Event::Apply(object))) => {
                 cache.objects.insert(name(&object), version(&object));
@@ -84,7 +89,7 @@ async fn inform(system: &dyn System, recorder: &Recorder, number: usize, stop: C
                 cache.revision = cache.revision.max(version(&object));
                 listing.insert(name(&object), version(&object));
             }
-            Some(Ok(Event::InitDone)) => cache.objects = std::mem::take(&mut listing),
+            Some(Ok(Event::InitDone)) => (cache.objects, has_listed) = (std::mem::take(&mut listing), true),
             // The watcher tries again by itself; its server may be down.
             Some(Err(_)) => tokio::time::sleep(PAUSE).await,
             None => break,
@@ -137,7 +142,7 @@ impl Workload for Objects {
         let truth = actor.noted_api(TRUTH, &request, async |api| {
             let (revision, items) = api.list().await?;
             let objects = items.iter().map(|object| (object.metadata.name.clone().unwrap_or_default(), version(object))).collect();
-            Ok(Cache { revision, objects, seen: Vec::new() })
+            Ok(Cache { revision, objects, ..Cache::default() })
         });
         truth.await;
     }

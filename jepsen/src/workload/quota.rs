@@ -88,7 +88,7 @@ async fn cure(actor: &mut Actor) {
     let below = NEXT.load(Ordering::Relaxed).saturating_sub(STAY).max(1);
     let Some(done) = actor.noted(CLEAR, &Clear { below }, async |client| clear(client, below).await).await else { return };
     let Some(group) = actor.system.store() else { return };
-    let mut revision = done.revision;
+    let (mut revision, mut tidied) = (done.revision, true);
     for name in group.names() {
         let client = group.client(&name);
         if revision > 0 {
@@ -96,9 +96,9 @@ async fn cure(actor: &mut Actor) {
             let compacted = client.ask(&kv::Request::Compact { revision }).await;
             revision = if compacted.is_ok() { 0 } else { revision };
         }
-        let _tidied = client.ask(&kv::Request::Defragment).await;
+        tidied &= client.ask(&kv::Request::Defragment).await.is_ok() && revision == 0;
     }
-    actor.noted(DISARM, &json!({}), async |client| disarm(client).await.map(|()| json!({}))).await;
+    actor.noted(DISARM, &json!({ "tidied": tidied }), async |client| disarm(client).await.map(|()| json!({}))).await;
 }
 
 #[async_trait]

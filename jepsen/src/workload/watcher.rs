@@ -1,6 +1,7 @@
 //! Watchers: each follows a range of keys for as long as a run lasts, from member to member, and notes every message. In the end every member is
 //! asked for the last changes once more.
 
+use crate::check::watch::LAST_LOOK;
 use crate::history::{Process, Recorder};
 use crate::kv::{Range, Request, Watch, WatchMessage, Watched};
 use crate::target::{Client, Failure, System, watch_message};
@@ -40,12 +41,16 @@ pub async fn follow_from_each(system: Arc<dyn System>, recorder: Recorder, range
 async fn look_back(client: Client, recorder: &Recorder, number: usize, range: (&str, &str)) {
     let Ok(now) = client.ask(&Request::Range(Range { key: range.0.into(), ..Default::default() })).await else { return };
     let from = (now.revision - LAST_FEW).max(1);
-    let watcher = format!("the last look at {}", client.node);
-    let watch = Watch { key: range.0.into(), end: Some(range.1.into()), from, prev_kv: false, watcher };
-    let pending = recorder.invoke(Process::Client(FIRST + number as u64), Some(&client.node), "watch", &watch);
-    match listen(&client, &watch, recorder, tokio::time::sleep(SILENCE), now.revision).await {
-        Ok(watched) => pending.ok(&watched),
-        Err(failure) => pending.fail(failure.to_string()),
+    // A connection may break though all is well, but not again and again.
+    for look in ["a look", "another look", LAST_LOOK] {
+        let watch =
+            Watch { key: range.0.into(), end: Some(range.1.into()), from, prev_kv: false, watcher: format!("{look} at {}", client.node) };
+        let pending = recorder.invoke(Process::Client(FIRST + number as u64), Some(&client.node), "watch", &watch);
+        match listen(&client, &watch, recorder, tokio::time::sleep(SILENCE), now.revision).await {
+            Ok(watched) if watched.error.is_none() => return pending.ok(&watched),
+            Ok(watched) => pending.ok(&watched),
+            Err(failure) => pending.fail(failure.to_string()),
+        }
     }
 }
 

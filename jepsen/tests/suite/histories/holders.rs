@@ -51,3 +51,10 @@ fn a_version_is_made_once() {
     scene.held(TAKE, "one", 2, 1).held(RENEW, "one", 2, 1);
     invalid(&check(&scene.history()), "two writes made version 2");
 }
+
+#[test]
+fn who_is_answered_after_its_time_has_never_led() {
+    let mut scene = Scene::new();
+    scene.invoke(2, TAKE, hold("one")).wait(3.0).held(TAKE, "two", 3, 2).wait(0.5).ok(2, TAKE, HeldAt { version: 2, transitions: 1 });
+    valid(&check(&scene.history()));
+}

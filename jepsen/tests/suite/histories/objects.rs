@@ -6,7 +6,7 @@ use tricorn_jepsen::check::available::{self, Bounds, HEAL};
 use tricorn_jepsen::check::hash::{self, HASH, HashOf, Hashed};
 use tricorn_jepsen::check::informer::{self, Cache, INFORMER, Informer, TRUTH, Truth};
 use tricorn_jepsen::check::object::{CREATE, Create, DELETE, Delete, Found, GET, UPDATE, Update, Written, check};
-use tricorn_jepsen::check::{Validity, Verdict};
+use tricorn_jepsen::check::{Validity, Verdict, sense};
 
 impl Scene {
     fn created(&mut self, by: &str, version: i64) -> &mut Self {
@@ -24,13 +24,14 @@ impl Scene {
 
     fn cache(&mut self, informer: &str, revision: i64, objects: &[(&str, i64)], seen: &[(&str, i64)]) -> &mut Self {
         let own = |(key, version): &(&str, i64)| ((*key).to_owned(), *version);
-        let cache = Cache { revision, objects: objects.iter().map(own).collect(), seen: seen.iter().map(own).collect() };
+        let cache =
+            Cache { revision, objects: objects.iter().map(own).collect(), seen: seen.iter().map(own).collect(), watched: Vec::new() };
         self.call(5, INFORMER, Informer { informer: informer.into(), resource: "pods".into() }, cache)
     }
 
     fn truth(&mut self, revision: i64, objects: &[(&str, i64)]) -> &mut Self {
         let objects = objects.iter().map(|(key, version)| ((*key).to_owned(), *version)).collect();
-        self.call(6, TRUTH, Truth { resource: "pods".into() }, Cache { revision, objects, seen: Vec::new() })
+        self.call(6, TRUTH, Truth { resource: "pods".into() }, Cache { revision, objects, ..Cache::default() })
     }
 
     fn hashed(&mut self, member: &str, revision: i64, compact_revision: i64, hash: u32) -> &mut Self {
@@ -207,4 +208,69 @@ fn a_refusal_for_a_reason_is_service_and_silence_is_none() {
     valid(&end("pods \"a\" already exists", 11.0));
     invalid(&end("connection refused", 11.0), "s1 served no create after the heal");
     assert_eq!(end("connection refused", 1.0).valid, Validity::Unknown);
+}
+
+#[test]
+fn what_is_deleted_is_gone_and_nothing_else_is() {
+    let deleted = || {
+        let mut scene = Scene::new();
+        scene.created("one", 2).call(1, DELETE, Delete { name: "a".into() }, json!({}));
+        scene
+    };
+    valid(&check(&deleted().found(1, 0, 0).created("two", 4).found(1, 4, 0).history()));
+    invalid(&check(&deleted().found(1, 2, 0).history()), "read at version 2, after that was deleted");
+    invalid(&check(&deleted().updated(1, 2, 4, 7).history()), "updated at version 2, after that was deleted");
+    invalid(&check(&deleted().created("two", 4).found(1, 0, 0).history()), "not found, and nobody had deleted it");
+    let mut unknown = Scene::new();
+    unknown.invoke(2, DELETE, json!({"name": "a"})).info(2, DELETE).created("one", 2).found(1, 2, 0).found(1, 0, 0);
+    valid(&check(&unknown.history()));
+}
+
+#[test]
+fn a_refused_update_has_written_nothing() {
+    let mut scene = Scene::new();
+    scene.created("one", 2).invoke(3, UPDATE, json!({"name": "a", "resourceVersion": 2, "value": 9})).fail(3, UPDATE).found(1, 5, 9);
+    invalid(&check(&scene.history()), "holds 9, which was refused");
+}
+
+#[test]
+fn informers_pass_over_changes_only_when_they_list() {
+    let skipping = |watched| {
+        let mut scene = Scene::new();
+        scene.created("one", 2).updated(1, 2, 3, 7).updated(1, 3, 4, 8).truth(4, &[("a", 4)]);
+        let cache = json!({"revision": 4, "objects": {"a": 4}, "seen": [["a", 2], ["a", 4]], "watched": watched});
+        informer::check(&scene.call(5, INFORMER, json!({"informer": "one", "resource": "pods"}), cache).history())
+    };
+    valid(&skipping(vec![(2, 2), (4, 4)]));
+    invalid(&skipping(vec![(2, 4)]), "did not see a at 3");
+}
+
+#[test]
+fn a_group_that_only_reads_after_the_heal_does_not_pass() {
+    let mut scene = Scene::new();
+    scene.on("s1").nemesis(HEAL, json!({})).call(1, "read", json!({}), json!({}));
+    (2..5).for_each(|process| _ = scene.invoke(process, "add", json!({})).info(process, "add"));
+    assert_eq!(available::check(&scene.history()).valid, Validity::Unknown);
+    valid(&available::check(&scene.call(1, "add", json!({}), json!({})).history()));
+}
+
+#[test]
+fn what_a_member_answers_alone_shows_no_majority() {
+    let cut = |serializable: bool| {
+        let mut scene = Scene::new();
+        scene.nemesis("partition", json!({"begin": {"majority": ["s1", "s2"]}})).on("s1").invoke(1, "add", json!({}));
+        scene.call(2, "kv", json!({"range": {"key": "a", "serializable": serializable}}), json!({})).wait(9.0);
+        available::check_with(&scene.history(), Bounds { after_heal_seconds: 10.0, majority_seconds: Some(5.0) })
+    };
+    valid(&cut(false));
+    invalid(&cut(true), "served nothing within 5 s");
+}
+
+#[test]
+fn an_answer_without_sense_is_bad() {
+    let answered = |what: &str| {
+        sense::check(&Scene::new().invoke(1, "read", json!({})).failed(1, "read", &format!("{}: {what}", sense::STRANGE)).history())
+    };
+    assert_eq!(answered("Refused(\"lease not found\")").valid, Validity::NothingToCheck);
+    invalid(&answered("\"x7\""), "not an answer");
 }

@@ -79,3 +79,15 @@ fn what_is_lost_deleted_in_vain_or_nobodys_is_found() {
     later.cleared(5, 2).filled(1, 3).kept(&[]);
     invalid(&check(&later.history()), "is lost");
 }
+
+#[test]
+fn an_alarm_that_is_back_at_once_each_time_is_not_cured() {
+    let mut scene = Scene::new();
+    scene.filled(1, 2);
+    (2..4).for_each(|key| _ = scene.alarm(true).disarmed().alarm(true).no_room(key));
+    valid(&check(&scene.history()));
+    scene.disarmed().alarm(true).no_room(4);
+    invalid(&check(&scene.history()), "turned off 3 times, and no write found room");
+    scene.disarmed().filled(5, 3);
+    valid(&check(&scene.history()));
+}

@@ -3,6 +3,7 @@
 use super::kv::{all, delete, deleted, done, event, gone, kv, message, put};
 use super::{Scene, invalid, valid};
 use serde_json::json;
+use tricorn_jepsen::check::kv::Options;
 use tricorn_jepsen::check::watch::{check, check_with};
 use tricorn_jepsen::history::Entry;
 use tricorn_jepsen::kv::{Event, Watch, WatchMessage};
@@ -100,11 +101,34 @@ fn a_watch_that_fell_silent_is_found_where_a_bound_is_given() {
     valid(&check(&scene.history()));
     // Only what was seen to be there is asked for: the last answer was of revision 5.
     scene.entries.iter_mut().filter(|entry| entry.f == "watch").for_each(|entry| entry.time += 10);
-    invalid(&check_with(&scene.history(), Some(20.0)), "b at revision 4 was not told");
+    invalid(&check_with(&scene.history(), Some(20.0), Options::default()), "b at revision 4 was not told");
     // Whoever was cut off all the time could not tell it.
     let mut cut_off = Scene::new();
     cut_off.nemesis("partition-leader", json!({ "begin": {} }));
     let entries = std::mem::take(&mut scene.entries);
     cut_off.entries.extend(entries.into_iter().map(|entry| Entry { index: entry.index + 1, ..entry }));
-    valid(&check_with(&cut_off.history(), Some(20.0)));
+    valid(&check_with(&cut_off.history(), Some(20.0), Options::default()));
+}
+
+#[test]
+fn a_watch_is_ended_for_no_compaction_that_there_was_not() {
+    let ended = |compacted_at| {
+        let mut scene = scene();
+        scene.invoke(1, "kv", json!({"compact": {"revision": compacted_at}})).info(1, "kv");
+        scene.watched(9, all(2), 5, &[WatchMessage { time: 9, revision: 5, events: Vec::new(), compact_revision: 4 }]);
+        check_with(&scene.history(), None, Options { alone: true })
+    };
+    valid(&ended(4));
+    invalid(&ended(3), "compacted at 4, and nobody compacted so far");
+}
+
+#[test]
+fn a_watch_may_fail_unless_it_is_the_last_look() {
+    let failed = |watcher: &str| {
+        let mut scene = scene();
+        scene.watched(9, all(1), 1, &[]).invoke(9, "watch", Watch { watcher: watcher.into(), ..all(1) }).fail(9, "watch");
+        check(&scene.history())
+    };
+    valid(&failed("w1"));
+    invalid(&failed("the last look at s1"), "the last look at s1 has failed");
 }
