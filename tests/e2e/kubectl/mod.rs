@@ -44,10 +44,10 @@ const THEMES: &[(&str, Theme)] = &[
     ("create", |k| create::all(k).boxed_local()),
     ("reading", |k| reading::all(k).boxed_local()),
     ("access", |k| access::all(k).boxed_local()),
-    ("local", |k| local::all(k).boxed_local()),
 ];
-/// What moves pods away from a node, and so goes alone.
-const ALONE: &str = "nodes";
+/// What goes alone: one moves pods away from a node; the other runs `api-resources`, which asks for the groups and then for each, and
+/// fails if a definition is deleted between the two.
+const ALONE: &[(&str, Theme)] = &[("nodes", |k| nodes::all(k).boxed_local()), ("local", |k| local::all(k).boxed_local())];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kubectl_does_all_it_can() {
@@ -62,15 +62,15 @@ async fn kubectl_does_all_it_can() {
     let mut failures = Vec::new();
     for (minor, program) in clients {
         let wanted = |theme: &str| format!("1.{minor} {theme}").contains(&chosen);
-        if !THEMES.iter().map(|(name, _)| *name).chain([ALONE]).any(wanted) {
+        if !THEMES.iter().chain(ALONE).any(|(name, _)| wanted(name)) {
             continue;
         }
         let begun = Instant::now();
         let kubectl = Kubectl::new(&lab, minor, program).await;
         let themes = THEMES.iter().filter(|(name, _)| wanted(name)).map(|(name, theme)| played(&kubectl, name, theme(&kubectl)));
         let mut took: Vec<String> = futures::stream::iter(themes).buffer_unordered(AT_ONCE).collect().await;
-        if wanted(ALONE) {
-            took.push(played(&kubectl, ALONE, nodes::all(&kubectl).boxed_local()).await);
+        for (name, theme) in ALONE.iter().filter(|(name, _)| wanted(name)) {
+            took.push(played(&kubectl, name, theme(&kubectl)).await);
         }
         if chosen.is_empty() {
             took.push(played(&kubectl, "verbs", verbs::all(&kubectl).boxed_local()).await);
