@@ -35,9 +35,10 @@ pub fn list(pods: &Pods) -> Vec<Arc<Pod>> {
     pods.lock().values().map(|handle| handle.pod()).collect()
 }
 
-/// A pod by namespace and name.
+/// A pod by namespace and name; not its predecessor, which may still be ending.
 pub fn find(pods: &Pods, namespace: &str, name: &str) -> Option<Arc<Pod>> {
-    list(pods).into_iter().find(|pod| spec::namespace(pod) == namespace && spec::name(pod) == name)
+    let is_named = |pod: &Pod| spec::namespace(pod) == namespace && spec::name(pod) == name;
+    pods.lock().values().filter(|handle| is_named(&handle.pod())).min_by_key(|handle| handle.is_past()).map(|handle| handle.pod())
 }
 
 /// Follows everything.

@@ -325,8 +325,9 @@ impl Scheduler {
         };
         self.recorder.event(pod.pod.as_ref(), EventKind::Warning, "FailedScheduling", format!("binding rejected: {text}"));
         let mut state = self.state.lock();
-        // If the watch has shown the pod on a node meanwhile, that stands.
-        let only_assumed = state.cluster.place_of(key).is_some_and(|(_, known)| node_of(known).is_none());
+        // If the watch has shown the pod on a node meanwhile, that stands; so does the place of another one of its name.
+        let only_assumed =
+            state.cluster.place_of(key).is_some_and(|(_, known)| node_of(known).is_none() && known.metadata.uid == pod.pod.metadata.uid);
         if only_assumed {
             state.cluster.remove_pod(key);
             state.queue.retry(key, Instant::now());
@@ -361,7 +362,7 @@ impl Scheduler {
             return;
         }
         let since = known.filter(|condition| condition.status == "False").and_then(|condition| condition.last_transition_time.clone());
-        let mut patch = json!({"status": {"conditions": [{
+        let mut patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [{
             "type": "PodScheduled",
             "status": "False",
             "reason": "Unschedulable",

@@ -122,6 +122,10 @@ fn dress(service: &Service, slice: &mut EndpointSlice) {
         labels.insert(HEADLESS.to_owned(), String::new());
     }
     slice.metadata.labels = Some(labels);
+    // One that an earlier Service of this name has left would never be collected.
+    if service.metadata.deletion_timestamp.is_none() && slice.metadata.owner_references.as_ref().is_none_or(Vec::is_empty) {
+        slice.metadata.owner_references = Some(vec![controller_reference(service)]);
+    }
 }
 
 fn slice_ports(ports: &[Port], no_endpoints: bool) -> Option<Vec<EndpointPort>> {
@@ -282,5 +286,16 @@ mod tests {
         fewer.push(at(ready(pod("new", "Running"), 1), "10.42.9.9"));
         let second = plan(&service, &backends(&service, &fewer), &existing, &HashMap::new());
         assert_eq!((second.create.len(), second.update.len(), second.delete.len()), (0, 1, 0));
+    }
+
+    #[test]
+    fn a_slice_that_was_left_is_taken_over_but_not_by_who_is_leaving_it() {
+        let mut service = service(IntOrString::Int(8080));
+        let mut left = plan(&service, &[], &[], &HashMap::new()).create.remove(0);
+        let owners = left.metadata.owner_references.take();
+        let left = [named(left, "web-a")];
+        assert_eq!(plan(&service, &[], &left, &HashMap::new()).update[0].metadata.owner_references, owners);
+        service.metadata.deletion_timestamp = deleting(pod("a", "Running")).metadata.deletion_timestamp;
+        assert!(plan(&service, &[], &left, &HashMap::new()).update.is_empty());
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions, PropagationPolicy};
@@ -14,6 +15,9 @@ use tricorn_client::{Context as _, Next, Queue, RequestError};
 use super::graph::{FOREGROUND, Graph, Identity, Item, ORPHAN, Wake};
 use super::plan::{Decision, OwnerState, Policy, decide};
 use crate::discovery::Found;
+
+/// How often an owner is asked for that no watch has shown: none may ever show it go.
+const RUMOUR: Duration = Duration::from_secs(60);
 
 /// The graph, and what is needed to act on it.
 pub(super) struct Collector {
@@ -127,7 +131,7 @@ impl Collector {
                 self.delete(&item.id, &meta, policy).await?;
             }
         }
-        Ok(Next::Done)
+        Ok(if item.is_rumoured() { Next::After(RUMOUR) } else { Next::Done })
     }
 
     async fn owner_state(&self, owner: &OwnerReference, namespace: &str) -> Result<OwnerState, RequestError> {

@@ -141,9 +141,10 @@ impl Monitors {
             );
         }
         if complete {
-            let served: Vec<(String, String)> = resources.iter().filter(|found| is_watched(found)).map(key).collect();
             self.running.retain(|name, monitor| {
-                let stays = served.contains(name);
+                // A definition may have been made again for another kind.
+                let is_same = |found: &Found| key(found) == *name && found.resource.kind == monitor.resource.borrow().kind;
+                let stays = resources.iter().any(|found| is_watched(found) && is_same(found));
                 if !stays {
                     monitor.stop.cancel();
                 }

@@ -153,12 +153,18 @@ impl Controller {
     async fn sync(&self, key: &Key) -> Result<Next, RequestError> {
         let Some(job) = self.jobs.get(key) else {
             self.memories.lock().remove(key);
+            // Pods that were asked for while it was deleted are never seen as its own.
+            self.hands.expectations.forget(key);
             return Ok(Next::Done);
         };
         if is_managed_elsewhere(&job) {
             return Ok(Next::Done);
         }
-        let known = self.memories.lock().get(key).filter(|known| known.uid == job.metadata.uid).cloned();
+        let mut known = self.memories.lock().get(key).cloned();
+        if known.take_if(|known| known.uid != job.metadata.uid).is_some() {
+            self.memories.lock().remove(key);
+            self.hands.expectations.forget(key);
+        }
         let mut memory = known.unwrap_or_else(|| Memory { uid: job.metadata.uid.clone(), ..Memory::default() });
         if revision(&job) < memory.written {
             // Pods that the newer status has noted may have lost their finalizer: by the older one they would never have been. The

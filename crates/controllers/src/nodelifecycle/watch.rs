@@ -148,14 +148,14 @@ impl Controller {
     async fn mark_pods_not_ready(&self, node: &str) -> Result<(), RequestError> {
         let here = self.pods.all().into_iter().filter(|pod| pods::node(pod) == Some(node) && pods::is_ready(pod));
         for pod in here {
-            let patch = json!({"status": {"conditions": [{
+            let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [{
                 "type": "Ready", "status": "False", "lastTransitionTime": Time(now()),
             }]}});
             match self.objects.strategic_status::<Pod>(pod.metadata.namespace.as_deref(), pods::name(&pod), patch).await {
                 Ok(_) => {
                     self.recorder.event(pod.as_ref(), EventKind::Warning, "NodeNotReady", "Node is not ready");
                 }
-                Err(error) if error.is_not_found() || error.is_conflict() => {}
+                Err(error) if error.is_gone() || error.is_conflict() => {}
                 Err(error) => return Err(error),
             }
         }

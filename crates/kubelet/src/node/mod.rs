@@ -123,7 +123,11 @@ impl Keeper {
     }
 
     async fn report(&mut self, node: &Node) -> Result<()> {
-        let observed = self.observe().await;
+        let mut observed = self.observe().await;
+        // The runtime may still have the range of an earlier Node of this name, which is another's by now.
+        if node.spec.as_ref().is_none_or(|spec| spec.pod_cidr.is_none()) {
+            observed.not_ready.get_or_insert_with(|| "the node has no pod range yet".into());
+        }
         let was_ready = std::mem::replace(&mut self.ready, observed.not_ready.is_none());
         let made = status::make(&self.context, &observed, Timestamp::now(), node.status.as_ref());
         let stripped = status::without_times(&made);
