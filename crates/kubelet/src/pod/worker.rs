@@ -11,7 +11,7 @@ use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use parking_lot::Mutex;
 use serde_json::json;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -103,6 +103,11 @@ impl Handle {
         self.task.is_finished()
     }
 
+    /// Whether the API has the pod no more.
+    pub fn is_past(&self) -> bool {
+        self.forgotten.is_cancelled() || self.finished()
+    }
+
     /// Waits for the worker's end.
     pub async fn join(self) {
         let _ = self.task.await;
@@ -135,7 +140,8 @@ struct Worker {
 /// An image that is on its way.
 struct Pull {
     name: Option<String>,
-    task: AbortOnDropHandle<Result<Image, exec::StartFailure>>,
+    image: oneshot::Receiver<Result<Image, exec::StartFailure>>,
+    _task: AbortOnDropHandle<()>,
 }
 
 /// What to do after a step.
@@ -493,14 +499,14 @@ impl Worker {
         let mut pull = self.pulls.remove(&container.name).filter(|pull| pull.name == container.image).unwrap_or_else(|| {
             let (context, pod, member, observed, wake) =
                 (self.context.clone(), pod.clone(), member.clone(), self.observed.clone(), self.wake.clone());
+            let (come, image) = oneshot::channel();
             let task = tokio::spawn(async move {
-                let image = exec::Start { context: &context, pod: &pod, member: &member, attempt, observed: &observed }.image().await;
+                drop(come.send(exec::Start { context: &context, pod: &pod, member: &member, attempt, observed: &observed }.image().await));
                 wake.notify_one();
-                image
             });
-            Pull { name: container.image.clone(), task: AbortOnDropHandle::new(task) }
+            Pull { name: container.image.clone(), image, _task: AbortOnDropHandle::new(task) }
         });
-        let Ok(ended) = tokio::time::timeout(IMAGE_PATIENCE, &mut pull.task).await else {
+        let Ok(ended) = tokio::time::timeout(IMAGE_PATIENCE, &mut pull.image).await else {
             self.pulls.insert(container.name.clone(), pull);
             return None;
         };
@@ -598,14 +604,15 @@ impl Worker {
         if self.refreshed.is_some_and(|refreshed| refreshed.elapsed() < REFRESH) {
             return;
         }
-        // One that is being deleted may take hours to end, and needs its token for that.
         let quiet = plan.over || self.memory.forgotten;
         if quiet || !self.observed.containers.iter().any(super::observed::Instance::running) {
             // It is due when something runs again, and no reason to look before that.
             self.refreshed = None;
             return;
         }
-        if let Err(failed) = exec::set_up_volumes(&self.context, pod, self.observed.addresses()).await {
+        // One that is being deleted may take hours to end, and needs its token for that. What else it has mounted may be deleted with it.
+        let ending = pod.metadata.deletion_timestamp.is_some().then(|| crate::volumes::with_tokens_only(pod));
+        if let Err(failed) = exec::set_up_volumes(&self.context, ending.as_ref().unwrap_or(pod), self.observed.addresses()).await {
             tracing::warn!(pod = spec::display(pod), error = failed.waiting.message, "refresh volumes");
         }
         self.refreshed = Some(Instant::now());

@@ -54,6 +54,17 @@ pub async fn set_up(pod: &Pod, pod_dir: &Path, objects: &dyn Objects, facts: &Fa
     paths.into_iter().collect()
 }
 
+/// The pod without those of its volumes that hold no token.
+pub fn with_tokens_only(pod: &Pod) -> Pod {
+    let mut pod = pod.clone();
+    if let Some(volumes) = pod.spec.as_mut().and_then(|spec| spec.volumes.as_mut()) {
+        volumes.retain(|volume| {
+            volume.projected.iter().flat_map(|it| it.sources.iter().flatten()).any(|source| source.service_account_token.is_some())
+        });
+    }
+    pod
+}
+
 async fn set_up_one(pod: &Pod, path: PathBuf, volume: &Volume, objects: &dyn Objects, facts: &Facts, room: &mut Room) -> Result<PathBuf> {
     let name = &volume.name;
     if let Some(host_path) = &volume.host_path {
