@@ -23,7 +23,7 @@ impl Cluster for Shared {
             let id = request.get_ref().id;
             store.member_remove(id).await?;
             // A member that has had itself removed is told nothing any more.
-            let mut members = list(&store, id != store.member_id()).await?;
+            let mut members = changed(&store, id != store.member_id()).await?;
             members.retain(|member| member.id != id);
             Ok(MemberRemoveResponse { header: Some(store.header()), members })
         };
@@ -35,7 +35,7 @@ impl Cluster for Shared {
         let work = async {
             let MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
             store.member_update(id, peer_ur_ls).await?;
-            Ok(MemberUpdateResponse { header: Some(store.header()), members: list(&store, true).await? })
+            Ok(MemberUpdateResponse { header: Some(store.header()), members: changed(&store, true).await? })
         };
         answer(work.await)
     }
@@ -53,7 +53,7 @@ impl Cluster for Shared {
         let store = self.admit(&request)?;
         let work = async {
             store.member_promote(request.get_ref().id).await?;
-            Ok(MemberPromoteResponse { header: Some(store.header()), members: list(&store, true).await? })
+            Ok(MemberPromoteResponse { header: Some(store.header()), members: changed(&store, true).await? })
         };
         answer(work.await)
     }
@@ -67,12 +67,16 @@ async fn add(store: &Store, request: MemberAddRequest, max_learners: usize) -> R
     } else {
         store.member_add(String::new(), urls, Vec::new(), false).await?
     };
-    let members = list(store, true).await?;
+    let members = changed(store, true).await?;
     let member = members.iter().find(|member| member.id == id).cloned();
     Ok(MemberAddResponse { header: Some(store.header()), member, members })
 }
 
-/// After a change the list is a linearizable one: a follower may not have heard of it yet.
+/// The list after a change, of which a follower may not have heard yet. If there is none, the error must not say that nothing has happened.
+async fn changed(store: &Store, linearizable: bool) -> Result<Vec<Member>> {
+    list(store, linearizable).await.map_err(|_| tricorn_store::Error::Timeout)
+}
+
 async fn list(store: &Store, linearizable: bool) -> Result<Vec<Member>> {
     Ok(store.members(linearizable).await?.into_iter().map(to_wire).collect())
 }

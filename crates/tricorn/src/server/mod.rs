@@ -152,7 +152,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     let answers_at = names.all();
     let certificates = Arc::new(Certificates::issue(trust.clone(), &config.data_dir, config.api_url(), names)?);
     let store = open_store(&config, &trust, &certificates, entry.bootstrap).await?;
-    // Before it votes. Without this it would ask to join again, which takes a quorum, and that may take this very server.
+    // At once, since it will soon vote. Without this it would ask to join again, which takes a quorum, and that may take this very server.
     ServerFile::new(&config.name, store.cluster_id(), entry.founder, &entry.settings).write(&config.data_dir)?;
     let settled = settle(&store, &stop).await;
     if !settled {
