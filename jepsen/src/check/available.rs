@@ -128,8 +128,9 @@ const UNSERVED: [&str; 6] = ["no answer within", "no leader", "timed out", "lead
 const UNANSWERED: usize = 3;
 
 fn is_local(entry: &Entry) -> bool {
-    entry.value["serializable"] == true
-        || (entry.f == "kv" && Request::deserialize(&entry.value).is_ok_and(|request| may_be_stale(&request)))
+    // A renewal may tell an old revision, but takes a leader.
+    let needs_nobody = |request: Request| may_be_stale(&request) && !matches!(request, Request::KeepAlive { .. });
+    entry.value["serializable"] == true || (entry.f == "kv" && Request::deserialize(&entry.value).is_ok_and(needs_nobody))
 }
 
 /// The kind of an operation: its name, and for `kv` what is asked for.
@@ -237,7 +238,8 @@ fn after_heal(judge: &mut Judge, history: &History, attempts: &[Attempt<'_>], bo
     // Runs end long before the bound, and a member that only reads has served something.
     for kind in kinds.keys().map(|(_, kind)| *kind).collect::<BTreeSet<_>>() {
         let tried = || attempts.iter().filter(|attempt| attempt.kind == kind && attempt.begun >= heal.time);
-        let unanswered = tried().filter(|attempt| attempt.is_unanswered).count();
+        let has_recovered = |attempt: &Attempt<'_>| first.get(attempt.node).is_some_and(|first| *first < attempt.begun);
+        let unanswered = tried().filter(|attempt| attempt.is_unanswered && has_recovered(attempt)).count();
         if over < until && unanswered >= UNANSWERED && tried().all(|attempt| attempt.done.is_none()) {
             judge.unsure(format!("nobody served a {kind} after the heal, asked {unanswered} times before the run was over"), [heal.index]);
         }

@@ -255,6 +255,14 @@ fn a_group_that_only_reads_after_the_heal_does_not_pass() {
 }
 
 #[test]
+fn what_went_unanswered_while_a_member_recovered_is_not_held_against_it() {
+    let mut scene = Scene::new();
+    scene.on("s1").nemesis(HEAL, json!({}));
+    (2..5).for_each(|process| _ = scene.invoke(process, "add", json!({})).info(process, "add"));
+    valid(&available::check(&scene.call(1, "read", json!({}), json!({})).history()));
+}
+
+#[test]
 fn what_a_member_answers_alone_shows_no_majority() {
     let cut = |serializable: bool| {
         let mut scene = Scene::new();
