@@ -122,7 +122,7 @@ async fn locks_and_elections(client: &mut Client) {
 }
 
 async fn maintenance(group: &Members) {
-    let leader = group.leader().await;
+    group.leader().await;
     let mut hashes = Vec::new();
     let mut ids = Vec::new();
     for member in 0..3 {
@@ -143,6 +143,7 @@ async fn maintenance(group: &Members) {
         assert!(bytes > 1000, "{bytes}");
     }
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
+    let leader = group.leader().await;
     let mut client = Client::connect([group.endpoint(leader)], None).await.unwrap();
     assert!(client.alarm(AlarmAction::Get, AlarmType::None, None).await.unwrap().alarms().is_empty());
     client.move_leader(ids[(leader + 1) % 3]).await.unwrap();

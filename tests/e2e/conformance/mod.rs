@@ -38,9 +38,13 @@ async fn the_api_server_conforms() {
     for kind in kinds.iter().filter(|kind| kind.id().contains(&chosen)) {
         cases.push(Box::pin(walked(&api, kind, samples.get(&kind.id()))));
     }
-    cases.extend(lives::all(&api).into_iter().filter(|(name, _)| name.contains(&chosen)).map(|(_, life)| life));
-    let count = cases.len();
-    let mut done: Vec<Case> = futures::stream::iter(cases).buffer_unordered(AT_ONCE).collect().await;
+    let mut done = Vec::new();
+    for (name, life) in lives::all(&api).into_iter().filter(|(name, _)| name.contains(&chosen)) {
+        // It lists kinds and then asks for each: before other lives make kinds come and go.
+        if name == "discovery" { done.push(life.await) } else { cases.push(life) }
+    }
+    let count = done.len() + cases.len();
+    done.extend(futures::stream::iter(cases).buffer_unordered(AT_ONCE).collect::<Vec<Case>>().await);
     if "what is forgotten".contains(&chosen) {
         // Alone, since it takes the past away from all others.
         done.push(lives::forgotten::life(&api, &server).await);

@@ -181,7 +181,11 @@ async fn patched(k: &Kubectl) {
     k.each(&[
         (&format!("patch deployment change -p '{side}'"), &["deployment.apps/change patched"]),
         ("get deployment change -o jsonpath={..image}", &["x:1 side:2"]),
-        (&format!("patch deployment change -p '{side}'"), &["patched (no change)"]),
+    ])
+    .await;
+    // kubectl compares with what it has read before, and the controller may write between the two.
+    k.until(&format!("patch deployment change -p '{side}'"), &["patched (no change)"]).await;
+    k.each(&[
         (
             r#"patch deployment/change --type=json -p '[{"op":"replace","path":"/spec/template/spec/containers/0/image","value":"x:2"}]'"#,
             &["patched"],

@@ -136,10 +136,10 @@ const GENERATORS: &[(u32, &str, &str, &str, &str)] = &[
     (20, "service clusterip headless --clusterip=None", "service/headless", "{.spec.clusterIP}", "None"),
     (
         20,
-        "service nodeport outer --tcp=80:8080 --node-port=30991",
+        "service nodeport outer --tcp=80:8080 --node-port=30081",
         "service/outer",
         "{.spec.type} {.spec.ports[0].nodePort}",
-        "NodePort 30991",
+        "NodePort 30081",
     ),
     (
         20,
@@ -229,7 +229,7 @@ async fn refused(k: &Kubectl) {
         ("create configmap Said", &["metadata.name: Invalid value: \"Said\"", "RFC 1123"]),
         ("create configmap x -n nowhere", &["namespaces \"nowhere\" not found"]),
         ("create role x --verb=get --resource=nonsense", &["the server doesn't have a resource type \"nonsense\""]),
-        ("create service nodeport twice --tcp=80 --node-port=30991", &["provided port is already allocated"]),
+        ("create service nodeport twice --tcp=80 --node-port=30081", &["provided port is already allocated"]),
         ("create quota x --hard=pods=many", &["quantities must match the regular expression"]),
         ("create -f {dir}/nowhere.yaml", &["does not exist"]),
     ])

@@ -46,13 +46,14 @@ async fn chosen(k: &Kubectl) {
     k.says("create configmap raw", &["created"]).await;
     k.says("delete --raw /api/v1/namespaces/{ns}/configmaps/raw", &["\"status\":\"Success\""]).await;
     k.says("delete podtemplates --all", &["podtemplate \"one\" deleted", "podtemplate \"two\" deleted"]).await;
-    // A finalizer holds an object; whoever waits for its end sees it once it is taken off. (One who comes too late is told nothing.)
+    // A finalizer holds an object; whoever waits for its end sees it once it is taken off.
     k.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: held, finalizers: [example.com/hold]}}").await;
     k.fails("delete configmap held --timeout=1s", &["timed out waiting for the condition"]).await;
     k.says("get configmap held -o yaml", &["deletionTimestamp:"]).await;
-    let waiting = k.says("wait --for=delete configmap/held --timeout=60s", &[]);
-    let release = k.says("patch configmap held --type=merge -p '{\"metadata\":{\"finalizers\":null}}'", &["patched"]);
-    tokio::join!(waiting, release);
+    let mut waiting = k.start("wait -v=6 --for=delete configmap/held --timeout=60s");
+    tricorn_e2e::until("kubectl watches", super::SOON, async || waiting.complaints().find("watch=true").ok_or("not yet")).await;
+    k.says("patch configmap held --type=merge -p '{\"metadata\":{\"finalizers\":null}}'", &["patched"]).await;
+    waiting.line("condition met").await;
     k.fails("get configmap held", &["NotFound"]).await;
 }
 

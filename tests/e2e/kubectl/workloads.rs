@@ -24,8 +24,10 @@ async fn deployment(k: &Kubectl) {
 }
 
 async fn rolled(k: &Kubectl) {
+    k.says("annotate deployment roll kubernetes.io/change-cause=first", &["annotate"]).await;
+    // The controller hands the cause to the ReplicaSet that is current when it looks.
+    k.until("rollout history deployment/roll", &["1 first"]).await;
     k.each(&[
-        ("annotate deployment roll kubernetes.io/change-cause=first", &["annotate"]),
         ("set image deployment/roll web=tricorn.local/web:v2", &["deployment.apps/roll image updated"]),
         ("annotate deployment roll kubernetes.io/change-cause=second --overwrite", &["annotate"]),
         ("rollout status deployment/roll --watch=false", &["roll"]),

@@ -29,14 +29,25 @@ from server import Server
 lines = (pathlib.Path(__file__).parent / "known.txt").read_text(encoding="utf-8").splitlines()
 known = [re.compile(line) for line in lines if line and not line.startswith("#")]
 servers = [Server(path) for path in sys.argv[1:3]]
+
+
+def compared(name, ask):
+    """The differences. On a busy machine upstream may begin no watch within a second: it is asked again then, and ours never."""
+    ours = ask(servers[0])
+    for _ in range(3 if "timeoutSeconds=1" in name else 1):
+        lines = [f"{name} => {difference}" for difference in differences(ours, ask(servers[1]))]
+        if all(any(pattern.search(line) for pattern in known) for line in lines):
+            break
+    return lines
+
+
 counts, met = collections.Counter(), set()
 areas = (itself, discovery, chain, verbs, definitions, stories, courses, admission, trust, running, fields, chance)
 chosen = os.environ.get("AREAS", "").split()
 for area in (area for area in areas if area.__name__ in chosen or not chosen):
     for name, ask in area.questions(servers):
         verdict = "alike"
-        for difference in differences(*map(ask, servers)):
-            line = f"{name} => {difference}"
+        for line in compared(name, ask):
             excuses = {pattern for pattern in known if pattern.search(line)}
             met |= excuses
             if not excuses:

@@ -102,9 +102,6 @@ def told(answer, only=None):
     body = answer["body"]
     if answer["code"] < 400:
         row = body["rows"][0] if body["kind"] == "Table" else {"object": body}
-        for at, column in enumerate(body.get("columnDefinitions", [])):
-            if column["name"] == "Age":
-                row["cells"][at] = "SECONDS"
         answer["body"] = row if only is None else {only: row["object"].get(only), "cells": row.get("cells") if only == "status" else None}
     return answer
 

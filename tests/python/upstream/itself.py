@@ -3,6 +3,7 @@
 import json
 import re
 
+from chain import soon
 from server import plain
 from verbs import APPLY, MERGE, named
 
@@ -29,8 +30,7 @@ def series(server, path, name, word):
         pairs = {key: float(value) if key == "le" else value for key, value in re.findall(r'(\w+)="([^"]*)"', labels)}
         if pairs.get("scope") != "cluster":
             found.add(str(sorted(pairs.items())))
-    assert found, name
-    return {"code": 200, "body": found}
+    return found
 
 
 def api_services(server):
@@ -55,6 +55,6 @@ def questions(servers):
     wanted += [("/metrics", "apiserver_current_inflight_requests", ""), ("/metrics", "apiserver_storage_size_bytes", "")]
     wanted += [("/metrics/slis", f"kubernetes_{name}", "ping.*readyz") for name in ["healthcheck", "healthchecks_total"]]
     for which in wanted:
-        yield f"metrics {which[1]}", lambda server, which=which: series(server, *which)
+        yield f"metrics {which[1]}", lambda server, which=which: {"code": 200, "body": soon(lambda: series(server, *which))}
     yield "apiservices", api_services
     yield "identity", identity

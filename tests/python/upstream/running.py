@@ -63,7 +63,7 @@ def resizing():
         yield "PATCH", f"{path}/more{part}{DRY}", {"spec": {"containers": [{"name": "a"} | change]}}, STRATEGIC
     more = {"spec": {"containers": [{"name": "a", "resources": changes[0]}]}}
     mirror = {"annotations": {"kubernetes.io/config.mirror": "a"}}
-    for name, fields in [("windows", {"os": {"name": "windows"}}), ("mirror", {"metadata": mirror, "nodeName": "n"}), ("old", {})]:
+    for name, fields in [("windows", {"os": {"name": "windows"}}), ("mirror", {"metadata": mirror, "nodeName": "mirror"}), ("old", {})]:
         yield "POST", path, pod(name, containers=[container(resources=sorts["more"])], **fields)
         yield prepared("PATCH", f"{path}/{name}/status", {"status": {"containerStatuses": [{"name": "a", "state": {"running": {}}}] if name == "old" else []}}, MERGE)
         yield "PATCH", f"{path}/{name}/resize{DRY}", more, STRATEGIC

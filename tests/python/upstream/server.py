@@ -87,6 +87,10 @@ class Server:
         for one in [body, *(body.get("items") or [])] if isinstance(body, dict) else []:
             # They stand in the order of their seconds.
             (one.get("metadata") or {}).get("managedFields", []).sort(key=lambda entry: (entry["manager"], entry.get("subresource", "")))
+            for at, column in enumerate(one.get("columnDefinitions") or []):
+                # An age of whole minutes looks like a quantity.
+                for cells in (row["cells"] for row in one["rows"] if column["name"] == "Age"):
+                    cells[at] = "SECONDS" if re.fullmatch(r"\d+m", str(cells[at])) else cells[at]
         return {"code": head.status, "media": media, "warnings": set(head.headers.get_all("Warning", [])), "body": body}
 
 

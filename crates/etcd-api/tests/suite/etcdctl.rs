@@ -87,6 +87,7 @@ async fn urls_are_taken_without_tls_too() {
         return;
     }
     let ours = Ours::start(|_| {}).await;
+    within(ours.store.leadership().wait_for(|now| now.is_leader)).await.unwrap();
     let etcdctl = Etcdctl::plain(&ours);
     tokio::task::spawn_blocking(move || {
         assert!(etcdctl.run(&["endpoint", "status"], "").contains("true"));

@@ -90,6 +90,7 @@ async fn one_that_has_settled_is_listed_and_can_lead() {
     assert!(listed.iter().any(|one| one.member.client_urls == ["http://b:2379"] && !one.is_learner), "{listed:?}");
     let mut clients = [members[0].clients().await, members[1].clients().await];
     for (from, to) in [(0, 1), (1, 0), (0, 1)] {
+        within(members[from].store.leadership().wait_for(|now| now.is_leader)).await.unwrap();
         let request = MoveLeaderRequest { target_id: members[to].store.member_id() };
         within(clients[from].maintenance.move_leader(request)).await.unwrap();
     }

@@ -81,6 +81,8 @@ async fn without_a_quorum_nothing_is_forced_by_itself() {
     let mut group = Group::of_three(false, Timing { request: Duration::from_secs(1), ..Timing::default() }).await;
     group.leader().await;
     within(group.store(0).put(put("a", "1"), None)).await.unwrap();
+    // The other two may have been the quorum of that write.
+    assert_eq!(value(group.store(0), "a").await.unwrap(), "1");
     group.kill(1);
     group.kill(2);
     until("there is no leader", async || group.store(0).leadership().borrow().leader.is_none()).await;

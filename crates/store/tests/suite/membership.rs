@@ -74,6 +74,8 @@ async fn what_would_lose_the_quorum_is_refused_and_who_is_dead_can_be_replaced()
     remove(group.store(other), dead_id).await;
     let fresh = group.join(other).await;
     assert_eq!(value(group.store(fresh), "k").await.unwrap(), "v");
+    // With this the change is committed, for which the two older ones are both needed.
+    within(group.store(fresh).put(put("joined", "v"), None)).await.unwrap();
     // Its vote counts: without it there would be no quorum now.
     group.kill(other);
     until("two of three go on", async || within(group.store(fresh).put(put("k", "w"), None)).await.is_ok()).await;

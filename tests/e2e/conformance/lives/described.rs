@@ -6,13 +6,10 @@ use crate::conformance::api::Api;
 use crate::conformance::case::Case;
 use crate::conformance::discovery;
 
-/// The group of the definitions that the walk of all kinds makes and deletes, while this looks.
-const WALKED: &str = "walk.example.com";
-
 pub async fn discovery(api: &Api, case: &Case) {
     let groups = api.get("/apis").await;
     case.equal("the groups' kind", groups.text("/kind"), "APIGroupList");
-    for group in groups.body["groups"].as_array().into_iter().flatten().filter(|group| group["name"] != WALKED) {
+    for group in groups.body["groups"].as_array().into_iter().flatten() {
         let name = group["name"].as_str().unwrap_or_default();
         let versions: Vec<&Value> = group["versions"].as_array().into_iter().flatten().map(|one| &one["groupVersion"]).collect();
         case.check(
@@ -23,8 +20,7 @@ pub async fn discovery(api: &Api, case: &Case) {
         let one = api.get(&format!("/apis/{name}")).await;
         case.equal(&format!("{name} alone"), (one.text("/kind"), &one.body["preferredVersion"]), ("APIGroup", &group["preferredVersion"]));
     }
-    // The kind of another life comes and goes while this one looks.
-    for kind in discovery::kinds(api).await.into_iter().filter(|kind| kind.plural != "passers" && !kind.api_version().starts_with(WALKED)) {
+    for kind in discovery::kinds(api).await {
         let path = kind.everywhere();
         let (path, _) = path.rsplit_once('/').unwrap_or_default();
         let legacy = api.get(path).await;

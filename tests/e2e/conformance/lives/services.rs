@@ -51,8 +51,8 @@ pub async fn life(api: &Api, case: &Case) {
         "Invalid",
         "spec.externalIPs[0]: Invalid value: \"010.0.0.1\": must not have leading 0s",
     );
-    let chosen = create(api, case, &all, &service("chosen", json!({"clusterIP": "10.43.77.7"}))).await;
-    case.equal("an address of one's choice", chosen.text("/spec/clusterIP"), "10.43.77.7");
+    let chosen = create(api, case, &all, &service("chosen", json!({"clusterIP": "10.43.0.77"}))).await;
+    case.equal("an address of one's choice", chosen.text("/spec/clusterIP"), "10.43.0.77");
 
     let ported = api.patch(&format!("{all}/a"), MERGE, &json!({"spec": {"type": "NodePort"}})).await;
     let port = ported.body["spec"]["ports"][0]["nodePort"].as_i64().unwrap_or(0);
@@ -79,8 +79,8 @@ pub async fn life(api: &Api, case: &Case) {
     let sticky = create(api, case, &all, &service("sticky", json!({"sessionAffinity": "ClientIP"}))).await;
     case.equal("how long it sticks", sticky.body["spec"]["sessionAffinityConfig"]["clientIP"]["timeoutSeconds"].as_i64(), Some(10800));
     api.delete(&format!("{all}/chosen")).await;
-    gone(api, case, &format!("{ADDRESSES}/10.43.77.7")).await;
-    create(api, case, &all, &service("chosen", json!({"clusterIP": "10.43.77.7"}))).await;
+    gone(api, case, &format!("{ADDRESSES}/10.43.0.77")).await;
+    create(api, case, &all, &service("chosen", json!({"clusterIP": "10.43.0.77"}))).await;
 
     let range = api.get("/apis/networking.k8s.io/v1/servicecidrs/kubernetes").await;
     case.equal("the cluster's range", &range.body["spec"]["cidrs"], &json!(["10.43.0.0/16"]));
