@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::ResourceExt;
-use kube::api::{Api, ListParams, ObjectMeta, PostParams, WatchEvent};
+use kube::api::{Api, ListParams, ObjectMeta, Patch, PatchParams, PostParams, WatchEvent};
 use parking_lot::Mutex;
 use tricorn_e2e::{Lab, binary, run, until};
 use tricorn_testbed::{cut, heal, kill, start};
@@ -259,8 +259,8 @@ spec:
     .await;
     until("it knows of all servers", SOON, async || known()["servers"].get(2).map(drop).ok_or("not yet")).await;
     // As the controller leaves a node that was only cut off. Its kubelet has nothing new to say, and says it all the same.
-    let unknown = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;
-    lab.kubectl_args(&["patch", "node", "w1", "--subresource=status", "-p", unknown]).await.ok();
+    let unknown = Patch::Strategic(serde_json::json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}));
+    Api::<Node>::all(lab.client().await).patch_status("w1", &PatchParams::default(), &unknown).await.unwrap();
     lab.kubectl("wait --for=condition=Ready node/w1 --timeout=60s").await.ok();
     drop(watch);
     lab.down().await;

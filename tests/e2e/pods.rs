@@ -308,9 +308,15 @@ async fn accounts(lab: &Lab) {
     // One that was made for somebody else does not enter.
     let foreign = lab.kubectl("exec many -c one -- cat /all/token").await.ok();
     with_token(lab, &foreign, "get pods").await.fails(1, &["nauthorized"]);
-    let fresh = lab.kubectl("create token default --duration=10m").await.ok();
-    with_token(lab, fresh.trim(), "get pods -o name").await.ok();
-    let spoilt = format!("{}x", fresh.trim());
+    // Debian's kubectl has no `create token`.
+    let wish = lab.scratch("token-request.json");
+    std::fs::write(&wish, r#"{"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": 600}}"#)
+        .unwrap();
+    let made = lab.kubectl(&format!("create --raw /api/v1/namespaces/default/serviceaccounts/default/token -f {}", wish.display())).await;
+    let made: Value = serde_json::from_str(&made.ok()).unwrap();
+    let fresh = made["status"]["token"].as_str().unwrap();
+    with_token(lab, fresh, "get pods -o name").await.ok();
+    let spoilt = format!("{fresh}x");
     with_token(lab, &spoilt, "get pods").await.fails(1, &["nauthorized"]);
 }
 

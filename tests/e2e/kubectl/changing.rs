@@ -249,7 +249,7 @@ async fn labelled(k: &Kubectl) {
     for (verb, done, other) in [("label", "labeled", "not labeled"), ("annotate", "annotate", "annotate")] {
         let it = |rest: &str| format!("{verb} deployment change {rest}");
         k.says(&it("one=1 two=2"), &[&format!("deployment.apps/change {done}")]).await;
-        k.says(&it("one=1"), &["deployment.apps/change", other]).await;
+        k.says(&it(k.since(21, "one=1", "one=1 --overwrite")), &["deployment.apps/change", other]).await;
         k.fails(&it("one=3"), &["already has a value (1)"]).await;
         k.says(&it("one=3 two- --overwrite"), &["deployment.apps/change"]).await;
         k.is(
@@ -259,7 +259,8 @@ async fn labelled(k: &Kubectl) {
         )
         .await;
         k.says(&it("--list"), &["one=3", "!two="]).await;
-        k.says(&it("dry=run --dry-run=server"), &["(server dry run)"]).await;
+        k.says(&it("dry=run --dry-run=server"), &[k.since(21, "(server dry run)", done)]).await;
+        k.says(&it("--list"), &["!dry=run"]).await;
         k.fails(&it("one=4 --overwrite --resource-version=1"), &["the object has been modified"]).await;
         k.says(&format!("{verb} deployment -l app=change three=3"), &[done]).await;
         k.says(&format!("{verb} -f {{dir}}/change.yaml --local four=4 -o yaml"), &["four: \"4\""]).await;

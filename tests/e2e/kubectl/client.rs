@@ -113,6 +113,11 @@ impl Kubectl {
         known
     }
 
+    /// `new` from version 1.`minor` on, else `old`. Where that is 21, `old` is what Debian's 1.20 has; those up to 1.26 have not been tried.
+    pub fn since<'a>(&self, minor: u32, new: &'a str, old: &'a str) -> &'a str {
+        if self.minor >= minor { new } else { old }
+    }
+
     fn fill(&self, text: &str) -> String {
         text.replace("{ns}", &self.namespace).replace("{dir}", self.home.to_str().unwrap())
     }

@@ -17,9 +17,10 @@ async fn chosen(k: &Kubectl) {
     }
     let left = "get replicationcontroller -l of -o name";
     k.file("f.yaml", "{apiVersion: v1, kind: ReplicationController, metadata: {name: gone-f}}");
+    let deleted = |name: &str, how: &str| format!("\"{name}\" deleted{} ({how})", k.since(34, " from {ns} namespace", ""));
     k.each(&[
-        ("delete rc gone-a gone-b --dry-run=client", &["\"gone-a\" deleted (dry run)", "\"gone-b\" deleted (dry run)"]),
-        ("delete rc gone-a --dry-run=server", &["\"gone-a\" deleted (server dry run)"]),
+        ("delete rc gone-a gone-b --dry-run=client", &[&deleted("gone-a", "dry run"), &deleted("gone-b", "dry run")]),
+        ("delete rc gone-a --dry-run=server", &[&deleted("gone-a", "server dry run")]),
         ("delete rc -l of=ab", &["replicationcontroller \"gone-a\" deleted", "\"gone-b\" deleted", "!gone-c"]),
         ("delete rc --field-selector=metadata.name=gone-c -l of", &["\"gone-c\" deleted", "!gone-d"]),
         ("delete rc/gone-d -o name", &["replicationcontroller/gone-d"]),
@@ -32,7 +33,7 @@ async fn chosen(k: &Kubectl) {
     .await;
     k.each_fails(&[
         ("delete rc gone-f", &["replicationcontrollers \"gone-f\" not found"]),
-        ("delete rc", &["resource(s) were provided, but no name was specified"]),
+        ("delete rc", &[k.since(21, "resource(s) were provided, but no name was specified", "resource(s) were provided, but no name,")]),
         ("delete rc x --all", &["name cannot be provided when a selector is specified"]),
     ])
     .await;

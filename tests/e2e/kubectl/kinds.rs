@@ -91,7 +91,7 @@ const SHOWN: &[(u32, &str, Words<'_>, Words<'_>)] = &[
         &["Schedule: 0 0 1 1 *", "Concurrency Policy: Allow", "Suspend: True"],
     ),
     (
-        20,
+        23,
         "horizontalpodautoscaler shown",
         &["NAME REFERENCE TARGETS MINPODS MAXPODS REPLICAS AGE shown Deployment/shown", "<unknown>/80% 1 3 0"],
         &["Reference: Deployment/shown", "Min replicas: 1", "Max replicas: 3", "<unknown> / 80%"],
@@ -145,9 +145,11 @@ pub async fn all(k: &Kubectl) {
         k.says("describe endpointslice -l kubernetes.io/service-name=shown", &["AddressType: IPv4", "Endpoints: <none>"]).await;
     }
     k.file("kinds.yaml", OBJECTS);
+    if k.knows(21, "describe all of these kinds") {
+        k.says("describe -f {dir}/kinds.yaml --show-events=false", &["Name: shown"]).await;
+    }
     k.each(&[
         ("describe configmap sho", &["Name: shown"]),
-        ("describe -f {dir}/kinds.yaml --show-events=false", &["Name: shown"]),
         ("get deployment,service,configmap shown", &["deployment.apps/shown", "service/shown", "configmap/shown"]),
         ("get all -l app=nobody", &["No resources found"]),
         ("get all", &["service/shown", "deployment.apps/shown", "job.batch/shown", "statefulset.apps/shown", "!configmap/shown"]),
@@ -181,7 +183,7 @@ async fn explain(k: &Kubectl) {
     k.each_fails(&[
         ("explain nonsense", &["nonsense"]),
         ("explain pod.spec.nonsense", &["field \"nonsense\" does not exist"]),
-        ("explain pods --api-version=apps/v1", &["pods"]),
+        ("explain pods --api-version=apps/v1", &[k.since(21, "pods", "apps/v1, Kind=Pod")]),
     ])
     .await;
     if k.knows(27, "explain --output") {

@@ -13,7 +13,7 @@ pub async fn all(k: &Kubectl) {
         ("api-resources --verbs=list,watch --namespaced -o name", &["configmaps", "!tokenreviews", "!nodes"]),
         ("api-resources --verbs=create -o name", &["tokenreviews.authentication.k8s.io"]),
         ("api-resources --api-group=apps --no-headers", &["statefulsets sts", "!NAME", "!configmaps"]),
-        ("api-resources --sort-by=name -o wide", &["VERBS", "create,delete"]),
+        ("api-resources --sort-by=name -o wide", &["VERBS", k.since(21, "create,delete", "[create delete")]),
         ("cluster-info", &["is running at", "https://"]),
         ("version", &["v1.36", "tricorn"]),
         ("options", &["--as-group", "--kubeconfig", "--request-timeout"]),

@@ -37,7 +37,7 @@ async fn marks(k: &Kubectl) {
         ("label node w2 disk=slow", &["node/w2 labeled"]),
         ("annotate node w2 example.com/note=here", &["node/w2 annotate"]),
         ("get nodes -l disk=slow -L disk --no-headers", &["w2 Ready", "slow", "!w1"]),
-        ("label node w2 disk-", &["node/w2 unlabeled"]),
+        ("label node w2 disk-", &[k.since(21, "node/w2 unlabeled", "node/w2 labeled")]),
         ("annotate node w2 example.com/note-", &["node/w2 annotate"]),
         ("taint nodes w2 dedicated=some:NoSchedule", &["node/w2 tainted"]),
         ("describe node w2", &["Taints: dedicated=some:NoSchedule"]),
@@ -95,7 +95,8 @@ async fn drain(k: &Kubectl) {
     }
     k.says(&format!("{all} --dry-run=server --timeout=60s"), &["node/w2 drained (server dry run)"]).await;
     k.says("get pod lone", &["Running"]).await;
-    let words = ["Ignoring DaemonSet-managed Pods", "evicting pod {ns}/lone", "evicting pod {ns}/moved-", "node/w2 drained"];
+    let drained = k.since(21, "node/w2 drained", "node/w2 evicted");
+    let words = ["Ignoring DaemonSet-managed Pods", "evicting pod {ns}/lone", "evicting pod {ns}/moved-", drained];
     let said = k.run(&format!("{all} --timeout=60s")).await;
     k.judge(tricorn_e2e::Ran { err: said.err.replace("ignoring", "Ignoring"), ..said }, 0, &words);
     k.fails("get pod lone", &["NotFound"]).await;
@@ -106,8 +107,8 @@ async fn drain(k: &Kubectl) {
     k.says("uncordon w2", &["node/w2 uncordoned"]).await;
     k.apply(LONE).await;
     k.says("wait --for=condition=Ready pod/lone --timeout=60s", &["met"]).await;
-    let some =
-        k.says(&format!("{all} --pod-selector=app=lone --disable-eviction --timeout=60s"), &["node/w2 drained", "pod/lone deleted"]).await;
+    let words = [k.since(21, "node/w2 drained", "node/w2 deleted"), "pod/lone deleted"];
+    let some = k.says(&format!("{all} --pod-selector=app=lone --disable-eviction --timeout=60s"), &words).await;
     assert!(!some.contains("everywhere"), "{some}");
     k.says("uncordon w2", &["node/w2 uncordoned"]).await;
     k.says("delete deployment/moved daemonset/everywhere", &["deleted"]).await;

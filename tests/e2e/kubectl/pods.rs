@@ -50,7 +50,7 @@ async fn logs(k: &Kubectl) {
     k.is("logs talker -c first --since=1h", "one\ntwo\nthree").await;
     k.is("logs talker -c first --since-time=2100-01-01T00:00:00Z", "").await;
     k.each(&[
-        ("logs talker", &["one two three", "!tick"]),
+        (k.since(21, "logs talker", "logs talker first"), &["one two three", "!tick"]),
         ("logs talker --all-containers", &["one two three", "tick 1"]),
         ("logs -l app=talker -c first --tail=1", &["three", "!two"]),
         ("logs talker --all-containers --prefix --tail=1", &["[pod/talker/first] three", "[pod/talker/second] tick"]),

@@ -88,7 +88,8 @@ async fn scaled(k: &Kubectl) {
     // What it says of the target depends on the version; what it makes does not.
     k.says("autoscale deployment roll --min=2 --max=5 --cpu-percent=70", &["horizontalpodautoscaler.autoscaling/roll autoscaled"]).await;
     k.says("get hpa roll", &["Deployment/roll", "/70% 2 5"]).await;
-    k.fails("autoscale deployment roll --max=5", &["\"roll\" already exists"]).await;
+    k.fails(k.since(34, "autoscale deployment roll --max=5 --cpu=70%", "autoscale deployment roll --max=5"), &["\"roll\" already exists"])
+        .await;
 }
 
 async fn exposed(k: &Kubectl) {
