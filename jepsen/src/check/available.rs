@@ -211,6 +211,7 @@ fn after_heal(judge: &mut Judge, history: &History, attempts: &[Attempt<'_>], bo
     {
         first.entry(node).and_modify(|first| *first = done.min(*first)).or_insert(done);
     }
+    let has_recovered = |attempt: &Attempt<'_>| first.get(attempt.node).is_some_and(|first| *first < attempt.begun);
     let mut kinds: BTreeMap<(&str, &str), (usize, Option<u64>)> = BTreeMap::new();
     for attempt in attempts {
         let (tries, soonest) = kinds.entry((attempt.node, &attempt.kind)).or_default();
@@ -220,7 +221,7 @@ fn after_heal(judge: &mut Judge, history: &History, attempts: &[Attempt<'_>], bo
         if after(&attempt) && !early {
             *tries += 1;
             // What is asked for the first time when the member has long served is not late by that.
-            let due = if first.is_some_and(|first| first < attempt.begun) { attempt.begun } else { heal.time };
+            let due = if has_recovered(attempt) { attempt.begun } else { heal.time };
             let took = attempt.done.map(|done| done.saturating_sub(due));
             *soonest = soonest.iter().copied().chain(took).min();
         }
@@ -238,7 +239,6 @@ fn after_heal(judge: &mut Judge, history: &History, attempts: &[Attempt<'_>], bo
     // Runs end long before the bound, and a member that only reads has served something.
     for kind in kinds.keys().map(|(_, kind)| *kind).collect::<BTreeSet<_>>() {
         let tried = || attempts.iter().filter(|attempt| attempt.kind == kind && attempt.begun >= heal.time);
-        let has_recovered = |attempt: &Attempt<'_>| first.get(attempt.node).is_some_and(|first| *first < attempt.begun);
         let unanswered = tried().filter(|attempt| attempt.is_unanswered && has_recovered(attempt)).count();
         if over < until && unanswered >= UNANSWERED && tried().all(|attempt| attempt.done.is_none()) {
             judge.unsure(format!("nobody served a {kind} after the heal, asked {unanswered} times before the run was over"), [heal.index]);

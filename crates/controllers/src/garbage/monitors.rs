@@ -141,10 +141,11 @@ impl Monitors {
             );
         }
         if complete {
+            let served: HashMap<_, _> =
+                resources.iter().filter(|found| is_watched(found)).map(|found| (key(found), &found.resource.kind)).collect();
             self.running.retain(|name, monitor| {
                 // A definition may have been made again for another kind.
-                let is_same = |found: &Found| key(found) == *name && found.resource.kind == monitor.resource.borrow().kind;
-                let stays = resources.iter().any(|found| is_watched(found) && is_same(found));
+                let stays = served.get(name) == Some(&&monitor.resource.borrow().kind);
                 if !stays {
                     monitor.stop.cancel();
                 }
