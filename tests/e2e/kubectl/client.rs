@@ -213,7 +213,7 @@ impl Kubectl {
         let complaints = self.path(&format!("{}.err", self.count()));
         let mut child = command.stdin(Stdio::piped()).stderr(std::fs::File::create(&complaints).unwrap()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Running { line, lines, input: child.stdin.take().unwrap(), complaints, _child: child }
+        Running { line, lines, input: child.stdin.take().unwrap(), complaints, child }
     }
 
     /// What is not as wanted.
@@ -297,7 +297,7 @@ pub struct Running {
     lines: Lines<BufReader<ChildStdout>>,
     input: ChildStdin,
     complaints: PathBuf,
-    _child: Child,
+    child: Child,
 }
 
 impl Running {
@@ -309,6 +309,12 @@ impl Running {
     /// What it has complained of so far.
     pub fn complaints(&self) -> String {
         std::fs::read_to_string(&self.complaints).unwrap_or_default()
+    }
+
+    /// Waits for its end, which is a success.
+    pub async fn succeeds(mut self) {
+        let status = within(&format!("`kubectl {}` ends", self.line), SOON, self.child.wait()).await.unwrap();
+        assert!(status.success(), "`kubectl {}` ended with {status}:\n{}", self.line, self.complaints());
     }
 
     /// The next line of its output that holds `words`.

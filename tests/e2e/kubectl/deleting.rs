@@ -55,6 +55,7 @@ async fn chosen(k: &Kubectl) {
     tricorn_e2e::until("kubectl watches", super::SOON, async || waiting.complaints().find("watch=true").ok_or("not yet")).await;
     k.says("patch configmap held --type=merge -p '{\"metadata\":{\"finalizers\":null}}'", &["patched"]).await;
     waiting.line("condition met").await;
+    waiting.succeeds().await;
     k.fails("get configmap held", &["NotFound"]).await;
 }
 

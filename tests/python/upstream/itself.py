@@ -33,6 +33,13 @@ def series(server, path, name, word):
     return found
 
 
+def measured(server, which, is_upstream):
+    """Upstream leaves a series out while its store is slow to answer; ours must have it at once."""
+    found = soon(lambda: series(server, *which)) if is_upstream else series(server, *which)
+    assert found, which
+    return {"code": 200, "body": found}
+
+
 def api_services(server):
     """All but who has written them."""
     items = server.ask("GET", "/apis/apiregistration.k8s.io/v1/apiservices")["body"]["items"]
@@ -55,6 +62,6 @@ def questions(servers):
     wanted += [("/metrics", "apiserver_current_inflight_requests", ""), ("/metrics", "apiserver_storage_size_bytes", "")]
     wanted += [("/metrics/slis", f"kubernetes_{name}", "ping.*readyz") for name in ["healthcheck", "healthchecks_total"]]
     for which in wanted:
-        yield f"metrics {which[1]}", lambda server, which=which: {"code": 200, "body": soon(lambda: series(server, *which))}
+        yield f"metrics {which[1]}", lambda server, which=which: measured(server, which, server is servers[1])
     yield "apiservices", api_services
     yield "identity", identity
