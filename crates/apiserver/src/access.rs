@@ -51,7 +51,7 @@ async fn run(server: Arc<Server>, stored: StoredResource) {
     let mut known = HashSet::new();
     let mut counted = false;
     loop {
-        if let Err(error) = follow(&server, &stored, &mut known, &mut counted).await {
+        if let Some(Err(error)) = tricorn_client::survive("authorization", follow(&server, &stored, &mut known, &mut counted)).await {
             tracing::warn!(resource = %stored.plural, %error, "authorization lost its watch and begins it again");
         }
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -74,8 +74,8 @@ async fn follow(server: &Server, stored: &StoredResource, known: &mut HashSet<Ar
         let (name, namespace) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
         server.authorizer.write().remove(kind, if stored.namespaced { namespace } else { "" }, name);
     }
-    heavy::at_once(objects.iter().map(|object| object.body().len()).sum(), || objects.iter().for_each(|object| learn(object)));
     *known = present;
+    heavy::at_once(objects.iter().map(|object| object.body().len()).sum(), || objects.iter().for_each(|object| learn(object)));
     if std::mem::replace(counted, listed.is_ok()) != *counted {
         let count = if *counted { AtomicUsize::fetch_add } else { AtomicUsize::fetch_sub };
         count(&server.authorizer_ready.0, 1, Ordering::Relaxed);

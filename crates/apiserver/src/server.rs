@@ -85,6 +85,16 @@ impl Server {
         })
     }
 
+    /// `work`, begun again if it panics.
+    pub(crate) fn lasting<W, F>(self: &Arc<Self>, what: &'static str, work: W) -> impl Future<Output = ()> + use<W, F>
+    where
+        W: Fn(Arc<Self>) -> F,
+        F: Future<Output = ()>,
+    {
+        let server = self.clone();
+        tricorn_client::persist(what, self.stop.clone(), move || work(server.clone()))
+    }
+
     pub(crate) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Relaxed)
     }
@@ -104,9 +114,9 @@ impl ApiServer {
         let server = Server::new(config, registry);
         let mut tasks = JoinSet::new();
         access::spawn(&server, &mut tasks);
-        tasks.spawn(custom::run(server.clone()));
-        tasks.spawn(flow::follow(server.clone()));
-        tasks.spawn(verbs::end_watches_when_cut_off(server.clone()));
+        tasks.spawn(server.lasting("custom resources", custom::run));
+        tasks.spawn(server.lasting("flow control", flow::follow));
+        tasks.spawn(server.lasting("ending watches", verbs::end_watches_when_cut_off));
         bootstrap::spawn(&server, &mut tasks);
         Self { server, tasks: Arc::new(Mutex::new(tasks)) }
     }

@@ -16,6 +16,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 use tricorn_meta::excerpt::part;
 
+use crate::survive;
+
 /// First pause after a failed list or watch.
 const RETRY_FIRST_MS: u64 = 100;
 /// Longest pause between two tries.
@@ -26,7 +28,7 @@ pub fn retry_pause(failures: u32) -> Duration {
     Duration::from_millis((RETRY_FIRST_MS << failures.min(10)).min(RETRY_MAX_MS))
 }
 
-/// Hands `take` all objects and then their changes, until `shutdown`; and all objects again whenever changes have been missed. It runs on the watching
+/// Hands `take` all objects and then their changes, until `shutdown`; and all objects again whenever changes have been missed, as by a panic. It runs on the watching
 /// task, and must not wait. Who wants to look objects up takes a [`Shared`](crate::Shared).
 ///
 /// Whole objects come without their managed fields; a `K` that is metadata alone says itself what it reads.
@@ -38,44 +40,53 @@ where
 {
     let what = api.resource_url().to_owned();
     let api = Api::<Read<K>>::all_with(api.into_client(), &what);
-    let mut events = watcher(api.clone(), config.clone()).boxed();
     let following = async {
-        let mut failures = 0_u32;
-        loop {
-            match events.try_next().await {
-                Ok(None) => return,
-                Ok(Some(event)) => {
-                    // Every try at a list begins with `Init`, which is no success yet.
-                    if failures > 0 && !matches!(event, Event::Init) {
-                        debug!(%what, failures, "watch recovered");
-                        failures = 0;
-                    }
-                    match event {
-                        Event::Init => take(Event::Init),
-                        Event::InitDone => take(Event::InitDone),
-                        Event::InitApply(Read::Whole(object)) => take(Event::InitApply(object)),
-                        Event::Apply(Read::Whole(object)) => take(Event::Apply(object)),
-                        Event::Delete(Read::Whole(object)) => take(Event::Delete(object)),
-                        // It may have been readable once, and only a list can tell that it is gone.
-                        Event::Delete(Read::Not(..)) => events = watcher(api.clone(), config.clone()).boxed(),
-                        Event::InitApply(Read::Not(meta, error)) | Event::Apply(Read::Not(meta, error)) => {
-                            warn!(%what, namespace = meta.namespace, name = meta.name, %error, "an object cannot be read, and is left out");
-                        }
-                    }
-                }
-                Err(error) => {
-                    failures += 1;
-                    if failures == 3 {
-                        warn!(%what, %error, "cannot watch; retrying");
-                    } else {
-                        debug!(%what, %error, failures, "watch failed; retrying");
-                    }
-                    tokio::time::sleep(retry_pause(failures)).await;
-                }
-            }
+        while survive(&what, hand_on(&what, &api, &config, &mut take)).await.is_none() {
+            tokio::time::sleep(retry_pause(u32::MAX)).await;
         }
     };
     shutdown.run_until_cancelled(following).await;
+}
+
+async fn hand_on<K>(what: &str, api: &Api<Read<K>>, config: &watcher::Config, take: &mut impl FnMut(Event<K>))
+where
+    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
+{
+    let mut events = watcher(api.clone(), config.clone()).boxed();
+    let mut failures = 0_u32;
+    loop {
+        match events.try_next().await {
+            Ok(None) => return,
+            Ok(Some(event)) => {
+                // Every try at a list begins with `Init`, which is no success yet.
+                if failures > 0 && !matches!(event, Event::Init) {
+                    debug!(%what, failures, "watch recovered");
+                    failures = 0;
+                }
+                match event {
+                    Event::Init => take(Event::Init),
+                    Event::InitDone => take(Event::InitDone),
+                    Event::InitApply(Read::Whole(object)) => take(Event::InitApply(object)),
+                    Event::Apply(Read::Whole(object)) => take(Event::Apply(object)),
+                    Event::Delete(Read::Whole(object)) => take(Event::Delete(object)),
+                    // It may have been readable once, and only a list can tell that it is gone.
+                    Event::Delete(Read::Not(..)) => events = watcher(api.clone(), config.clone()).boxed(),
+                    Event::InitApply(Read::Not(meta, error)) | Event::Apply(Read::Not(meta, error)) => {
+                        warn!(%what, namespace = meta.namespace, name = meta.name, %error, "an object cannot be read, and is left out");
+                    }
+                }
+            }
+            Err(error) => {
+                failures += 1;
+                if failures == 3 {
+                    warn!(%what, %error, "cannot watch; retrying");
+                } else {
+                    debug!(%what, %error, failures, "watch failed; retrying");
+                }
+                tokio::time::sleep(retry_pause(failures)).await;
+            }
+        }
+    }
 }
 
 /// An object, or which one could not be read and why.
@@ -211,5 +222,24 @@ mod tests {
         });
         tokio::time::timeout(Duration::from_secs(20), following).await.unwrap();
         assert_eq!(seen[..3], ["listed", "watched", "listed"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_panics_is_told_everything_again() {
+        let list = json!({"metadata": {"resourceVersion": "1"}, "items": [{"metadata": {"name": "a"}}]}).to_string();
+        let server = tower::service_fn(move |_| {
+            std::future::ready(Ok::<_, std::convert::Infallible>(http::Response::new(Body::from(list.clone().into_bytes()))))
+        });
+        let (api, done, mut seen) = (Api::<ConfigMap>::all(crate::in_process(server, "n")), CancellationToken::new(), 0);
+        follow(api, watcher::Config::default(), done.clone(), |event| match event {
+            Event::InitApply(_) => {
+                seen += 1;
+                assert!(seen > 1, "on purpose");
+            }
+            Event::InitDone => done.cancel(),
+            _ => {}
+        })
+        .await;
+        assert_eq!(seen, 2);
     }
 }

@@ -1,10 +1,8 @@
 //! Work that runs where the leader is, and nowhere else.
 
 use std::future::Future;
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use futures::FutureExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -43,7 +41,7 @@ where
         info!(term, "leading: starting controllers and scheduler");
         let token = shutdown.child_token();
         // After a panic nothing of the work is used again: it begins anew.
-        let work = AssertUnwindSafe(start(term, token.clone())).catch_unwind();
+        let work = crate::survive("the work of the leader", start(term, token.clone()));
         tokio::pin!(work);
         let mine = Leadership { is_leader: true, term };
         let ended_by_itself = tokio::select! {

@@ -83,9 +83,9 @@ impl Kubelet {
         let server = server::Server::bind(context.clone(), pods.clone()).await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(server.run(stop.clone()));
-        tasks.spawn(node::run(context.clone(), stop.clone()));
-        tasks.spawn(node::lease::run(context.clone(), stop.clone()));
-        tasks.spawn(logs::rotate(context.clone(), stop.clone()));
+        tasks.spawn(lasting("the node's status", &context, &stop, node::run));
+        tasks.spawn(lasting("the node's lease", &context, &stop, node::lease::run));
+        tasks.spawn(lasting("rotating logs", &context, &stop, logs::rotate));
         let keep = move |event| {
             writer.apply_watcher_event(&event);
             if matches!(event, watcher::Event::InitDone) {
@@ -100,6 +100,17 @@ impl Kubelet {
         let _ = tokio::time::timeout(std::time::Duration::from_secs(2), recording).await;
         Ok(())
     }
+}
+
+/// `work`, begun again if it panics.
+fn lasting<F: Future<Output = ()>>(
+    what: &'static str,
+    context: &Arc<Context>,
+    stop: &CancellationToken,
+    work: fn(Arc<Context>, CancellationToken) -> F,
+) -> impl Future<Output = ()> + use<F> {
+    let (context, stop) = (context.clone(), stop.clone());
+    tricorn_client::persist(what, stop.clone(), move || work(context.clone(), stop.clone()))
 }
 
 /// Imports every archive of a directory. One that cannot be imported is logged and left out.

@@ -58,7 +58,7 @@ impl ProxyConfig {
 /// Runs the proxy until `shutdown`. Rules and routes stay in the kernel when it ends, so that a restart is not noticed;
 /// [`crate::cleanup`] takes them away.
 pub fn run(config: ProxyConfig, client: kube::Client, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-    Box::pin(keep(config, client, shutdown))
+    Box::pin(tricorn_client::persist("the proxy", shutdown.clone(), move || keep(config.clone(), client.clone(), shutdown.clone())))
 }
 
 async fn keep(config: ProxyConfig, client: kube::Client, shutdown: CancellationToken) {

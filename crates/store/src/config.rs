@@ -196,6 +196,8 @@ pub struct Timing {
     pub keep_bytes: u64,
     /// Requests under way at once before more are refused.
     pub max_proposals: usize,
+    /// Log entries that may be committed and not applied before writes are refused.
+    pub max_apply_gap: u64,
 }
 
 impl Default for Timing {
@@ -210,6 +212,7 @@ impl Default for Timing {
             keep_entries: 5_000,
             keep_bytes: 256 << 20,
             max_proposals: 8192,
+            max_apply_gap: 20_000,
         }
     }
 }

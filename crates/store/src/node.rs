@@ -29,8 +29,6 @@ use tricorn_proto::peer::command::Op;
 
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 
-/// Entries that may be committed and not applied before writes are refused.
-const APPLY_GAP: u64 = 20_000;
 /// Between two looks for a leader, when nobody says that there is a new one.
 const RETRY: Duration = Duration::from_millis(20);
 /// How long a member that has been replaced as leader is given to answer what it was asked before.
@@ -64,6 +62,7 @@ pub(crate) struct Node {
     pub own: Member,
     pub permits: Arc<Semaphore>,
     pub max_proposals: usize,
+    pub max_apply_gap: u64,
     /// Places for clients' reads of many rows.
     pub scans: Arc<Semaphore>,
     /// Places for snapshots that go to clients.
@@ -149,7 +148,7 @@ impl Node {
             return Err(Error::Fenced { fence, term });
         }
         let behind = self.log.committed_index().saturating_sub(self.state.applied.borrow().index);
-        if behind > APPLY_GAP { Err(Error::TooManyRequests) } else { Ok(()) }
+        if behind > self.max_apply_gap { Err(Error::TooManyRequests) } else { Ok(()) }
     }
 
     /// Has the group apply a command, and returns what it answered.

@@ -348,6 +348,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         handed_over: AtomicU64::new(0),
         own: Member { name: config.name, client_urls: config.client_urls, ..Member::default() },
         max_proposals: config.timing.max_proposals,
+        max_apply_gap: config.timing.max_apply_gap,
         permits: Arc::new(Semaphore::new(config.timing.max_proposals)),
         barriers,
         indices,
@@ -373,25 +374,29 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         }
     }
     let mut tasks: Vec<JoinHandle<()>> = served.tasks;
-    tasks.push(host::spawn(leadership::follow(node.clone())));
-    tasks.push(host::spawn(timers::drive(node.clone(), config.timing)));
-    tasks.push(host::spawn(succession::drive(node.clone())));
-    tasks.push(host::spawn(reads::serve_barriers(node.clone(), readers)));
-    tasks.push(host::spawn(reads::serve_indices(node.clone(), questions)));
-    tasks.push(host::spawn(proposer::serve(node.clone(), proposed)));
-    tasks.push(host::spawn(node.log.clone().keep_committed(stop.clone())));
-    tasks.push(host::spawn(leases::drive(node.clone())));
-    tasks.push(host::spawn(trim::drive(node.clone(), config.timing)));
+    tasks.push(vital(&node, leadership::follow(node.clone())));
+    tasks.push(vital(&node, timers::drive(node.clone(), config.timing)));
+    tasks.push(vital(&node, succession::drive(node.clone())));
+    tasks.push(vital(&node, reads::serve_barriers(node.clone(), readers)));
+    tasks.push(vital(&node, reads::serve_indices(node.clone(), questions)));
+    tasks.push(vital(&node, proposer::serve(node.clone(), proposed)));
+    tasks.push(vital(&node, node.log.clone().keep_committed(stop.clone())));
+    tasks.push(vital(&node, leases::drive(node.clone())));
+    tasks.push(vital(&node, trim::drive(node.clone(), config.timing)));
     if config.auto_compaction != AutoCompaction::Off {
-        tasks.push(host::spawn(compactor::drive(node.clone(), config.auto_compaction)));
+        tasks.push(vital(&node, compactor::drive(node.clone(), config.auto_compaction)));
     }
     let checks = config.corruption_checks;
     for (moment, period) in [(Moment::Newest, checks.newest_every), (Moment::Compacted, checks.compacted_every)] {
         if !period.is_zero() {
-            tasks.push(host::spawn(corruption::drive(node.clone(), moment, period)));
+            tasks.push(vital(&node, corruption::drive(node.clone(), moment, period)));
         }
     }
-    tasks.push(host::spawn(members::drive(node.clone())));
-    tasks.push(host::spawn(removal::drive(node.clone())));
+    tasks.push(vital(&node, members::drive(node.clone())));
+    tasks.push(vital(&node, removal::drive(node.clone())));
     Ok(Store::new(node, handler, tasks, workers))
+}
+
+fn vital(node: &Node, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    host::spawn(node.failure.clone().guard(task))
 }

@@ -37,15 +37,15 @@ const VITAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Starts the tasks.
 pub(crate) fn spawn(server: &Arc<Server>, tasks: &mut JoinSet<()>) {
-    tasks.spawn(make_all(server.clone()));
+    tasks.spawn(server.lasting("bootstrap objects", make_all));
     // Without its schema, whoever it was for would be served among those who are not known.
-    tasks.spawn(keep(server.clone(), flow::all(), FLOW_INTERVAL));
-    tasks.spawn(keep(server.clone(), objects::vital(server), VITAL_INTERVAL));
-    tasks.spawn(endpoints::run(server.clone()));
-    tasks.spawn(groups::follow(server.clone()));
-    tasks.spawn(identity::renew(server.clone()));
-    tasks.spawn(identity::collect(server.clone()));
-    tasks.spawn(allocate::repair(server.clone()));
+    tasks.spawn(server.lasting("objects of flow control", |server| keep(server, flow::all(), FLOW_INTERVAL)));
+    tasks.spawn(server.lasting("vital objects", |server| keep(server.clone(), objects::vital(&server), VITAL_INTERVAL)));
+    tasks.spawn(server.lasting("endpoints of the API", endpoints::run));
+    tasks.spawn(server.lasting("API services", groups::follow));
+    tasks.spawn(server.lasting("this server's lease", identity::renew));
+    tasks.spawn(server.lasting("leases of servers", identity::collect));
+    tasks.spawn(server.lasting("repairing allocations", allocate::repair));
 }
 
 async fn make_all(server: Arc<Server>) {

@@ -59,15 +59,15 @@ type Ended = Arc<Mutex<HashMap<String, Instant>>>;
 impl Handle {
     /// Starts a worker.
     pub fn start(context: Arc<Context>, pod: Arc<Pod>, stop: CancellationToken) -> Self {
+        let what = format!("pod {}", spec::display(&pod));
         let (pods, receiver) = watch::channel(pod);
         let (wake, ended) = (Arc::new(Notify::new()), Ended::default());
         let forgotten = CancellationToken::new();
-        let worker = Worker::new(context, receiver, wake.clone(), ended.clone(), forgotten.clone());
+        let signs = (wake.clone(), ended.clone(), forgotten.clone());
+        let work = move || Worker::new(context.clone(), receiver.clone(), signs.clone()).run();
+        // A pod without a worker would be taken for one that the API no longer has, and be ended.
         let task = tokio::spawn(async move {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = worker.run() => {}
-            }
+            stop.run_until_cancelled(tricorn_client::persist(what, stop.clone(), work)).await;
         });
         Self { pods, wake, ended, forgotten, task }
     }
@@ -155,7 +155,11 @@ enum Next {
 }
 
 impl Worker {
-    fn new(context: Arc<Context>, pods: watch::Receiver<Arc<Pod>>, wake: Arc<Notify>, ended: Ended, forgotten: CancellationToken) -> Self {
+    fn new(
+        context: Arc<Context>,
+        pods: watch::Receiver<Arc<Pod>>,
+        (wake, ended, forgotten): (Arc<Notify>, Ended, CancellationToken),
+    ) -> Self {
         Self {
             context,
             pods,

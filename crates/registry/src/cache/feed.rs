@@ -8,6 +8,8 @@ use crate::error::store_error;
 use crate::keys::{StoredResource, prefix_end};
 use crate::object::Object;
 use bytes::Bytes;
+use futures::FutureExt;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 use tricorn_meta::Status;
@@ -39,7 +41,9 @@ pub(crate) async fn run(store: Store, encryption: Encryption, cache: Arc<Cache>)
 
 async fn feed(store: &Store, encryption: &Encryption, cache: &Cache) {
     loop {
-        match follow(store, Reader { encryption, resource: &cache.resource }, cache).await {
+        // A cache that nobody feeds would go on answering with what it has.
+        let following = AssertUnwindSafe(follow(store, Reader { encryption, resource: &cache.resource }, cache)).catch_unwind();
+        match following.await.unwrap_or_else(|_| Err(Status::internal("the task that feeds it has panicked"))) {
             // It has been said why, and trying again is much work.
             Err(_) if cache.check().is_err() => tokio::time::sleep(TROUBLE_PAUSE).await,
             Err(error) if cache.is_ready() => {

@@ -103,12 +103,12 @@ async fn whoever_asks_while_all_places_are_taken_is_told_so_and_nothing_that_wai
 /// The other member of the group is the test: it leads, and says that more is committed than this one can apply.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lags_behind_with_applying_takes_no_writes_until_it_has_caught_up() {
-    /// One more than may be committed and not applied.
-    const BEHIND: u64 = 20_001;
+    const BEHIND: u64 = 501;
     let hands = Hands::default();
     let mut config = StoreConfig::new("a", "");
     config.storage = hands.on(&MemoryDisk::default());
     config.timing.request = Duration::from_millis(300);
+    config.timing.max_apply_gap = BEHIND - 1;
     // Nobody listens there.
     let member = |name: &str, port| InitialMember { name: name.into(), peer_urls: vec![format!("http://127.0.0.1:{port}")] };
     let members = vec![member("a", 1), member("b", 2)];

@@ -99,6 +99,9 @@ pub struct Args {
     /// Entries that are kept behind a snapshot, for members that lag a little [default: 5000]
     #[arg(long, env = "ETCD_SNAPSHOT_CATCHUP_ENTRIES")]
     snapshot_catchup_entries: Option<u64>,
+    /// Most log entries that may be committed and not yet applied; beyond that, writes are told "too many requests". etcd has no such flag
+    #[arg(long, env = "ETCD_MAX_APPLY_GAP", default_value_t = Timing::default().max_apply_gap, value_parser = clap::value_parser!(u64).range(100..))]
+    max_apply_gap: u64,
     /// Most members that may stay learners at once
     #[arg(long, env = "ETCD_MAX_LEARNERS", default_value_t = 1)]
     max_learners: usize,
@@ -235,7 +238,7 @@ impl Args {
         }
         let snapshot_entries = self.snapshot_count.unwrap_or(usual.snapshot_entries);
         let keep_entries = self.snapshot_catchup_entries.unwrap_or(usual.keep_entries);
-        Ok(Timing { heartbeat, election, snapshot_entries, keep_entries, ..usual })
+        Ok(Timing { heartbeat, election, snapshot_entries, keep_entries, max_apply_gap: self.max_apply_gap, ..usual })
     }
 }
 

@@ -338,6 +338,7 @@ pub async fn close_store(store: &Store, data_dir: &Path, stop: &CancellationToke
              this member, empty the directory and let it join again",
             data_dir.display()
         ),
+        Some(end @ End::Panicked) => bail!("{end}: this is a bug in Tricorn, please report it with the log; then start again"),
         None => closed.context("close the store"),
     }
 }
