@@ -4,7 +4,7 @@
 use futures::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 use std::time::Duration;
-use tricorn_e2e::{LoneServer, lone, spawn, until, within};
+use tricorn_e2e::{LoneServer, binary, lone, run, spawn, until, within};
 
 /// Each is a race, which a server that does not wait loses nearly always.
 const TRIES: usize = 10;
@@ -114,14 +114,24 @@ async fn a_server_without_a_leader_lets_nobody_wait_for_changes() {
     assert_eq!(client.send(watch()).await.unwrap().status(), 503);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_server_is_removed_by_its_name() {
+    let first = LoneServer::start().await;
+    let _second = first.follower().await;
+    let member = async |words: &[&str]| run(binary(), &[&["member"], words].concat(), &[("KUBECONFIG", &first.kubeconfig())]).await;
+    member(&["promote", "b"]).await.fails(1, &["can only promote a learner"]);
+    member(&["remove", "b"]).await.ok();
+    let listed: Vec<Value> = serde_json::from_str(&member(&["list", "-o", "json"]).await.ok()).unwrap();
+    assert_eq!(listed.iter().map(|one| &one["name"]).collect::<Vec<_>>(), ["a"]);
+    member(&["remove", "a"]).await.fails(1, &["the last voter cannot be removed"]);
+}
+
 /// Then the first one has no quorum without it, and could not answer if it asked to join again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_server_that_ends_just_when_it_has_got_its_vote_comes_back() {
     let first = LoneServer::start().await;
     let (data, log) = (first.scratch("second"), first.scratch("second.log"));
-    let (mut arguments, _) = lone::arguments(&data);
-    arguments.retain(|word| !["--cluster-init", "--name", "a"].contains(&word.as_str()));
-    arguments.extend(first.join_flags());
+    let arguments = joining(&first, &data);
     // That is the next thing that it writes.
     std::fs::create_dir_all(data.join("kubeconfig")).unwrap();
     assert!(!within("it ends", SOON, spawn(&arguments, &log).wait()).await.unwrap().success());
@@ -130,4 +140,27 @@ async fn a_second_server_that_ends_just_when_it_has_got_its_vote_comes_back() {
     let said = || std::fs::read_to_string(&log).unwrap();
     until("it is back", SOON, async || if data.join("kubeconfig").is_file() { Ok(()) } else { Err(said()) }).await;
     until("both take a write", SOON, async || first.store().await.put("/k", "v", None).await).await;
+}
+
+/// It would be empty, and trusted by the workers and clients of the real one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_has_half_joined_begins_no_cluster_with_those_keys() {
+    let first = LoneServer::start().await;
+    let (data, log) = (first.scratch("second"), first.scratch("second.log"));
+    let fails = async |arguments: &[String]| assert!(!within("it ends", SOON, spawn(arguments, &log).wait()).await.unwrap().success());
+    // That is the next thing that it writes when it has the keys.
+    std::fs::create_dir_all(data.join("pki/server.key")).unwrap();
+    fails(&joining(&first, &data)).await;
+    std::fs::remove_dir(data.join("pki/server.key")).unwrap();
+    fails(&lone::arguments(&data).0).await;
+    let said = std::fs::read_to_string(&log).unwrap();
+    assert!(said.contains("go on with --join"), "{said}");
+}
+
+/// The command line of a server in `data` that joins `first`.
+fn joining(first: &LoneServer, data: &std::path::Path) -> Vec<String> {
+    let (mut arguments, _) = lone::arguments(data);
+    arguments.retain(|word| !["--cluster-init", "--name", "a"].contains(&word.as_str()));
+    arguments.extend(first.join_flags());
+    arguments
 }

@@ -10,6 +10,7 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
+use crate::inspect::parse;
 use crate::{Error, sha256_hex};
 
 /// Certificates start this long before "now", so that a peer whose clock lags accepts them, if only by an hour of summer time.
@@ -134,6 +135,13 @@ impl Authority {
     /// SHA-256 of the certificate (DER), in hexadecimal: how a join token names its cluster.
     pub fn hash(&self) -> String {
         sha256_hex(&self.certificate_der)
+    }
+
+    /// Whether its key has signed this certificate (PEM). The issuer's name does not tell: the authorities of all clusters have the same.
+    pub fn has_issued(&self, certificate_pem: &str) -> bool {
+        let Ok(der) = CertificateDer::from_pem_slice(certificate_pem.as_bytes()) else { return false };
+        let (Ok(certificate), Ok(own)) = (parse(&der), parse(&self.certificate_der)) else { return false };
+        certificate.verify_signature(Some(own.public_key())).is_ok()
     }
 
     /// Issues a certificate with a new key.

@@ -42,6 +42,8 @@ const HAND_OVER: Duration = Duration::from_secs(3);
 const STILL_WAITING: Duration = Duration::from_secs(10);
 /// How long a server that has joined waits for its vote before it serves all the same.
 const VOTE: Duration = Duration::from_secs(30);
+/// A file in `pki/` of a server that did not make those keys.
+const JOINED: &str = "joined";
 
 /// Everything a server is told.
 pub struct Config {
@@ -278,6 +280,8 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
         let kit: Option<ServerKit> = join(&config.join, &token, "/tricorn/v1/join/server", &wish, stop).await?;
         let Some(kit) = kit else { return Ok(None) };
         let trust = Trust::from_kit(&kit)?;
+        std::fs::create_dir_all(&pki).with_context(|| format!("make {}", pki.display()))?;
+        tricorn_pki::files::write_public(&pki.join(JOINED), "These keys came from a cluster that this server has joined.\n")?;
         trust.save(&pki)?;
         let bootstrap = Bootstrap::Join { peers: kit.peers };
         return Ok(Some(Entry { trust, settings: kit.settings, bootstrap, fresh: true, founder: false }));
@@ -285,6 +289,13 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
     if !config.cluster_init {
         bail!(
             "the data directory {} is empty: give --cluster-init to begin a new cluster, or --join https://HOST:6443 with a token to enter one",
+            config.data_dir.display()
+        );
+    }
+    // It would be an empty cluster, which workers and clients trust as they do the real one.
+    if pki.join(JOINED).exists() {
+        bail!(
+            "the data directory {} has the keys of a cluster that this server began to join: go on with --join, or empty it to begin a new cluster",
             config.data_dir.display()
         );
     }

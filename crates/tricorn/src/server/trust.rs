@@ -234,7 +234,7 @@ fn can_stay(pki: &Path, name: &str, profile: &Profile, authority: &Authority, no
     RotatingIdentity::new(&known).is_ok()
         && !is_early
         && said == profile.names
-        && info.issuer == ca.subject.common_name
+        && authority.has_issued(&known.certificate_pem)
         && info.remaining(now).is_some_and(|left| left > RENEW_BEFORE)
 }
 
@@ -278,6 +278,17 @@ mod tests {
         assert!(certificate_info(&second).unwrap().names.contains(&"api.example.org".to_owned()));
         let admin = certificate_info(&read_identity(&pki, "admin").unwrap().certificate_pem).unwrap();
         assert_eq!(admin.subject.organizations, ["system:masters"]);
+    }
+
+    /// As in the directory of a server that failed to begin a cluster of its own, and then joins one.
+    #[test]
+    fn certificates_of_another_cluster_do_not_stay() {
+        let dir = tempfile::tempdir().unwrap();
+        let [first, second] = [(); 2].map(|()| {
+            issued(&Arc::new(Trust::create().unwrap()), dir.path(), &[]);
+            ISSUED.map(|(name, _)| read_identity(&dir.path().join("pki"), name).unwrap().certificate_pem)
+        });
+        assert!(first.iter().all(|certificate| !second.contains(certificate)));
     }
 
     #[test]
