@@ -26,7 +26,8 @@ pub enum Error {
     },
 }
 
-/// Runs `program`, gives it `input`, and returns its standard output; both end within 30 seconds.
+/// Runs `program`, gives it `input`, and returns its standard output; both end within 30 seconds, and one more for each thousand lines of input:
+/// rules that are too many for a fixed time would never be written, however often it is tried.
 pub(crate) async fn run(what: &'static str, program: &str, args: &[&str], input: Option<&str>) -> Result<String> {
     use std::process::Stdio;
     use tokio::io::AsyncWriteExt;
@@ -47,9 +48,10 @@ pub(crate) async fn run(what: &'static str, program: &str, args: &[&str], input:
         }
     };
     let both = async { tokio::join!(feed, child.wait_with_output()).1 };
-    let output = tokio::time::timeout(std::time::Duration::from_secs(30), both)
+    let seconds = 30 + input.map_or(0, |text| text.lines().count() as u64 / 1000);
+    let output = tokio::time::timeout(std::time::Duration::from_secs(seconds), both)
         .await
-        .map_err(|_| fail("did not end within 30 s".to_owned()))?
+        .map_err(|_| fail(format!("did not end within {seconds} s")))?
         .map_err(|e| fail(e.to_string()))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

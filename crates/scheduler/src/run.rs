@@ -293,7 +293,7 @@ impl Scheduler {
                 }
                 Err(error) => {
                     warn!(%key, victim = %name, %error, "a pod could not be displaced");
-                    self.state.lock().release(key, Instant::now());
+                    self.state.lock().give_up(key, pod, Instant::now());
                     return;
                 }
             }

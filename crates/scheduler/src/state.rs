@@ -77,6 +77,13 @@ impl State {
         }
     }
 
+    /// No room can be made for `pod`. Another one may have its name by now, and a nomination of its own.
+    pub(crate) fn give_up(&mut self, key: &Key, pod: &PodInfo, now: Instant) {
+        if self.nominated.get(key).is_some_and(|(_, nominee)| nominee.pod.metadata.uid == pod.pod.metadata.uid) {
+            self.release(key, now);
+        }
+    }
+
     /// Others may have the room that was kept for a pod.
     pub(crate) fn release(&mut self, key: &Key, now: Instant) {
         if self.nominated.remove(key).is_some() {
@@ -119,5 +126,17 @@ mod tests {
         assert!(matches!(attempt(&mut state, "first", 10), Outcome::Unschedulable(_)));
         let small = state.attempt(&Key::new("default", "small"), &Arc::new(pod("small", 0, "1")), None, Chance::default(), Instant::now());
         assert!(matches!(small, Outcome::Placed(_)), "{small:?}");
+    }
+
+    #[test]
+    fn a_pod_gives_up_no_room_of_a_later_one_of_its_name() {
+        let (mut state, key) = (full(), Key::new("default", "first"));
+        assert!(matches!(attempt(&mut state, "first", 10), Outcome::Displaces(..)));
+        let mut earlier = pod("first", 10, "3");
+        Arc::make_mut(&mut earlier.pod).metadata.uid = Some("earlier".into());
+        state.give_up(&key, &earlier, Instant::now());
+        assert!(state.nominated.contains_key(&key));
+        state.give_up(&key, &pod("first", 10, "3"), Instant::now());
+        assert!(state.nominated.is_empty());
     }
 }

@@ -299,12 +299,15 @@ impl Node {
     }
 
     async fn submit(&self, change: ChangeMembers<u64, Member>) -> Result<()> {
+        let before = self.membership();
         // Whoever votes no more leaves the group, also whom a change that was left half done was to remove: this one finishes it.
         let submitted = tokio::time::timeout(self.request_timeout, self.raft.change_membership(change, false)).await;
         match submitted {
             Err(_) => Err(Error::Timeout),
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::Fatal(error))) => Err(self.fatal(&error)),
+            // The first of two entries may be there, and the next leader will finish that: asked again, it would refuse what has been done.
+            Ok(Err(RaftError::APIError(_))) if self.membership().log_id() != before.log_id() => Err(Error::LeaderChanged),
             Ok(Err(RaftError::APIError(error))) => Err(match error {
                 ClientWriteError::ForwardToLeader(_) => Error::NotLeader,
                 ClientWriteError::LogEntryDiscarded(_) => Error::LeaderChanged,

@@ -18,7 +18,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::sync::Mutex;
+use tokio::sync::mpsc;
 use tricorn_client::streams::{CLOSE_DEADLINE, say};
 use tricorn_meta::Status;
 
@@ -220,7 +220,7 @@ async fn translate(server: &Server, upstream: &Upstream, path: &str, wanted: Str
 /// A runtime that runs a command, and its streams: the first is 1, the next 3, and so on.
 struct Runtime {
     from: ReadHalf<TokioIo<Upgraded>>,
-    to: Mutex<WriteHalf<TokioIo<Upgraded>>>,
+    to: WriteHalf<TokioIo<Upgraded>>,
     channels: Vec<u8>,
 }
 
@@ -232,7 +232,7 @@ impl Runtime {
         }
         let upgraded = hyper::upgrade::on(&mut answer).await.map_err(Status::internal)?;
         let (from, to) = tokio::io::split(TokioIo::new(upgraded));
-        let mut runtime = Self { from, to: Mutex::new(to), channels: Vec::new() };
+        let mut runtime = Self { from, to, channels: Vec::new() };
         let opened = tokio::time::timeout(STREAMS_DEADLINE, runtime.open(wanted)).await;
         opened.map_err(|_| Status::internal("the runtime did not take its streams in time"))?.map_err(Status::internal)?;
         Ok(runtime)
@@ -245,12 +245,12 @@ impl Runtime {
             self.channels.push(channel);
             frames.extend(spdy::open(self.stream(channel).unwrap_or_default(), kind, index == 0));
         }
-        say(self.to.get_mut(), &frames).await?;
+        say(&mut self.to, &frames).await?;
         let mut missing = self.channels.len();
         while missing > 0 {
             match spdy::read(&mut self.from).await? {
                 Some(Frame::Taken(_)) => missing -= 1,
-                Some(Frame::Ping(id)) => say(self.to.get_mut(), &spdy::pong(id)).await?,
+                Some(Frame::Ping(id)) => say(&mut self.to, &spdy::pong(id)).await?,
                 Some(Frame::Other) => {}
                 _ => return Err(io::Error::other("the runtime did not take its streams")),
             }
@@ -267,21 +267,35 @@ impl Runtime {
     async fn relay(mut self, client: &mut Client, messages: &mut SplitStream<WebSocket>) -> Result<Option<Vec<u8>>, axum::Error> {
         let (stdin, resize) = (self.stream(STDIN), self.stream(RESIZE));
         let Self { from, to, channels } = &mut self;
-        let to = &*to;
+        let (pinged, pings) = mpsc::channel(1);
         tokio::select! {
-            verdict = outward(from, to, channels, client) => verdict.map(Some),
-            () = inward(messages, to, stdin, resize) => Ok(None),
+            verdict = outward(from, &pinged, channels, client) => verdict.map(Some),
+            () = inward(messages, pings, to, stdin, resize) => Ok(None),
         }
     }
 }
 
-/// What the client says goes to the runtime. Ends with the client.
-async fn inward(messages: &mut SplitStream<WebSocket>, to: &Mutex<WriteHalf<TokioIo<Upgraded>>>, stdin: Option<u32>, resize: Option<u32>) {
-    while let Some(Ok(message)) = messages.next().await {
+/// What the client says goes to the runtime, and so do the answers to its pings. Ends with the client.
+async fn inward(
+    messages: &mut SplitStream<WebSocket>,
+    mut pings: mpsc::Receiver<u32>,
+    to: &mut WriteHalf<TokioIo<Upgraded>>,
+    stdin: Option<u32>,
+    resize: Option<u32>,
+) {
+    loop {
+        let message = tokio::select! {
+            message = messages.next() => message,
+            Some(id) = pings.recv() => {
+                // Where this cannot be written, nothing more will be read.
+                drop(say(to, &spdy::pong(id)).await);
+                continue;
+            }
+        };
         let bytes = match message {
-            Message::Binary(bytes) => bytes,
-            Message::Close(_) => break,
-            _ => continue,
+            Some(Ok(Message::Binary(bytes))) => bytes,
+            Some(Ok(Message::Close(_)) | Err(_)) | None => break,
+            Some(Ok(_)) => continue,
         };
         let (stream, rest, last) = match &*bytes {
             [CLOSE, STDIN] => (stdin, [].as_slice(), true),
@@ -297,7 +311,7 @@ async fn inward(messages: &mut SplitStream<WebSocket>, to: &Mutex<WriteHalf<Toki
         };
         for frame in frames {
             // A runtime that reads no more has something to say of it, which the other direction hears.
-            if say(&mut *to.lock().await, &frame).await.is_err() {
+            if say(to, &frame).await.is_err() {
                 break;
             }
         }
@@ -307,7 +321,7 @@ async fn inward(messages: &mut SplitStream<WebSocket>, to: &Mutex<WriteHalf<Toki
 /// What the runtime says goes to the client, but for its last word, which is the answer. Fails when the client does not listen.
 async fn outward(
     from: &mut ReadHalf<TokioIo<Upgraded>>,
-    to: &Mutex<WriteHalf<TokioIo<Upgraded>>>,
+    pinged: &mpsc::Sender<u32>,
     channels: &[u8],
     client: &mut Client,
 ) -> Result<Vec<u8>, axum::Error> {
@@ -345,8 +359,8 @@ async fn outward(
                 }
             }
             Frame::Reset(stream) => open.retain(|one| Some(*one) != channel_of(stream)),
-            // Where this cannot be written, nothing more will be read.
-            Frame::Ping(id) => drop(say(&mut *to.lock().await, &spdy::pong(id)).await),
+            // No waiting for the other direction: a command may take no more input until its output has been taken.
+            Frame::Ping(id) => drop(pinged.try_send(id)),
             Frame::Taken(_) | Frame::Other => {}
         }
     }

@@ -107,7 +107,6 @@ fn new_slice(service: &Service, ports: Option<Vec<EndpointPort>>, endpoints: Vec
     let mut slice = EndpointSlice { address_type: "IPv4".to_owned(), endpoints: Some(endpoints), ports, ..Default::default() };
     slice.metadata.generate_name = Some(format!("{}-", service.metadata.name.as_deref().unwrap_or("")));
     slice.metadata.namespace.clone_from(&service.metadata.namespace);
-    slice.metadata.owner_references = Some(vec![controller_reference(service)]);
     dress(service, &mut slice);
     slice
 }
@@ -293,6 +292,7 @@ mod tests {
         let mut service = service(IntOrString::Int(8080));
         let mut left = plan(&service, &[], &[], &HashMap::new()).create.remove(0);
         let owners = left.metadata.owner_references.take();
+        assert_eq!(owners, Some(vec![controller_reference(&service)]));
         let left = [named(left, "web-a")];
         assert_eq!(plan(&service, &[], &left, &HashMap::new()).update[0].metadata.owner_references, owners);
         service.metadata.deletion_timestamp = deleting(pod("a", "Running")).metadata.deletion_timestamp;
