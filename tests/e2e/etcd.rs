@@ -188,6 +188,25 @@ async fn a_configuration_file_of_etcds_is_read_and_the_quota_changed_while_it_ru
     .await;
 }
 
+#[tokio::test]
+async fn members_speak_tls_with_certificates_that_are_given_or_their_own() {
+    let dir = tempfile::tempdir().unwrap();
+    let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+    let authority = Authority::create("peers", now, day).unwrap();
+    files::write_public(&dir.path().join("ca.crt"), authority.certificate_pem()).unwrap();
+    files::write_identity(dir.path(), "peer", &authority.issue(&Profile::peer("peer", vec!["127.0.0.1".into()], day), now).unwrap())
+        .unwrap();
+    let given = "--peer-cert-file DIR/peer.crt --peer-key-file DIR/peer.key --peer-trusted-ca-file DIR/ca.crt --peer-client-cert-auth";
+    for flags in [&given.replace("DIR", dir.path().to_str().unwrap()), "--peer-auto-tls"] {
+        let group = Members::with("https", flags).await;
+        for member in 0..3 {
+            group.healthy(member).await;
+        }
+        assert_eq!(group.etcdctl(0, &["member", "list"]).await.ok().matches("https://").count(), 3);
+        assert!(std::fs::read_to_string(group.log(0)).unwrap().contains("ready to serve client requests"));
+    }
+}
+
 /// Who may come in is said in etcd's file; flags of this kind were once passed over.
 #[tokio::test]
 async fn a_client_needs_a_certificate_that_is_allowed() {

@@ -3,12 +3,12 @@
 //!
 //! `TRICORN_KILLS` says how many rounds are played; by itself it is a number that takes two minutes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use etcd_client::{Client, Error, GetOptions};
+use etcd_client::{Client, Error, GetOptions, PutOptions};
 use tokio::task::JoinSet;
 use tricorn_e2e::{Members, alone, free_urls, spawn, until};
 
@@ -27,20 +27,25 @@ struct Known {
     sent: u64,
 }
 
-/// Counts up in its own key, through whichever member answers, until it is told to stop.
+/// Counts up in its own key, through whichever member answers, until it is told to stop. Each write must replace the one before.
 async fn count(endpoints: Vec<String>, writer: usize, stop: Arc<AtomicBool>) -> Known {
     let mut known = Known::default();
-    let mut turn = writer;
+    let (mut turn, mut unanswered) = (writer, BTreeSet::new());
     while !stop.load(Ordering::Relaxed) {
         turn += 1;
         let Ok(mut client) = Client::connect([&endpoints[turn % endpoints.len()]], None).await else { continue };
         while !stop.load(Ordering::Relaxed) {
             known.sent += 1;
-            let put = client.put(format!("w/{writer}"), known.sent.to_string(), None);
-            match tokio::time::timeout(REQUEST, put).await {
-                Ok(Ok(_)) => known.acknowledged = known.sent,
-                _ => break,
-            }
+            let put = client.put(format!("w/{writer}"), known.sent.to_string(), Some(PutOptions::new().with_prev_key()));
+            let Ok(Ok(answer)) = tokio::time::timeout(REQUEST, put).await else {
+                unanswered.insert(known.sent);
+                break;
+            };
+            let before = answer.prev_key().map_or(0, |kv| kv.value_str().unwrap().parse().unwrap());
+            // The next write would hide a loss. One that was given up may have taken effect in between.
+            let is_explained = before == known.acknowledged || unanswered.remove(&before);
+            assert!(is_explained, "writer {writer} finds {before}, knows {known:?}");
+            known.acknowledged = known.sent;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

@@ -10,7 +10,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::RwLockReadGuard;
 
 use crate::command::{Ran, binary, run};
-use crate::ports::free_urls;
+use crate::ports::{free_ports, free_urls};
 use crate::turn::together;
 use crate::wait::until;
 
@@ -30,9 +30,16 @@ impl Members {
     /// # Panics
     /// When there are no ports, or the program cannot be started.
     pub async fn start() -> Self {
+        Self::with("http", "").await
+    }
+
+    /// The same, with this scheme between them and further flags.
+    ///
+    /// # Panics
+    /// As [`Members::start`].
+    pub async fn with(scheme: &str, flags: &str) -> Self {
         let turn = together().await;
-        let urls = free_urls::<6>();
-        let (clients, peers) = urls.split_at(3);
+        let (clients, peers) = (free_urls::<3>(), free_ports::<3>().map(|port| format!("{scheme}://127.0.0.1:{port}")));
         let cluster = peers.iter().enumerate().map(|(n, peer)| format!("m{n}={peer}")).collect::<Vec<_>>().join(",");
         let dir = tempfile::tempdir().unwrap();
         let mut group = Self { members: Vec::new(), endpoints: clients.to_vec(), dir, _turn: turn };
@@ -43,7 +50,7 @@ impl Members {
                 "etcd -name m{n} --data-dir={data} --listen-client-urls {0} --advertise-client-urls {0} --listen-peer-urls={1} \
                  --initial-advertise-peer-urls {1} --initial-cluster {cluster} --initial-cluster-state new --initial-cluster-token t \
                  --enable-v2 --log-outputs stderr --logger zap --snapshot-count 100 --experimental-initial-corrupt-check \
-                 --experimental-corrupt-check-time 1m",
+                 --experimental-corrupt-check-time 1m {flags}",
                 clients[n], peers[n]
             );
             let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
@@ -68,7 +75,8 @@ impl Members {
         &mut self.members[member].0
     }
 
-    fn log(&self, member: usize) -> PathBuf {
+    /// The file with what a member has said.
+    pub fn log(&self, member: usize) -> PathBuf {
         self.dir.path().join(format!("m{member}.log"))
     }
 

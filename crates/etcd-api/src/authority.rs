@@ -320,6 +320,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Mended<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::{collection::vec, prelude::any, sample::select};
 
     fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
         let length = payload.len().to_be_bytes();
@@ -389,5 +390,19 @@ mod tests {
         assert_eq!(CODED >> 42, 0b10_0111);
         assert_eq!((CODED ^ CODED_MENDED).count_ones(), 1 + 3 + 3);
         assert_eq!(CODED & REST, 0);
+    }
+
+    proptest::proptest! {
+        /// Frames of few kinds with anything in them, cut anywhere, and whatever else behind them.
+        #[test]
+        fn nothing_but_a_url_is_ever_changed(
+            frames in vec((select(&[0, HEADERS, CONTINUATION][..]), any::<u8>(), vec(any::<u8>(), 0..40)), 0..8),
+            rest in vec(any::<u8>(), 0..40),
+            step in 1..200_usize,
+        ) {
+            let frames = frames.iter().flat_map(|(kind, flags, payload)| frame(*kind, *flags, payload));
+            let bytes: Vec<u8> = PREFACE.iter().copied().chain(frames).chain(rest).collect();
+            assert_eq!(passed(&bytes, step), bytes);
+        }
     }
 }

@@ -16,7 +16,7 @@ use tricorn_proto::etcdserverpb::{
 };
 use tricorn_proto::peer::command::Op;
 use tricorn_proto::peer::{AppendRequest, Command, Entry, LogId, SetQuota, Vote, entry};
-use tricorn_store::{Disk, MemoryDisk, Purpose, RocksDisk, RocksOptions, Storage, Store, StoreConfig};
+use tricorn_store::{Disk, MemoryDisk, Purpose, RocksDisk, RocksOptions, SnapshotStream, Storage, Store, StoreConfig};
 
 fn put() -> PutRequest {
     PutRequest { key: "key".into(), value: "value".into(), prev_kv: true, ..PutRequest::default() }
@@ -69,6 +69,11 @@ pub fn requests() -> Result<Vec<Vec<u8>>> {
 
 /// A snapshot of a small store.
 pub fn snapshots() -> Result<Vec<Vec<u8>>> {
+    Ok(vec![small_store(Store::snapshot)?])
+}
+
+/// A store with some keys, in one of the forms in which it is saved.
+fn small_store(save: impl AsyncFnOnce(&Store) -> tricorn_store::Result<SnapshotStream>) -> Result<Vec<u8>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("start a runtime")?;
     runtime.block_on(async {
         let mut config = StoreConfig::new("a", "");
@@ -77,13 +82,13 @@ pub fn snapshots() -> Result<Vec<Vec<u8>>> {
         for key in ["a", "b", "c"] {
             store.put(PutRequest { key: key.into(), value: "some value".into(), ..PutRequest::default() }, None).await?;
         }
-        let mut stream = store.snapshot().await?;
+        let mut stream = save(&store).await?;
         let mut bytes = Vec::new();
         while let Some(chunk) = stream.chunks.recv().await {
             bytes.extend_from_slice(&chunk.context("read a snapshot")?);
         }
         store.shutdown().await?;
-        Ok(vec![bytes])
+        Ok(bytes)
     })
 }
 
@@ -107,14 +112,12 @@ pub fn log_files() -> Result<Vec<Vec<u8>>> {
     Ok(vec![bytes])
 }
 
-/// The database of an etcd that has just been started, where there is an etcd; else only what its pages begin with.
+/// A database with keys as we write it; and that of an etcd that has just been started, where there is an etcd.
 pub fn etcd_snapshots() -> Result<Vec<Vec<u8>>> {
-    let mut page = vec![0; 8192];
-    page.splice(8..10, [4, 0]);
-    page.splice(16..20, 0xED0C_DAED_u32.to_le_bytes());
-    page.splice(20..24, 2_u32.to_le_bytes());
-    page.splice(24..28, 4096_u32.to_le_bytes());
-    let mut seeds = vec![page];
+    let mut ours = small_store(Store::database)?;
+    // Without its checksum, which no change would pass.
+    ours.truncate(ours.len().saturating_sub(32));
+    let mut seeds = vec![ours];
     let program = Path::new("/usr/bin/etcd");
     if program.exists() {
         seeds.extend(etcd_database(program)?);

@@ -1,7 +1,7 @@
 //! Who reads bytes from outside.
 
 use std::io::{Seek, SeekFrom, Write};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -15,7 +15,9 @@ use tricorn_proto::etcdserverpb::{RangeRequest, WatchRequest};
 use tricorn_proto::peer::{AppendRequest, Command};
 use tricorn_registry::Continuation;
 use tricorn_schema::{Node, Resource, catalog, protobuf};
-use tricorn_store::{Disk, MemoryDisk, Purpose, inspect, inspect_etcd, inspect_log, is_etcd};
+use tricorn_store::{
+    Disk, InitialMember, MemoryDisk, Purpose, RestoreConfig, Storage, inspect, inspect_etcd, inspect_log, is_etcd, restore_etcd,
+};
 
 use crate::{credentials, custom, seeds};
 
@@ -35,6 +37,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "snapshot-rows", seeds: seeds::snapshots, read: snapshot_rows },
     Target { name: "etcd-snapshot", seeds: seeds::etcd_snapshots, read: etcd_snapshot },
     Target { name: "log-file", seeds: seeds::log_files, read: |bytes| inspect_log(seeds::LOG_FILE, bytes).is_ok() },
+    Target { name: "log-batches", seeds: seeds::log_files, read: log_batches },
     Target { name: "command", seeds: seeds::commands, read: command },
     Target { name: "etcd-requests", seeds: seeds::requests, read: requests },
     Target { name: "kubernetes-protobuf", seeds: seeds::protobufs, read: |bytes| protobuf::decode(bytes).is_ok() },
@@ -93,7 +96,28 @@ fn rows(snapshot: &[u8]) -> Option<Vec<Change>> {
 fn etcd_snapshot(bytes: &[u8]) -> bool {
     let Ok(mut file) = tempfile::tempfile() else { return false };
     let written = file.write_all(bytes).and_then(|()| file.seek(SeekFrom::Start(0)));
-    written.is_ok() && is_etcd(&file).is_ok_and(|is| is) && inspect_etcd(&file, true).is_ok()
+    let config = RestoreConfig {
+        name: "a".into(),
+        storage: Storage::Disk(Arc::new(MemoryDisk::default())),
+        members: vec![InitialMember { name: "a".into(), peer_urls: vec!["http://a:2380".into()] }],
+        token: String::new(),
+        bump_revision: 1,
+        mark_compacted: true,
+    };
+    written.is_ok() && is_etcd(&file).is_ok_and(|is| is) && inspect_etcd(&file, true).is_ok() && restore_etcd(&file, true, config).is_ok()
+}
+
+/// A log file whose batches have the right checksums, whatever is in them. `store/src/engine/wal/record.rs` says how they lie.
+fn log_batches(bytes: &[u8]) -> bool {
+    let (mut bytes, mut at) = (bytes.to_vec(), 24);
+    while let Some((head, rest)) = bytes.get_mut(at..).and_then(|batch| batch.split_first_chunk_mut::<16>())
+        && let Some(operations) = rest.get(..u32::from_le_bytes([head[8], head[9], head[10], head[11]]) as usize)
+    {
+        let sum = crc32c::crc32c_append(crc32c::crc32c(&head[..12]), operations);
+        head[12..].copy_from_slice(&sum.to_le_bytes());
+        at = (at + head.len() + operations.len()).next_multiple_of(8);
+    }
+    inspect_log(seeds::LOG_FILE, &bytes).is_ok()
 }
 
 /// What a follower applies: the log's command, on a state that is empty but for what it writes itself.
@@ -152,8 +176,11 @@ fn patch(bytes: &[u8]) -> bool {
 fn applied(bytes: &[u8]) -> bool {
     let (Some(node), Some((target, patch))) = (pods(), pair(bytes)) else { return false };
     let Ok(once) = apply(node, Some(&target), &patch, &writer(), true) else { return false };
-    // What was taken once is taken again.
-    apply(node, Some(&once), &patch, &writer(), false).is_ok()
+    // An object that nobody owns anything of is taken for one from before fields had owners.
+    if once["metadata"].get("managedFields").is_some() {
+        assert_eq!(apply(node, Some(&once), &patch, &writer(), false).as_ref(), Ok(&once), "a second apply changes nothing");
+    }
+    true
 }
 
 fn writer() -> Writer<'static> {

@@ -262,6 +262,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn the_next_leader_goes_on_with_the_rest_that_was_written_down() {
+        let [first, follower, restarted] = [(); 3].map(|()| Lessor::default());
+        let granted = [LeaseChange::Granted(Lease { id: 7, granted: 60, remaining: 0, grant: 1 })];
+        first.changed(&granted);
+        follower.changed(&granted);
+        first.lead(1);
+        tokio::time::advance(Duration::from_secs(30)).await;
+        assert_eq!(first.marks(10), [], "one that is renewed in time costs no write");
+        tokio::time::advance(Duration::from_secs(10)).await;
+        let marks = first.marks(10);
+        follower.changed(&[LeaseChange::Marked(marks[0])]);
+        restarted.replace(marks);
+        for next in [follower, restarted] {
+            next.lead(2);
+            assert_eq!(next.time_left(7), Some((60, 20)));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_lease_whose_end_may_be_in_the_log_is_not_renewed() {
         let lessor = Lessor::default();
         let lease = Lease { id: 7, granted: 3, remaining: 0, grant: 1 };

@@ -155,4 +155,27 @@ mod tests {
         splitter.push(b" 1");
         assert_eq!(splitter.next().unwrap_err().code(), Code::InvalidArgument);
     }
+
+    proptest::proptest! {
+        #[test]
+        fn any_text_is_split_alike_however_it_is_cut(text in r#"[{}]?([{}\[\]"\\ :,1]){0,40}"#, piece in 1..9_usize) {
+            let split = |piece: usize| {
+                let (mut splitter, mut objects) = (Splitter::default(), Vec::new());
+                for piece in text.as_bytes().chunks(piece) {
+                    splitter.push(piece);
+                    loop {
+                        match splitter.next() {
+                            Ok(Some(object)) => objects.push(object),
+                            Ok(None) => break,
+                            Err(_) => return (objects, false),
+                        }
+                    }
+                }
+                (objects, true)
+            };
+            let whole = split(usize::MAX);
+            assert_eq!(split(piece), whole);
+            assert!(text.as_bytes().starts_with(&whole.0.concat()));
+        }
+    }
 }

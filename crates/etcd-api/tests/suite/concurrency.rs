@@ -3,12 +3,12 @@
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use crate::support::{Clients, DEADLINE, Ours, Theirs, member, url, within};
+use crate::support::{Clients, DEADLINE, Ours, Theirs, member, url, with_leader, within};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Response, Status};
 use tricorn_proto::etcdserverpb::*;
 use tricorn_proto::v3electionpb::election_client::ElectionClient;
 use tricorn_proto::v3electionpb::*;
@@ -389,12 +389,6 @@ impl Three {
         }
         clients
     }
-}
-
-fn with_leader<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
-    request
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -181,16 +181,8 @@ fn leases(etcdctl: &Etcdctl) {
 }
 
 fn watch(etcdctl: &Etcdctl) {
-    let mut watch = etcdctl.command(&["watch", "--rev=2", "--prefix", "w"]).stdout(Stdio::piped()).spawn().unwrap();
-    etcdctl.run(&["put", "w/1", "seen"], "");
-    let lines = BufReader::new(watch.stdout.take().unwrap()).lines();
-    let lines: Vec<String> = lines.take(3).map(Result::unwrap).collect();
-    watch.kill().unwrap();
-    watch.wait().unwrap();
-    // Revision 2 has been compacted by now: the tool says so instead, and the watch begins anew.
-    if lines.first().is_some_and(|line| line == "PUT") {
-        assert_eq!(lines, ["PUT", "w/1", "seen"]);
-    }
+    let refused = etcdctl.refused(&["watch", "--rev=2", "--prefix", "w"]);
+    assert!(refused.contains("required revision has been compacted"), "{refused}");
     let mut watch = etcdctl.command(&["watch", "--prefix", "v", "--rev=5"]).stdout(Stdio::piped()).spawn().unwrap();
     etcdctl.run(&["put", "v/1", "seen"], "");
     etcdctl.run(&["del", "v/1"], "");

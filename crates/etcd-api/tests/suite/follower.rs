@@ -4,11 +4,14 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use futures::StreamExt;
+use tonic::Code;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
 use tricorn_proto::etcdserverpb::*;
 use tricorn_store::{Bootstrap, Store, StoreConfig, Timing};
 
-use crate::support::{Clients, Ours, member, url, within};
+use crate::support::{Clients, Ours, get, member, url, with_leader, within};
 
 /// Each is a race, which a follower that does not wait loses nearly always.
 const TRIES: u64 = 20;
@@ -97,4 +100,30 @@ async fn one_that_has_settled_is_listed_and_can_lead() {
     for member in members {
         member.stop().await;
     }
+}
+
+/// kube-apiserver goes to another member when its watch ends so, and load balancers ask for health.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_that_has_lost_its_leader_tells_all_who_want_to_know() {
+    let [leader, follower] = two().await;
+    let mut clients = follower.clients().await;
+    let mut watch = clients.watch.watch(with_leader(futures::stream::pending())).await.unwrap().into_inner();
+    let mut renewals = clients.lease.lease_keep_alive(with_leader(futures::stream::pending())).await.unwrap().into_inner();
+    let channel = tonic::transport::Channel::from_shared(format!("http://{}", follower.address)).unwrap().connect_lazy();
+    let mut health = HealthClient::new(channel).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
+    let mut becomes = async |status| while within(health.message()).await.unwrap().unwrap().status() != status {};
+    becomes(ServingStatus::Serving).await;
+
+    leader.stop().await;
+    becomes(ServingStatus::NotServing).await;
+    let new = clients.watch.watch(with_leader(futures::stream::pending())).await;
+    for ended in [within(watch.message()).await.unwrap_err(), within(renewals.message()).await.unwrap_err(), new.unwrap_err()] {
+        assert_eq!((ended.code(), ended.message()), (Code::Unavailable, "etcdserver: no leader"));
+    }
+    assert_eq!(get(follower.address, "/health").await, (503, r#"{"health":"false","reason":"RAFT NO LEADER"}"#.to_owned()));
+    assert_eq!(get(follower.address, "/readyz/linearizable_read").await.0, 503);
+    for path in ["/health?serializable=true", "/livez"] {
+        assert_eq!(get(follower.address, path).await.0, 200, "{path}");
+    }
+    follower.stop().await;
 }

@@ -7,7 +7,7 @@ use tonic::{Code, Response, Status};
 use tricorn_proto::etcdserverpb::*;
 use tricorn_store::{Bootstrap, Store};
 
-use crate::support::{Ours, member, url, within};
+use crate::support::{self, Ours, member, url, within};
 
 /// A member with its door.
 async fn start(name: &str, listener: TcpListener, bootstrap: Bootstrap) -> Ours {
@@ -60,6 +60,7 @@ async fn a_learner_answers_what_may_be_old_until_it_votes() {
     voters.kv.put(put("v")).await.unwrap();
     until(async || learners.kv.range(get(true)).await.unwrap().into_inner().count == 1).await;
     assert!(learners.maintenance.status(StatusRequest {}).await.unwrap().into_inner().is_learner);
+    assert_eq!(support::get(learner.address, "/readyz/non_learner").await.0, 503);
     assert!(learners.maintenance.snapshot(SnapshotRequest {}).await.is_ok());
     for refused in [
         refusal(learners.kv.range(get(false)).await),
@@ -73,7 +74,14 @@ async fn a_learner_answers_what_may_be_old_until_it_votes() {
         assert_eq!(refused, "etcdserver: rpc not supported for learner");
     }
 
+    assert_eq!(refusal(voters.maintenance.move_leader(MoveLeaderRequest { target_id: id }).await), "etcdserver: bad leader transferee");
+    let last = voters.cluster.member_remove(MemberRemoveRequest { id: voter.store.member_id() }).await.unwrap_err();
+    assert_eq!((last.code(), last.message()), (Code::Unavailable, "etcdserver: unhealthy cluster"));
+    let nowhere = voters.cluster.member_add(add("127.0.0.1:9", false)).await.unwrap_err();
+    assert_eq!((nowhere.code(), nowhere.message()), (Code::InvalidArgument, "etcdserver: given member URLs are invalid"));
+
     until(async || voters.cluster.member_promote(MemberPromoteRequest { id }).await.is_ok()).await;
+    assert_eq!(refusal(voters.cluster.member_promote(MemberPromoteRequest { id }).await), "etcdserver: can only promote a learner member");
     until(async || learners.kv.put(put("w")).await.is_ok()).await;
     assert_eq!(voters.kv.range(get(false)).await.unwrap().into_inner().kvs[0].value, "w");
     assert!(voters.cluster.member_add(add("http://127.0.0.1:9", true)).await.is_ok(), "its place is free again");

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::support::{Ours, within};
+use crate::support::{Ours, get, within};
 use futures::StreamExt;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -12,15 +12,6 @@ use tonic::Code;
 use tricorn_proto::etcdserverpb::range_request::SortTarget;
 use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
 use tricorn_proto::etcdserverpb::*;
-
-async fn get(address: SocketAddr, path: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(address).await.unwrap();
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: t\r\nConnection: close\r\n\r\n").as_bytes()).await.unwrap();
-    let mut text = String::new();
-    within(stream.read_to_string(&mut text)).await.unwrap();
-    let status = text.split(' ').nth(1).unwrap().parse().unwrap();
-    (status, text.split_once("\r\n\r\n").unwrap().1.to_owned())
-}
 
 #[tokio::test]
 async fn http_shares_the_port() {
@@ -46,6 +37,51 @@ async fn http_shares_the_port() {
         ] {
             assert!(metrics.contains(line), "{line} is not in\n{metrics}");
         }
+        // What etcd's dashboards and alerts read.
+        let value = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(&format!("etcd_{name} "))?.parse::<f64>().ok());
+        for name in [
+            "server_proposals_pending",
+            "server_proposals_failed_total",
+            "server_quota_backend_bytes",
+            "network_peer_sent_bytes_total",
+            "network_peer_received_bytes_total",
+        ] {
+            assert!(value(name).is_some(), "{name} is not in\n{metrics}");
+        }
+        for name in [
+            "server_leader_changes_seen_total",
+            "server_proposals_committed_total",
+            "server_proposals_applied_total",
+            "disk_wal_fsync_duration_seconds_count",
+            "disk_backend_commit_duration_seconds_count",
+            "mvcc_db_total_size_in_bytes",
+            "mvcc_db_total_size_in_use_in_bytes",
+            "network_client_grpc_sent_bytes_total",
+            "network_client_grpc_received_bytes_total",
+        ] {
+            assert!(value(name) > Some(0.0), "{name} counts nothing in\n{metrics}");
+        }
+    }
+    ours.stop().await;
+}
+
+#[tokio::test]
+async fn alarms_show_in_its_health() {
+    let ours = Ours::start(|_| {}).await;
+    let mut clients = ours.clients().await;
+    for (alarm, ready) in [(AlarmType::Nospace, 200), (AlarmType::Corrupt, 503)] {
+        let mut request = AlarmRequest { member_id: ours.store.member_id(), alarm: alarm.into(), ..AlarmRequest::default() };
+        request.set_action(alarm_request::AlarmAction::Activate);
+        clients.maintenance.alarm(request).await.unwrap();
+        let name = alarm.as_str_name();
+        assert_eq!(get(ours.address, "/health").await, (503, format!(r#"{{"health":"false","reason":"ALARM {name}"}}"#)));
+        assert_eq!(get(ours.address, "/readyz/data_corruption").await.0, ready);
+        if alarm == AlarmType::Nospace {
+            assert_eq!(get(ours.address, "/health?exclude=NOSPACE").await.0, 200);
+        }
+        request.set_action(alarm_request::AlarmAction::Deactivate);
+        clients.maintenance.alarm(request).await.unwrap();
+        assert_eq!(get(ours.address, "/health").await.0, 200);
     }
     ours.stop().await;
 }

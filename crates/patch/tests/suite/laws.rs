@@ -3,6 +3,7 @@
 use crate::apps::{self, app, applied, created, leaks, updated};
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 use tricorn_patch::{strategic_merge, track_update};
 
 fn maybe(value: impl Strategy<Value = Value>) -> impl Strategy<Value = Option<Value>> {
@@ -154,6 +155,60 @@ proptest! {
         strategic_merge(app(), &mut target, &patch).unwrap();
         prop_assert_eq!(target, once);
     }
+
+    #[test]
+    fn a_strategic_merge_brings_what_it_says_and_leaves_the_rest(a in spec(), b in spec()) {
+        prop_assert_eq!(&merged(&a, &json!({})), &a);
+        let mut expected = leaves(&a);
+        expected.extend(leaves(&b));
+        prop_assert_eq!(leaves(&merged(&a, &b)), expected);
+    }
+
+    #[test]
+    fn directives_do_what_they_say_and_no_more(a in spec(), b in spec(), name in "[a-c]") {
+        let containers = |spec: &Value| spec["containers"].as_array().cloned().unwrap_or_default();
+        let without = |prefix: &str| leaves(&a).into_iter().filter(|(path, _)| !path.starts_with(prefix)).collect::<BTreeMap<_, _>>();
+
+        let deleted = merged(&a, &json!({"containers": [{"name": name, "$patch": "delete"}]}));
+        prop_assert_eq!(leaves(&deleted), without(&format!("/containers/\"{name}\"")));
+
+        let mut list = containers(&b);
+        list.push(json!({"$patch": "replace"}));
+        let mut expected = without("/containers/");
+        expected.extend(leaves(&json!({"containers": containers(&b)})));
+        prop_assert_eq!(leaves(&merged(&a, &json!({"containers": list}))), expected);
+
+        let retained = merged(&a, &json!({"strategy": {"$retainKeys": ["type"], "type": "C"}}));
+        let mut expected = without("/strategy/");
+        expected.insert("/strategy/type".into(), json!("C"));
+        prop_assert_eq!(leaves(&retained), expected);
+
+        let reversed: Vec<Value> = containers(&a).into_iter().rev().collect();
+        let order: Vec<Value> = reversed.iter().map(|container| json!({"name": container["name"]})).collect();
+        prop_assert_eq!(containers(&merged(&a, &json!({"$setElementOrder/containers": order}))), reversed);
+    }
+}
+
+/// A spec after a strategic merge.
+fn merged(spec: &Value, patch: &Value) -> Value {
+    let mut target = apps::object(spec.clone());
+    strategic_merge(app(), &mut target, &json!({"spec": patch})).unwrap();
+    target["spec"].take()
+}
+
+/// The values of a spec by their paths, in which elements of merged lists go by their keys. `args` is atomic: one value.
+fn leaves(spec: &Value) -> BTreeMap<String, Value> {
+    let (mut found, mut left) = (BTreeMap::new(), vec![(String::new(), spec)]);
+    while let Some((path, value)) = left.pop() {
+        match value {
+            Value::Object(fields) => left.extend(fields.iter().map(|(name, field)| (format!("{path}/{name}"), field))),
+            Value::Array(list) if path != "/args" => {
+                left.extend(list.iter().map(|one| (format!("{path}/{}", one.get("name").unwrap_or(&one["port"])), one)));
+            }
+            _ => drop(found.insert(path, value.clone())),
+        }
+    }
+    found
 }
 
 fn drop_empty(value: &mut Value) -> bool {

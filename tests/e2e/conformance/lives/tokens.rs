@@ -1,5 +1,6 @@
 //! Tokens of service accounts, and whom they make of their bearers.
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use serde_json::{Value, json};
 
 use super::{core, create, gone, group, home, pod};
@@ -24,6 +25,7 @@ pub async fn life(api: &Api, case: &Case) {
     case.equal("its answer", (given.text("/kind"), given.body["spec"]["expirationSeconds"].as_i64()), ("TokenRequest", Some(1200)));
     case.check("when it ends", !given.text("/status/expirationTimestamp").is_empty(), &given.body["status"]);
     let token = given.text("/status/token").to_owned();
+    published(api, case, &token).await;
     let status = review(&token, json!(null)).await;
     case.equal(
         "whose it is",
@@ -65,6 +67,18 @@ pub async fn life(api: &Api, case: &Case) {
         _ => Ok(()),
     })
     .await;
+}
+
+/// Who is shown a token outside of the cluster finds its issuer and its key by OpenID's discovery.
+async fn published(api: &Api, case: &Case, token: &str) {
+    let part = |number| serde_json::from_slice::<Value>(&BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(number).unwrap()).unwrap());
+    let (header, claims) = (part(0).unwrap(), part(1).unwrap());
+    let issuer = api.get("/.well-known/openid-configuration").await;
+    case.equal("its issuer", &issuer.body["issuer"], &claims["iss"]);
+    case.equal("how it is signed", &issuer.body["id_token_signing_alg_values_supported"], &json!([header["alg"]]));
+    case.check("where the keys are", issuer.text("/jwks_uri").ends_with("/openid/v1/jwks"), &issuer.body);
+    let keys = api.get("/openid/v1/jwks").await.body;
+    case.equal("its key", (&keys["keys"][0]["kid"], &keys["keys"][0]["alg"]), (&header["kid"], &header["alg"]));
 }
 
 /// What the account may do, asked and tried.

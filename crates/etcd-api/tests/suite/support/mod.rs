@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use tricorn_bench::Port;
 
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tricorn_etcd_api::{EtcdApi, EtcdApiConfig, serve};
@@ -218,6 +219,23 @@ impl Trust {
         let clients = ClientAuth::Required(self.authority.certificate_pem().to_owned());
         Arc::new(server_config(RotatingIdentity::new(&self.server).unwrap(), &clients, &[]).unwrap())
     }
+}
+
+/// Code and body of the answer to a GET.
+pub async fn get(address: SocketAddr, path: &str) -> (u16, String) {
+    let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
+    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: t\r\nConnection: close\r\n\r\n").as_bytes()).await.unwrap();
+    let mut text = String::new();
+    within(stream.read_to_string(&mut text)).await.unwrap();
+    let status = text.split(' ').nth(1).unwrap().parse().unwrap();
+    (status, text.split_once("\r\n\r\n").unwrap().1.to_owned())
+}
+
+/// A request that wants no answer from a member without a leader.
+pub fn with_leader<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    request
 }
 
 /// Waits for `work`, but not for ever.
