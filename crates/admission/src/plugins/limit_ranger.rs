@@ -1,14 +1,18 @@
 //! LimitRanger: containers get a namespace's default requests and limits, and stay within its bounds.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use serde_json::{Map, Value};
 use tricorn_meta::Status;
-use tricorn_meta::field::aggregate;
+use tricorn_meta::field::{aggregate, beginning};
 use tricorn_schema::usage::{Amounts, amounts, pod_total};
 
 use crate::{Objects, Operation, Plugin, Request};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
+/// Amounts that all containers of a pod may be given, or held to. Each container meets each amount, and two small objects have thousands of both.
+const MOST_AMOUNTS: usize = 100_000;
 
 /// See the module.
 pub struct LimitRanger;
@@ -52,7 +56,7 @@ impl Plugin for LimitRanger {
 
     async fn mutate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
         let mut notes = Vec::new();
-        for range in objects.list("", "limitranges", request.namespace).await?.items {
+        for range in ranges(request, objects).await? {
             let Some(pod) = request.object.as_mut() else { return Ok(()) };
             complete(pod, &range, &mut notes);
         }
@@ -65,7 +69,7 @@ impl Plugin for LimitRanger {
     }
 
     async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
-        for range in objects.list("", "limitranges", request.namespace).await?.items {
+        for range in ranges(request, objects).await? {
             let mut errors = Vec::new();
             for item in items(&range) {
                 match (kind(item), !is_claim(request)) {
@@ -85,6 +89,19 @@ impl Plugin for LimitRanger {
         }
         Ok(())
     }
+}
+
+/// The LimitRanges that a request is subject to.
+async fn ranges(request: &Request<'_>, objects: &dyn Objects) -> Result<Vec<Arc<Value>>, Status> {
+    let ranges = objects.list("", "limitranges", request.namespace).await?.items;
+    let of_containers = ranges.iter().flat_map(|range| items(range)).filter(|item| kind(item) == "Container");
+    let each: usize = of_containers.filter_map(Value::as_object).flat_map(Map::values).filter_map(Value::as_object).map(Map::len).sum();
+    let count = containers(request.new_object()).count();
+    if each * count > MOST_AMOUNTS {
+        let why = format!("{count} containers times {each} amounts in the LimitRanges of the namespace are more than {MOST_AMOUNTS}");
+        return Err(request.forbidden(format!("{why}: use fewer of either")));
+    }
+    Ok(ranges)
 }
 
 /// Containers with the words that tell their kind. Ephemeral ones have no resources.
@@ -124,7 +141,8 @@ fn complete(pod: &mut Value, range: &Value, notes: &mut Vec<String>) {
         for (words, list) in [("container", "containers"), ("init container", "initContainers")] {
             let containers = pod.get_mut("spec").and_then(|s| s.get_mut(list)).and_then(Value::as_array_mut);
             for container in containers.into_iter().flatten() {
-                let name = container.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
+                // It is in every note, and has not been checked yet.
+                let name = beginning(container.get("name").and_then(Value::as_str).unwrap_or_default(), 256).to_owned();
                 for (part, one, defaults) in [("requests", "request", &default_requests), ("limits", "limit", &default_limits)] {
                     let set = fill_in(container, part, defaults);
                     if !set.is_empty() {

@@ -145,6 +145,20 @@ fn secrets_are_limited_by(word: &str) {
 }
 
 #[test]
+fn many_defaults_are_not_given_to_many_containers() {
+    let world = World::new();
+    let defaults: Value = (0..1000).map(|number| (format!("a.example/r{number}"), "1")).collect();
+    let spec = json!({"limits": [{"type": "Container", "default": defaults}]});
+    world.put("", "limitranges", json!({"metadata": {"name": "l", "namespace": "a"}, "spec": spec}));
+    let mut new = pod("p");
+    new["spec"]["containers"][0]["name"] = "c".repeat(1 << 20).into();
+    let (done, _) = admit(&world, Ask::create("", "pods", new.clone())).unwrap();
+    assert!(done["metadata"]["annotations"].to_string().len() < 1 << 20, "a long name is not repeated");
+    new["spec"]["containers"] = (0..101).map(|number| json!({"name": format!("c{number}")})).collect();
+    assert!(refused(&world, Ask::create("", "pods", new)).contains("101 containers times 1000 amounts"));
+}
+
+#[test]
 fn limits_are_set_and_held() {
     let world = World::new();
     world.put(

@@ -2,28 +2,67 @@
 //! language; this is where they part. Go takes a brace that begins no count, and a bracket or a dash that can be nothing else, for themselves,
 //! knows no operations on classes, means ASCII by `\d`, `\s`, `\w` and `\b`, and has `\Q…\E` and octal numbers.
 
-use regex::{Regex, RegexBuilder};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use regex_automata::meta::Regex;
+use regex_automata::nfa::thompson::WhichCaptures;
+use serde_json::{Map, Value};
 
 /// Bytes of the machine for one pattern. A count repeats its class, and all of Unicode's letters 256 times, as in patterns for tags, take more
 /// than the crate allows by itself.
 const MACHINE_BYTES: usize = 32 << 20;
+/// Bytes of the machines of all versions of one definition, after which no more are made.
+pub(crate) const ALL_BYTES: usize = 128 << 20;
+/// What a class of Unicode's takes before there is any machine, about: three bytes of a pattern make one.
+const CLASS_BYTES: usize = 16 << 10;
 
-/// The pattern, ready to be matched. None when it is wrong, or too large.
-pub(super) fn compile(pattern: &str) -> Option<Regex> {
-    RegexBuilder::new(&translated(pattern)).size_limit(MACHINE_BYTES).build().ok()
+const TOO_LARGE: &str = "expression too large";
+
+/// The patterns of a schema, each read once: its machine, or what is wrong with it. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Patterns(Arc<HashMap<String, Result<Regex, String>>>);
+
+impl Patterns {
+    /// Those anywhere in `schema`. Adds to `bytes` what they take, and leaves off beyond [`ALL_BYTES`].
+    pub(crate) fn of(schema: &Value, bytes: &mut usize) -> Self {
+        let (mut found, mut left) = (HashMap::new(), vec![schema]);
+        while let Some(schema) = left.pop().filter(|_| *bytes <= ALL_BYTES) {
+            if let Some(pattern) = schema["pattern"].as_str().filter(|pattern| !found.contains_key(*pattern)) {
+                found.insert(pattern.to_owned(), compile(pattern, bytes));
+            }
+            left.extend(schema.as_object().into_iter().flat_map(Map::values).chain(schema.as_array().into_iter().flatten()).rev());
+        }
+        Self(Arc::new(found))
+    }
+
+    /// One of them, ready to be matched; or what is wrong with it.
+    pub(crate) fn get(&self, pattern: &str) -> Result<&Regex, &str> {
+        self.0.get(pattern).ok_or("the expressions of this definition are too large together")?.as_ref().map_err(String::as_str)
+    }
 }
 
-/// What is wrong with a pattern, if anything is.
-pub(crate) fn complaint(pattern: &str) -> Option<String> {
-    if compile(pattern).is_some() {
-        return None;
+/// Adds to `bytes` what it has taken, also in vain: that has cost as much time.
+fn compile(pattern: &str, bytes: &mut usize) -> Result<Regex, String> {
+    let pattern = translated(pattern);
+    // Where case does not count, any class may become one such, and takes long to.
+    let ignores_case = pattern.split("(?").skip(1).any(|flags| flags.trim_start_matches(['m', 's', 'u', 'x', 'R', 'U']).starts_with('i'));
+    let folded = if ignores_case { pattern.matches('[').count() * 4 } else { 0 };
+    let classes = (pattern.matches(r"\p").count() + pattern.matches(r"\P").count() + folded) * CLASS_BYTES;
+    if classes > MACHINE_BYTES {
+        return Err(TOO_LARGE.to_owned());
     }
-    Some(match regex_syntax::parse(&translated(pattern)) {
-        Ok(_) => "expression too large".to_owned(),
-        Err(regex_syntax::Error::Parse(error)) => error.kind().to_string(),
-        Err(regex_syntax::Error::Translate(error)) => error.kind().to_string(),
-        Err(other) => other.to_string(),
-    })
+    *bytes += classes;
+    let parsed = regex_syntax::parse(&pattern).map_err(|error| match error {
+        regex_syntax::Error::Parse(error) => error.kind().to_string(),
+        regex_syntax::Error::Translate(error) => error.kind().to_string(),
+        other => other.to_string(),
+    })?;
+    // Nobody asks where a group has matched, and a search would keep that for each state.
+    let config = Regex::config().nfa_size_limit(Some(MACHINE_BYTES)).which_captures(WhichCaptures::Implicit);
+    let built = Regex::builder().configure(config).build_from_hir(&parsed);
+    *bytes += built.as_ref().map_or(MACHINE_BYTES, Regex::memory_usage);
+    built.map_err(|_| TOO_LARGE.to_owned())
 }
 
 /// One thing that is matched.
@@ -182,21 +221,33 @@ mod tests {
             (r"^[\p{L}\p{Z}\p{N}_.:/=+\-@]{1,256}$", "é 1", "!"),
             (r"(?i)\A(?P<x>a)\z", "A", "ab"),
         ] {
-            assert_eq!(complaint(pattern), None, "{pattern}");
-            let regex = compile(pattern).unwrap();
-            assert!(regex.is_match(good) && !regex.is_match(bad), "{pattern} as {regex}");
+            let regex = compile(pattern, &mut 0).expect(pattern);
+            assert!(regex.is_match(good) && !regex.is_match(bad), "{pattern} as {}", translated(pattern));
         }
     }
 
     #[test]
     fn what_is_too_large_to_be_enforced_is_refused() {
-        assert_eq!(complaint(r"\pL{1000}\pL{1000}").as_deref(), Some("expression too large"));
+        for pattern in [r"\pL{1000}\pL{1000}", &r"\pL".repeat(100_000), &r"(?si)[ -\x{10FFFF}]".repeat(1000)] {
+            assert_eq!(compile(pattern, &mut 0).unwrap_err(), "expression too large");
+        }
+    }
+
+    #[test]
+    fn patterns_share_their_room_and_each_takes_it_once() {
+        let usable = |patterns: &[&str]| {
+            let schemas = patterns.iter().map(|pattern| serde_json::json!({"items": {"pattern": pattern}})).collect();
+            let all = Patterns::of(&schemas, &mut (ALL_BYTES - (100 << 10)));
+            patterns.iter().take_while(|pattern| all.get(pattern).is_ok()).count()
+        };
+        assert_eq!(usable(&[&[r"\pN"; 100][..], &["a"]].concat()), 101);
+        assert_eq!(usable(&["a", r"\pL{10}", "b"]), 2);
     }
 
     #[test]
     fn what_is_wrong_in_go_is_wrong_here() {
         for pattern in ["(", "(?=a)", r"(a)\1", "[a", "[]", "[b-a]", r"[a-\d]", "a{2,1}", "*", r"\p{Nothing}", r"\x{110000}", r"\y", "\\"] {
-            assert!(complaint(pattern).is_some() && compile(pattern).is_none(), "{pattern}");
+            assert!(compile(pattern, &mut 0).is_err(), "{pattern}");
         }
     }
 }

@@ -1,42 +1,26 @@
 //! What a schema refuses by itself, in the words of the library that upstream checks custom objects with. Rules in CEL are not evaluated.
 
-use std::collections::HashMap;
-
-use regex::Regex;
 use serde_json::Value;
 use tricorn_meta::{FieldError, FieldPath};
 
-use super::{embedded, formats, lists, pattern};
+use super::pattern::Patterns;
+use super::{embedded, formats, lists};
 
 /// A schema that objects are checked against. Its patterns are read once.
 pub struct Rules {
     schema: Value,
-    patterns: HashMap<String, Regex>,
-}
-
-/// Notes all patterns of a schema that can be read.
-fn patterns(schema: &Value, found: &mut HashMap<String, Regex>) {
-    match schema {
-        Value::Object(fields) => {
-            if let Some(pattern) = fields.get("pattern").and_then(Value::as_str)
-                && !found.contains_key(pattern)
-                && let Some(regex) = pattern::compile(pattern)
-            {
-                found.insert(pattern.to_owned(), regex);
-            }
-            fields.values().for_each(|field| patterns(field, found));
-        }
-        Value::Array(items) => items.iter().for_each(|item| patterns(item, found)),
-        _ => {}
-    }
+    patterns: Patterns,
 }
 
 impl Rules {
     /// The rules of a schema.
     pub fn new(schema: Value) -> Self {
-        let mut found = HashMap::new();
-        patterns(&schema, &mut found);
-        Self { schema, patterns: found }
+        Self { patterns: Patterns::of(&schema, &mut 0), schema }
+    }
+
+    /// The same where its patterns have been read.
+    pub(crate) fn with(schema: Value, patterns: Patterns) -> Self {
+        Self { schema, patterns }
     }
 
     /// The schema itself.
@@ -148,9 +132,10 @@ impl Rules {
         }
         if errors.len() == found
             && let Some(pattern) = schema["pattern"].as_str()
-            && self.patterns.get(pattern).is_some_and(|regex| !regex.is_match(text))
+            && !self.patterns.get(pattern).is_ok_and(|regex| regex.is_match(text))
         {
-            errors.push(FieldError::invalid(path, text, format!("{path} in body should match '{pattern}'")));
+            let why = self.patterns.get(pattern).err().map(|why| format!(", but pattern is invalid: {why}")).unwrap_or_default();
+            errors.push(FieldError::invalid(path, text, format!("{path} in body should match '{pattern}{why}'")));
         }
         if let Some(format) = schema["format"].as_str()
             && !formats::fits(format, text)

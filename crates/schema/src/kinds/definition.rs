@@ -9,6 +9,7 @@ use tricorn_meta::{FieldError, names};
 use super::check::{At, Errors};
 use super::{metadata, structural, webhook};
 use crate::custom::has_defaults;
+use crate::custom::pattern::{ALL_BYTES, Patterns};
 
 /// The rules for a new definition.
 pub(super) fn create(at: &At<'_>, errors: &mut Errors) {
@@ -78,6 +79,7 @@ fn approved(at: &At<'_>, errors: &mut Errors) {
 }
 
 fn versions(spec: &At<'_>, errors: &mut Errors) {
+    let mut pattern_bytes = 0;
     let versions = spec.get("versions");
     let mut seen = HashSet::new();
     let (mut stored, mut twice) = (0, false);
@@ -102,7 +104,13 @@ fn versions(spec: &At<'_>, errors: &mut Errors) {
         if !schema.is_set() {
             schema.required("", errors);
         } else if let Some(validation) = shared("schema", "validation") {
-            structural::rules(&validation.get("openAPIV3Schema"), errors);
+            let patterns = Patterns::of(schema.value, &mut pattern_bytes);
+            // One that all versions agree on is looked at once, and still each has machines of its own.
+            let copies = if agreed.contains(&"schema") { spec.get("versions").len() } else { 1 };
+            if pattern_bytes * copies > ALL_BYTES {
+                schema.forbidden("the patterns of all versions are too large together: use maxLength in the place of high counts", errors);
+            }
+            structural::rules(&validation.get("openAPIV3Schema"), &patterns, errors);
             if has_status(&version) || (agreed.contains(&"schema") && any_has_status) {
                 structural::beside_status(&validation.get("openAPIV3Schema"), errors);
             }
