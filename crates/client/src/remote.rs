@@ -220,10 +220,11 @@ pub fn remote(config: &RemoteConfig) -> Result<kube::Client, RemoteError> {
     Ok(kube::Client::new(failover, config.default_namespace.as_str()))
 }
 
-/// Makes a client from the text of a kubeconfig, its current context.
+/// Makes a client from the text of a kubeconfig, its current context. It repeats nothing: a write that was answered with 503 may have happened.
 pub async fn from_kubeconfig(yaml: &str) -> Result<kube::Client, RemoteError> {
     let kubeconfig = kube::config::Kubeconfig::from_yaml(yaml)?;
-    let config = kube::Config::from_custom_kubeconfig(kubeconfig, &kube::config::KubeConfigOptions::default()).await?;
+    let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &kube::config::KubeConfigOptions::default()).await?;
+    config.default_retry = false;
     Ok(kube::Client::try_from(config)?)
 }
 
