@@ -207,6 +207,32 @@ async fn members_speak_tls_with_certificates_that_are_given_or_their_own() {
     }
 }
 
+#[tokio::test]
+async fn clients_come_in_at_unix_sockets_also_after_a_kill() {
+    let _turn = together().await;
+    let dir = tempfile::tempdir().unwrap();
+    let ([peer], at) = (free_urls(), dir.path().display());
+    let line = format!(
+        "etcd --data-dir {at}/data --listen-client-urls unix://{at}/plain,unixs://{at}/secure --advertise-client-urls unix://{at}/plain \
+         --auto-tls --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
+    );
+    let (endpoint, secure, log) = (format!("--endpoints=unix://{at}/plain"), format!("{at}/secure"), dir.path().join("log"));
+    let etcdctl = async |words: &[&str]| run("etcdctl", &[&[endpoint.as_str()], words].concat(), &[("ETCDCTL_API", Path::new("3"))]).await;
+    for _ in 0..2 {
+        let mut member = spawn(&line.split(' ').map(str::to_owned).collect::<Vec<_>>(), &log);
+        until("it takes a write", SOON, async || {
+            let ran = etcdctl(&["put", "k", "v"]).await;
+            if ran.code == Some(0) { Ok(()) } else { Err(format!("{}{}", ran.err, std::fs::read_to_string(&log).unwrap())) }
+        })
+        .await;
+        etcdctl(&["endpoint", "status", "--cluster"]).await.ok();
+        let health = async |url| run("curl", &["-sSk", "--unix-socket", &secure, url], &[]).await.out;
+        assert!(health("https://localhost/health").await.contains("true"));
+        assert_eq!(health("http://localhost/health").await, "");
+        member.kill().await.unwrap();
+    }
+}
+
 /// Who may come in is said in etcd's file; flags of this kind were once passed over.
 #[tokio::test]
 async fn a_client_needs_a_certificate_that_is_allowed() {

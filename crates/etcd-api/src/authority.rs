@@ -1,10 +1,10 @@
-//! Lets clients in that send a URL where HTTP/2 wants an authority.
+//! Lets clients in that send a URL or a path where HTTP/2 wants an authority.
 //!
 //! etcd 3.4's clients, etcdctl among them, put `http://HOST:PORT` into `:authority` when they ask one member for its status, a hash or
-//! a snapshot, and Go's gRPC servers take it. Ours would end the stream with a protocol error before any code of ours sees it. So on
-//! connections in the clear the bytes of header blocks are looked at as they come in, and `://` in such a value becomes three letters
-//! that a host name may have. The value keeps its length, also in Huffman's code, so that both ends keep the same HPACK table
-//! (RFC 7541, section 5.2 and appendix B; RFC 9113, section 6.2). Nobody reads the value afterwards.
+//! a snapshot; many clients put the path of a Unix socket there. Go's gRPC servers take both. Ours would end the stream with a protocol error
+//! before any code of ours sees it. So on connections in the clear the bytes of header blocks are looked at as they come in, and what no host
+//! name may have in such a value becomes what one may. The value keeps its length, also in Huffman's code, so that both ends keep the same
+//! HPACK table (RFC 7541, section 5.2 and appendix B; RFC 9113, section 6.2). Nobody reads the value afterwards.
 
 use std::io;
 use std::pin::Pin;
@@ -23,26 +23,10 @@ const AUTHORITY: u64 = 1;
 /// Integers in header blocks are never longer.
 const MOST_CONTINUED: u32 = 5;
 
-const PLAIN: &[u8; 7] = b"http://";
-const PLAIN_MENDED: &[u8; 7] = b"httpB--";
-/// The same in Huffman's code: 41 bits each, of which the last byte holds one. `:` and `B` have seven bits, `/` and `-` six.
-const CODED: u64 = code(&[(0b10_0111, 6), (0b0_1001, 5), (0b0_1001, 5), (0b10_1011, 6), (0b101_1100, 7), (0b01_1000, 6), (0b01_1000, 6)]);
-const CODED_MENDED: u64 =
-    code(&[(0b10_0111, 6), (0b0_1001, 5), (0b0_1001, 5), (0b10_1011, 6), (0b101_1101, 7), (0b01_0110, 6), (0b01_0110, 6)]);
-const CODED_BYTES: usize = 6;
-/// Bits of the last byte that belong to what follows.
-const REST: u64 = 0x7f;
-
-/// Symbols with their lengths, left-aligned in 48 bits.
-const fn code(symbols: &[(u64, u32)]) -> u64 {
-    let (mut bits, mut length, mut n) = (0, 0, 0);
-    while n < symbols.len() {
-        bits = bits << symbols[n].1 | symbols[n].0;
-        length += symbols[n].1;
-        n += 1;
-    }
-    bits << (48 - length)
-}
+/// The letters that are looked for, and those that take their places.
+const PLAIN: [u8; 5] = *b"/%-:B";
+/// The same in Huffman's code, where the first three have six bits and the others seven.
+const CODED: [u8; 5] = [0x18, 0x15, 0x16, 0x5c, 0x5d];
 
 /// Where in the stream of bytes we are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -252,22 +236,29 @@ fn behind(text: Text) -> Field {
     }
 }
 
-/// Changes a value that begins as a URL does. One whose beginning was cut in two by the network stays as it is: its client is refused,
-/// and asks again.
+/// Changes slashes, the percent signs that stand for them, and the colon behind a scheme. Of a value that was cut in two by the network it sees the
+/// first part: its client may be refused, and asks again.
 fn mend(value: &mut [u8], coded: bool) {
-    if !coded {
-        if let Some(head) = value.get_mut(..PLAIN.len())
-            && head == PLAIN
-        {
-            head.copy_from_slice(PLAIN_MENDED);
-        }
-        return;
+    let [slash, percent, dash, colon, harmless] = if coded { CODED } else { PLAIN };
+    let mut at = 0;
+    while let Some((code, bits)) = letter(value, at, coded) {
+        let change = match code {
+            _ if code == slash || code == percent => code ^ dash,
+            _ if code == colon && letter(value, at + bits, coded).is_some_and(|(next, _)| next == slash) => code ^ harmless,
+            _ => 0,
+        };
+        let change = (u16::from(change) << (16 - bits - at % 8)).to_be_bytes();
+        value[at / 8..].iter_mut().zip(change).for_each(|(byte, change)| *byte ^= change);
+        at += bits;
     }
-    let Some(head) = value.get_mut(..CODED_BYTES) else { return };
-    let bits = head.iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
-    if bits & !REST == CODED {
-        head.copy_from_slice(&(CODED_MENDED | bits & REST).to_be_bytes()[8 - CODED_BYTES..]);
-    }
+}
+
+/// The code that begins at a bit, and its bits. Huffman's are in the order of their lengths; those of more than eight are rare in paths, and end the walk.
+fn letter(value: &[u8], at: usize, coded: bool) -> Option<(u8, usize)> {
+    let two = [*value.get(at / 8)?, value.get(at / 8 + 1).copied().unwrap_or_default()];
+    let [first, _] = (u16::from_be_bytes(two) << (at % 8)).to_be_bytes();
+    let bits = if coded { 5 + [0x50, 0xb8, 0xf8, 0xfe].iter().position(|end| first < *end)? } else { 8 };
+    (at + bits <= value.len() * 8).then_some((first >> (8 - bits), bits))
 }
 
 /// A connection in the clear, whose incoming bytes are looked at.
@@ -332,9 +323,13 @@ mod tests {
         [&[0x83, 0x86, 0x44, 0x02][..], b"/a", &[0x41], authority].concat()
     }
 
-    fn coded(head: u64) -> Vec<u8> {
-        // The seven bits behind, and what follows: anything at all.
-        [&[0x87][..], &(head | 0x55).to_be_bytes()[2..], &[0xaa]].concat()
+    /// A text in the code of RFC 7541, appendix B.
+    fn coded(text: &str) -> Vec<u8> {
+        let table = "h100111 t01001 p101011 :1011100 /011000 %010101 -010110 B1011101 200010 F1100001 X11111100 w1111000 .010111";
+        let code = |letter| table.split(' ').find_map(|entry| entry.strip_prefix(letter)).unwrap();
+        let bits: String = text.chars().map(code).chain(["1111111"]).collect();
+        let bytes = bits.as_bytes().chunks_exact(8).map(|byte| u8::from_str_radix(str::from_utf8(byte).unwrap(), 2).unwrap());
+        std::iter::once(0x80 | bytes.len() as u8).chain(bytes).collect()
     }
 
     fn stream(authority: &[u8]) -> Vec<u8> {
@@ -363,7 +358,9 @@ mod tests {
         let spelt = |text: &str| [&[text.len() as u8], text.as_bytes()].concat();
         for (from, to) in [
             (spelt("http://127.0.0.1:2379"), spelt("httpB--127.0.0.1:2379")),
-            (coded(CODED), coded(CODED_MENDED)),
+            (spelt("unix:///run/etcd.sock"), spelt("unixB---run-etcd.sock")),
+            (coded("http://h:22"), coded("httpB--h:22")),
+            (coded("/X/t%2Fp/"), coded("-X-t-2Fp-")),
             (spelt("127.0.0.1:2379"), spelt("127.0.0.1:2379")),
             (spelt("http:80"), spelt("http:80")),
             (spelt(""), spelt("")),
@@ -387,21 +384,20 @@ mod tests {
     #[test]
     fn the_codes_are_those_of_the_table() {
         // RFC 7541, C.4.1 begins "www.": the same table, looked at from the other side.
-        assert_eq!(CODED >> 42, 0b10_0111);
-        assert_eq!((CODED ^ CODED_MENDED).count_ones(), 1 + 3 + 3);
-        assert_eq!(CODED & REST, 0);
+        assert_eq!(coded("www.")[1..4], [0xf1, 0xe3, 0xc2]);
     }
 
     proptest::proptest! {
-        /// Frames of few kinds with anything in them, cut anywhere, and whatever else behind them.
+        /// Frames of few kinds with anything in them, cut anywhere. A byte that names `:authority` is among them only in frames of data.
         #[test]
-        fn nothing_but_a_url_is_ever_changed(
+        fn nothing_but_an_authority_is_ever_changed(
             frames in vec((select(&[0, HEADERS, CONTINUATION][..]), any::<u8>(), vec(any::<u8>(), 0..40)), 0..8),
             rest in vec(any::<u8>(), 0..40),
             step in 1..200_usize,
         ) {
-            let frames = frames.iter().flat_map(|(kind, flags, payload)| frame(*kind, *flags, payload));
-            let bytes: Vec<u8> = PREFACE.iter().copied().chain(frames).chain(rest).collect();
+            let other = |bytes: &[u8]| bytes.iter().copied().filter(|byte| ![0x01, 0x11, 0x41].contains(byte)).collect::<Vec<_>>();
+            let frames = frames.into_iter().flat_map(|(kind, flags, bytes)| frame(kind, flags, &if kind == 0 { bytes } else { other(&bytes) }));
+            let bytes: Vec<u8> = PREFACE.iter().copied().chain(frames).chain(other(&rest)).collect();
             assert_eq!(passed(&bytes, step), bytes);
         }
     }

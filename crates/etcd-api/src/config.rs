@@ -1,9 +1,9 @@
 //! What the etcd door needs to be told.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::listener::Address;
 use crate::tokens::TokenMode;
 
 /// The etcd version that clients are told: they switch features on by it.
@@ -16,16 +16,16 @@ pub(crate) const STORAGE_VERSION: &str = "3.6.0";
 /// Settings of the door.
 #[derive(Clone, Debug)]
 pub struct EtcdApiConfig {
-    /// Where to listen for clients; gRPC and HTTP/1.1 share each address. Port 0 takes a free one.
-    pub listen: Vec<SocketAddr>,
+    /// Where to listen for clients; gRPC and HTTP/1.1 share each address.
+    pub listen: Vec<Address>,
     /// Where to listen for clients that do not speak gRPC. If there is such an address, those of `listen` are for gRPC alone.
-    pub http_listen: Vec<SocketAddr>,
+    pub http_listen: Vec<Address>,
     /// Further addresses that serve health and metrics only.
-    pub metrics_listen: Vec<SocketAddr>,
+    pub metrics_listen: Vec<Address>,
     /// TLS of all addresses. Whether clients must show certificates is set in there; ALPN is set here.
     pub tls: Option<Arc<rustls::ServerConfig>>,
     /// Addresses where there is no TLS all the same.
-    pub without_tls: Vec<SocketAddr>,
+    pub without_tls: Vec<Address>,
     /// A client that shows a certificate is the user that its common name says, unless it shows a token. Certificates are
     /// checked by `tls`.
     pub client_cert_auth: bool,
@@ -64,7 +64,7 @@ pub struct EtcdApiConfig {
 impl Default for EtcdApiConfig {
     fn default() -> Self {
         Self {
-            listen: vec![SocketAddr::from(([127, 0, 0, 1], 2379))],
+            listen: vec![Address::Tcp(([127, 0, 0, 1], 2379).into())],
             http_listen: Vec::new(),
             metrics_listen: Vec::new(),
             tls: None,

@@ -1,9 +1,9 @@
 //! The store's errors in etcd's codes and texts: clients match on both.
 
-use std::net::SocketAddr;
-
 use tonic::{Code, Status};
 use tricorn_store::{Error, mvcc};
+
+use crate::listener::Address;
 
 /// Why the door cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -12,7 +12,7 @@ pub enum ServeError {
     #[error("cannot listen on {address} for etcd clients: {source}")]
     Listen {
         /// The address.
-        address: SocketAddr,
+        address: Address,
         /// What the system said.
         source: std::io::Error,
     },

@@ -14,9 +14,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::GracefulShutdown;
-use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
@@ -46,6 +44,7 @@ use crate::error::ServeError;
 use crate::gateway;
 use crate::gateway::pages::{self, Pages};
 use crate::http::{Endpoints, routes, unknown};
+use crate::listener::{Listener, Socket};
 use crate::metrics::Metrics;
 use crate::shared::{ClientName, Shared};
 use crate::unary::{Call, Either};
@@ -60,7 +59,7 @@ const WINDOW: u32 = 1 << 20;
 
 /// The open door.
 pub struct EtcdApi {
-    /// The client addresses, with the ports that were taken; those for HTTP alone last.
+    /// The client addresses of TCP, with the ports that were taken; those for HTTP alone last.
     pub addresses: Vec<SocketAddr>,
     /// The addresses for health and metrics.
     pub metrics_addresses: Vec<SocketAddr>,
@@ -127,11 +126,9 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
         (Service::Metrics, endpoints, &config.metrics_listen),
     ] {
         for wanted in all {
-            let listen = |source| ServeError::Listen { address: *wanted, source };
-            let listener = TcpListener::bind(wanted).await.map_err(listen)?;
-            let address = listener.local_addr().map_err(listen)?;
+            let listener = Listener::bind(wanted).await.map_err(|source| ServeError::Listen { address: wanted.clone(), source })?;
             let taken = if service == Service::Metrics { &mut metrics_addresses } else { &mut addresses };
-            taken.push(address);
+            taken.extend(listener.tcp_address());
             let tls = tls.clone().filter(|_| !config.without_tls.contains(wanted));
             let door = Door {
                 app: app.clone(),
@@ -266,7 +263,7 @@ struct Door {
 }
 
 impl Door {
-    async fn accept(self, listener: TcpListener) {
+    async fn accept(self, listener: Listener) {
         let door = Arc::new(self);
         let graceful = GracefulShutdown::new();
         let mut open = JoinSet::new();
@@ -283,7 +280,7 @@ impl Door {
                 accepted = listener.accept() => accepted,
             };
             match accepted {
-                Ok((stream, _)) => {
+                Ok(stream) => {
                     open.spawn(door.clone().serve(stream, graceful.watcher(), permit));
                 }
                 Err(error) => {
@@ -300,12 +297,8 @@ impl Door {
         open.shutdown().await;
     }
 
-    async fn serve(self: Arc<Self>, stream: TcpStream, watcher: hyper_util::server::graceful::Watcher, permit: OwnedSemaphorePermit) {
+    async fn serve(self: Arc<Self>, stream: Box<dyn Socket>, watcher: hyper_util::server::graceful::Watcher, permit: OwnedSemaphorePermit) {
         let _open = permit;
-        // Small answers must not wait for more to come.
-        let _best_effort = stream.set_nodelay(true);
-        // HTTP/1.1 has no pings, and a watch may have nothing to send for ever to a client that has gone without a word.
-        let _best_effort = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(30)));
         match &self.tls {
             None => self.converse(Mended::new(stream), None, watcher).await,
             Some(acceptor) => match tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await {
@@ -341,8 +334,8 @@ impl Door {
             if let Some(name) = &name {
                 request.extensions_mut().insert(name.clone());
             }
-            let door = door.clone();
-            async move { Ok::<_, Infallible>(door.answer(request).await) }
+            // Unboxed, its kilobytes would stay in the task for as long as a stream lasts.
+            Box::pin(door.clone().answer(request))
         });
         let connection = builder.serve_connection(TokioIo::new(stream), service).into_owned();
         if let Err(error) = postman.serve(watcher.watch(connection)).await {
@@ -350,9 +343,9 @@ impl Door {
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Either> {
+    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Either>, Infallible> {
         if let Some(refusal) = self.pages.refuse(&request) {
-            return refusal.map(Either::Long);
+            return Ok(refusal.map(Either::Long));
         }
         let arriving = |body| Arriving::new(body, &self.room);
         if let (Some(shared), Some(call)) = (&self.short, Call::of(&request)) {
@@ -362,7 +355,7 @@ impl Door {
             if let Some(method) = method {
                 self.metrics.handled(method, code as usize, begun.elapsed());
             }
-            return response.map(Either::Short);
+            return Ok(response.map(Either::Short));
         }
         let reader = self.pages.reader(request.headers());
         let mut response = if reader.is_some() && request.method() == Method::OPTIONS {
@@ -376,7 +369,7 @@ impl Door {
         if let Some(reader) = reader {
             pages::share(response.headers_mut(), reader);
         }
-        response.map(Either::Long)
+        Ok(response.map(Either::Long))
     }
 }
 

@@ -6,16 +6,15 @@ use std::time::Duration;
 use crate::support::{Ours, get, within};
 use futures::StreamExt;
 use prost::Message;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tonic::Code;
+use tricorn_etcd_api::Address;
 use tricorn_proto::etcdserverpb::range_request::SortTarget;
 use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
 use tricorn_proto::etcdserverpb::*;
 
 #[tokio::test]
 async fn http_shares_the_port() {
-    let ours = Ours::start(|config| config.metrics_listen = vec![SocketAddr::from(([127, 0, 0, 1], 0))]).await;
+    let ours = Ours::start(|config| config.metrics_listen = vec![Address::Tcp(SocketAddr::from(([127, 0, 0, 1], 0)))]).await;
     ours.clients().await.kv.put(PutRequest { key: "k".into(), ..PutRequest::default() }).await.unwrap();
     for address in [ours.address, ours.metrics_address()] {
         assert_eq!(get(address, "/health").await, (200, r#"{"health":"true","reason":""}"#.to_owned()));

@@ -5,11 +5,12 @@ mod clients;
 mod log_dir;
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use futures::future::try_join_all;
 use k8s_openapi::jiff::SignedDuration;
 use tokio_util::sync::CancellationToken;
 use tricorn_etcd_api::{EtcdApiConfig, TokenMode};
@@ -18,7 +19,7 @@ use tricorn_store::{AuthConfig, AutoCompaction, Bootstrap, InitialMember, PeerLi
 use checks::CheckArgs;
 use clients::ClientArgs;
 
-use super::etcd_tls::{Named, TlsArgs, is_secure};
+use super::etcd_tls::{Named, TlsArgs};
 use crate::logging::{self, Logging};
 use crate::server::close_store;
 use crate::{lock, open_files, signals};
@@ -196,7 +197,7 @@ impl Args {
         };
         config.peer_urls.clone_from(&self.initial_advertise_peer_urls);
         config.client_urls.clone_from(&self.advertise_client_urls);
-        config.peer_listen = PeerListen::Addresses(resolve(&self.listen_peer_urls, PEERS).await?);
+        config.peer_listen = PeerListen::Addresses(try_join_all(self.listen_peer_urls.iter().map(|url| resolve(url, PEERS))).await?);
         config.quota_bytes = u64::try_from(self.quota_backend_bytes).unwrap_or(0);
         config.auto_compaction = auto_compaction(&self.auto_compaction_mode, &self.auto_compaction_retention)?;
         config.corruption_checks = self.checks.config();
@@ -326,27 +327,16 @@ fn check_urls(members: &[InitialMember]) -> Result<()> {
     }
 }
 
-/// The socket addresses that URLs mean, one for each.
-async fn resolve(urls: &[String], flag: &str) -> Result<Vec<SocketAddr>> {
-    let mut found = Vec::new();
-    for url in urls {
-        let uri: http::Uri = url.parse().with_context(|| format!("{flag} {url}"))?;
-        // Whatever else was meant, it was no open port without TLS.
-        let (true, Some(host), Some(port)) = (url.starts_with("http://") || is_secure(url), uri.host(), uri.port_u16()) else {
-            bail!("{flag} {url}: want http://HOST:PORT or https://HOST:PORT")
-        };
-        let host = host.trim_matches(['[', ']']);
-        if let Ok(ip) = host.parse::<IpAddr>() {
-            found.push(SocketAddr::new(ip, port));
-            continue;
-        }
-        let addresses = tokio::net::lookup_host((host, port)).await.with_context(|| format!("{flag} {url}"))?;
-        // A name may stand for an IPv4 and an IPv6 address; one of them does.
-        let mut addresses: Vec<_> = addresses.collect();
-        addresses.sort_by_key(SocketAddr::is_ipv6);
-        found.push(*addresses.first().with_context(|| format!("{flag} {url}: the host has no address"))?);
-    }
-    Ok(found)
+/// The socket address that a URL means.
+async fn resolve(url: &str, flag: &str) -> Result<SocketAddr> {
+    let uri: http::Uri = url.parse().with_context(|| format!("{flag} {url}"))?;
+    // Whatever else was meant, it was no open port without TLS.
+    let (Some(("http" | "https", _)), Some(host), Some(port)) = (url.split_once("://"), uri.host(), uri.port_u16()) else {
+        bail!("{flag} {url}: want http://HOST:PORT or https://HOST:PORT")
+    };
+    let addresses = tokio::net::lookup_host((host.trim_matches(['[', ']']), port)).await.with_context(|| format!("{flag} {url}"))?;
+    // A name may stand for an IPv4 and an IPv6 address; one of them does.
+    addresses.min_by_key(SocketAddr::is_ipv6).with_context(|| format!("{flag} {url}: the host has no address"))
 }
 
 #[cfg(test)]
@@ -392,7 +382,8 @@ mod tests {
             stream.read_to_string(&mut text).await.unwrap();
             text
         };
-        let (door, stop) = (EtcdApiConfig { listen: vec![address], ..EtcdApiConfig::default() }, CancellationToken::new());
+        let (door, stop) =
+            (EtcdApiConfig { listen: vec![tricorn_etcd_api::Address::Tcp(address)], ..EtcdApiConfig::default() }, CancellationToken::new());
         let text = tokio::select! {
             served = serve(&store, door, Duration::ZERO, &stop) => panic!("it has ended: {served:?}"),
             text = tokio::time::timeout(Duration::from_secs(60), asked) => text.unwrap(),

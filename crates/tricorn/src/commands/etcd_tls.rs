@@ -25,7 +25,7 @@ pub type Named<'a> = (&'static str, &'a str);
 
 /// Whether TLS is spoken at a URL.
 pub fn is_secure(url: &str) -> bool {
-    url.starts_with("https://")
+    url.starts_with("https://") || url.starts_with("unixs://")
 }
 
 /// The flags.

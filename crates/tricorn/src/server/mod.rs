@@ -400,7 +400,7 @@ async fn open_etcd_door(
 ) -> Result<EtcdApi> {
     let clients = ClientAuth::Required(trust.etcd_ca.certificate_pem().to_owned());
     let etcd_config = EtcdApiConfig {
-        listen: vec![SocketAddr::new(config.bind_address, config.etcd_port)],
+        listen: vec![tricorn_etcd_api::Address::Tcp(SocketAddr::new(config.bind_address, config.etcd_port))],
         tls: Some(Arc::new(server_config(certificates.server.clone(), &clients, &[])?)),
         client_cert_auth: true,
         ..EtcdApiConfig::default()

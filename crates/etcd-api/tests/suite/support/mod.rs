@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
-use tricorn_etcd_api::{EtcdApi, EtcdApiConfig, serve};
+use tricorn_etcd_api::{Address, EtcdApi, EtcdApiConfig, serve};
 use tricorn_pki::{Authority, ClientAuth, Identity, Profile, RotatingIdentity, server_config};
 use tricorn_proto::etcdserverpb::StatusRequest;
 use tricorn_proto::etcdserverpb::auth_client::AuthClient;
@@ -45,7 +45,7 @@ impl Ours {
 
     /// The door before a store that runs.
     pub async fn before(store: Store, change: impl FnOnce(&mut EtcdApiConfig)) -> Self {
-        let mut config = EtcdApiConfig { listen: vec![SocketAddr::from(([127, 0, 0, 1], 0))], ..EtcdApiConfig::default() };
+        let mut config = EtcdApiConfig { listen: vec![Address::Tcp(SocketAddr::from(([127, 0, 0, 1], 0)))], ..EtcdApiConfig::default() };
         change(&mut config);
         let stop = CancellationToken::new();
         let api = serve(store.clone(), config, stop.clone()).await.unwrap();

@@ -1,12 +1,11 @@
 //! What `tricorn etcd` serves to its clients, and where.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::ArgAction;
 use clap::builder::BoolishValueParser;
-use tricorn_etcd_api::EtcdApiConfig;
+use tricorn_etcd_api::{Address, EtcdApiConfig};
 
 use super::{age, age_or_none, resolve};
 use crate::commands::etcd_tls::{Named, is_secure};
@@ -18,7 +17,7 @@ const METRICS: &str = "--listen-metrics-urls";
 /// The flags.
 #[derive(clap::Args)]
 pub struct ClientArgs {
-    /// Where it listens for clients
+    /// Where it listens for clients: http://HOST:PORT or unix://PATH; with TLS, https or unixs
     #[arg(long, env = "ETCD_LISTEN_CLIENT_URLS", value_delimiter = ',', default_value = "http://localhost:2379")]
     listen_client_urls: Vec<String>,
     /// Where it listens for all that is not gRPC: the API as JSON, metrics and health. --listen-client-urls then takes gRPC alone
@@ -88,11 +87,19 @@ impl ClientArgs {
 }
 
 /// The addresses that URLs mean. Those where no TLS is spoken are noted, too.
-async fn listen(urls: &[String], flag: &str, without_tls: &mut Vec<SocketAddr>) -> Result<Vec<SocketAddr>> {
+async fn listen(urls: &[String], flag: &str, without_tls: &mut Vec<Address>) -> Result<Vec<Address>> {
+    let mut addresses = Vec::new();
     // kubeadm names 127.0.0.1 twice where that is the address of the host.
-    let urls: Vec<String> = urls.iter().enumerate().filter(|(at, url)| !urls[..*at].contains(url)).map(|(_, url)| url.clone()).collect();
-    let addresses = resolve(&urls, flag).await?;
-    without_tls.extend(urls.iter().zip(&addresses).filter(|(url, _)| !is_secure(url)).map(|(_, address)| *address));
+    for (_, url) in urls.iter().enumerate().filter(|(at, url)| !urls[..*at].contains(url)) {
+        let address = match url.split_once("://") {
+            Some(("unix" | "unixs", path)) if !path.is_empty() => Address::Unix(path.into()),
+            _ => Address::Tcp(resolve(url, flag).await?),
+        };
+        if !is_secure(url) {
+            without_tls.push(address.clone());
+        }
+        addresses.push(address);
+    }
     Ok(addresses)
 }
 
@@ -122,7 +129,7 @@ mod tests {
         assert_eq!(urls, ["https://10.0.0.1:1", "http://127.0.0.1:1", "https://127.0.0.1:2", "https://[::1]:3"]);
         let config = args.config().await.unwrap();
         assert_eq!((config.listen.len(), config.http_listen.len(), config.metrics_listen.len()), (2, 1, 2));
-        assert_eq!(config.without_tls, ["127.0.0.1:1", "127.0.0.1:3"].map(|address| address.parse::<SocketAddr>().unwrap()));
+        assert_eq!(config.without_tls, ["127.0.0.1:1", "127.0.0.1:3"].map(|address| Address::Tcp(address.parse().unwrap())));
     }
 
     #[tokio::test]
@@ -143,7 +150,10 @@ mod tests {
     #[tokio::test]
     async fn a_url_counts_once_and_no_other_scheme_is_taken_for_http() {
         assert_eq!(parsed("--listen-client-urls http://127.0.0.1:1,http://127.0.0.1:1").config().await.unwrap().listen.len(), 1);
-        for scheme in ["unixs", "htps", "HTTPS"] {
+        let sockets = parsed("--listen-client-urls unixs://127.0.0.1:1,unix:///a/b").config().await.unwrap();
+        assert_eq!(sockets.listen, ["127.0.0.1:1", "/a/b"].map(|path| Address::Unix(path.into())));
+        assert_eq!(sockets.without_tls, sockets.listen[1..]);
+        for scheme in ["unixx", "htps", "HTTPS"] {
             assert!(parsed(&format!("--listen-client-urls {scheme}://127.0.0.1:1")).config().await.is_err(), "{scheme}");
         }
     }
