@@ -146,6 +146,7 @@ fn add(generator: &mut SchemaGenerator) {
         k8s_openapi::api::batch::v1::CronJob,
         k8s_openapi::api::batch::v1::Job,
         k8s_openapi::api::certificates::v1::CertificateSigningRequest,
+        k8s_openapi::api::certificates::v1beta1::ClusterTrustBundle,
         k8s_openapi::api::coordination::v1::Lease,
         k8s_openapi::api::discovery::v1::EndpointSlice,
         k8s_openapi::api::events::v1::Event,

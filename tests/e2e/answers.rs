@@ -10,10 +10,10 @@ use tricorn_e2e::{LoneServer, binary, python, run_within, upstream};
 
 /// Some eighty thousand requests, one after the other, in what time the other tests leave.
 const ALL_QUESTIONS: Duration = Duration::from_secs(2400);
-/// What is on in the release that we follow, and off in the one that is to be had; and CBOR, which we speak.
+/// What is on in the release that we follow, and off in the one that is to be had; and CBOR and trust bundles, which we have.
 const GATES: &str = "CBORServingAndStorage ContainerRestartRules DRAConsumableCapacity DRADeviceBindingConditions DRADeviceTaints DRAExtendedResource \
     DRAPartitionableDevices DeploymentReplicaSetTerminatingReplicas EnvFiles HPAConfigurableTolerance HostnameOverride ImageVolume \
-    MutableCSINodeAllocatableCount RelaxedServiceNameValidation ResourceHealthStatus StrictIPCIDRValidation";
+    ClusterTrustBundle MutableCSINodeAllocatableCount RelaxedServiceNameValidation ResourceHealthStatus StrictIPCIDRValidation";
 
 #[tokio::test]
 async fn our_api_answers_as_kube_apiserver_does() {
@@ -21,8 +21,13 @@ async fn our_api_answers_as_kube_apiserver_does() {
     let python = python("yaml", &["pyyaml"]).await;
     let questions = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/upstream");
     let policy = format!("--audit-policy-file={}", questions.join("audit.yaml").display());
-    let both =
-        [&policy, r"--cors-allowed-origins=//shop\.example(:|$)", "--max-requests-inflight=700", "--max-mutating-requests-inflight=300"];
+    let both = [
+        &policy,
+        r"--cors-allowed-origins=//shop\.example(:|$)",
+        "--max-requests-inflight=700",
+        "--max-mutating-requests-inflight=300",
+        "--runtime-config=certificates.k8s.io/v1beta1/clustertrustbundles=true",
+    ];
     let ours = LoneServer::meanwhile(&[&both[..], &["--audit-log-path=DATA/audit.log"]].concat()).await;
     let store = EtcdCluster::start(&binary(), &["etcd"], &ours.scratch("store"), 1).await.unwrap();
     let gates = GATES.split(' ').map(|gate| format!("{gate}=true")).collect::<Vec<_>>().join(",");

@@ -3,6 +3,7 @@
 use crate::audit::Audit;
 use crate::authn::TokenAuthenticator;
 use crate::cors::AllowedOrigin;
+use crate::runtime_config::RuntimeConfig;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,8 @@ pub struct ApiServerConfig {
     pub extra_routes: axum::Router,
     /// Whether requests without credentials are let in as `system:anonymous`.
     pub anonymous: bool,
+    /// Which beta versions are served.
+    pub runtime_config: RuntimeConfig,
     /// Where requests are written down.
     pub audit: Option<Arc<Audit>>,
     /// Origins whose pages may use the API from a browser.
@@ -78,6 +81,7 @@ impl ApiServerConfig {
             kubelet_tls: None,
             extra_routes: axum::Router::new(),
             anonymous: true,
+            runtime_config: RuntimeConfig::default(),
             audit: None,
             cors_allowed_origins: Vec::new(),
             goaway_chance: 0.0,

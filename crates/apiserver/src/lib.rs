@@ -34,6 +34,7 @@ mod options;
 mod pipeline;
 mod respond;
 mod reviews;
+mod runtime_config;
 mod selectors;
 mod serve;
 mod server;
@@ -51,6 +52,7 @@ pub use body::read_object;
 pub use config::ApiServerConfig;
 pub use cors::AllowedOrigin;
 pub use local::LocalService;
+pub use runtime_config::RuntimeConfig;
 pub use serve::Listening;
 pub use server::ApiServer;
 

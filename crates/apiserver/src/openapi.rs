@@ -60,6 +60,9 @@ impl Whole {
 
 fn whole(endpoints: &Endpoints) -> Value {
     let mut definitions = DEFINITIONS.clone();
+    for off in tricorn_schema::catalog().resources().filter(|one| endpoints.get(&one.group, &one.version, &one.plural).is_none()) {
+        definitions.retain(|name, _| !name.starts_with(&off.definition));
+    }
     definitions.extend(endpoints.all().iter().filter_map(|endpoint| endpoint.custom_definition()));
     openapi::v2(&definitions, endpoints.resources())
 }

@@ -72,7 +72,7 @@ impl Server {
             admission: Chain::builtin(),
             authorizer: RwLock::default(),
             authorizer_ready: access::Readiness::default(),
-            endpoints: ArcSwap::from_pointee(Endpoints::builtin()),
+            endpoints: ArcSwap::from_pointee(Endpoints::builtin(&config.runtime_config)),
             published: custom::Published::default(),
             limits,
             metrics: Metrics::new(),

@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn versions_that_are_going_away_say_so() {
-        let builtin = Endpoints::builtin();
+        let builtin = Endpoints::builtin(&crate::RuntimeConfig::default());
         let said = |plural: &str| builtin.get("", "v1", plural).unwrap().deprecation();
         assert_eq!(said("endpoints").unwrap(), "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice");
         assert_eq!(said("pods"), None);

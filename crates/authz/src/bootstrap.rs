@@ -7,6 +7,7 @@ use crate::Rule;
 const CLUSTER: &str = include_str!("../tables/cluster.txt");
 const CONTROLLERS: &str = include_str!("../tables/controllers.txt");
 const NAMESPACES: &str = include_str!("../tables/namespaces.txt");
+const TRUST_BUNDLES: &str = include_str!("../tables/trust_bundles.txt");
 
 const API_VERSION: &str = "rbac.authorization.k8s.io/v1";
 const GROUP: &str = "rbac.authorization.k8s.io";
@@ -15,13 +16,20 @@ const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "updat
 
 /// All bootstrap ClusterRoles, ClusterRoleBindings, Roles and RoleBindings, roles before bindings.
 pub fn bootstrap_objects() -> Vec<Value> {
+    objects(&[(CLUSTER, ""), (CONTROLLERS, "system:controller:"), (NAMESPACES, "")])
+}
+
+/// The role and the binding that come on top where ClusterTrustBundles are served: every service account may read them.
+pub fn trust_bundle_objects() -> Vec<Value> {
+    objects(&[(TRUST_BUNDLES, "")])
+}
+
+fn objects(tables: &[(&str, &str)]) -> Vec<Value> {
     let mut builder = Builder::default();
-    builder.read(CLUSTER, "");
-    builder.finish_role();
-    builder.read(CONTROLLERS, "system:controller:");
-    builder.finish_role();
-    builder.read(NAMESPACES, "");
-    builder.finish_role();
+    for (table, prefix) in tables {
+        builder.read(table, prefix);
+        builder.finish_role();
+    }
     builder.roles.append(&mut builder.bindings);
     builder.roles
 }

@@ -134,7 +134,7 @@ fn identity(object: &Value) -> (&str, &str) {
 }
 
 /// Whether an update leaves everything as it was that can grant something. A label can: aggregated roles take the rules of those that have it.
-fn grants_as_before(new: &Value, old: &Value) -> bool {
+pub fn grants_as_before(new: &Value, old: &Value) -> bool {
     fields(new, &["metadata"]) == fields(old, &["metadata"]) && fields(&new["metadata"], &FREE) == fields(&old["metadata"], &FREE)
 }
 

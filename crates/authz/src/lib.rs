@@ -21,8 +21,8 @@ use serde_json::Value;
 use tricorn_meta::UserInfo;
 
 pub use attributes::{Attributes, Decision};
-pub use bootstrap::bootstrap_objects;
-pub use escalation::{Grant, bound_role};
+pub use bootstrap::{bootstrap_objects, trust_bundle_objects};
+pub use escalation::{Grant, bound_role, grants_as_before};
 pub use node::{NodeAuthorizer, node_of};
 pub use rbac::Rbac;
 pub use reconcile::reconcile;

@@ -4,6 +4,7 @@
 //! thing it does with the disk is in [`files`]: putting a key there so that nobody else can read it.
 
 mod authority;
+mod bundle;
 mod error;
 pub mod files;
 mod inspect;
@@ -17,6 +18,7 @@ mod unverified;
 mod verify;
 
 pub use authority::{Authority, Identity, Profile, Usage, new_key, public_key_hash};
+pub use bundle::bundle_complaints;
 pub use error::Error;
 pub use inspect::{CertificateInfo, Subject, certificate_info, not_after, subject};
 pub use join::{JoinToken, Role, new_secret};

@@ -70,6 +70,11 @@ impl Resource {
         self.verbs.iter().any(|v| v == verb)
     }
 
+    /// Whether its version is a beta. Built-in ones are served only on request.
+    pub fn is_beta(&self) -> bool {
+        self.version.contains("beta")
+    }
+
     /// Whether a deletion answers what was deleted, and not only that it was.
     pub fn returns_deleted(&self) -> bool {
         self.schema().is_some()
@@ -260,7 +265,7 @@ mod tests {
                 resource.plural
             );
         }
-        assert_eq!(catalog().resources().count(), 68);
+        assert_eq!(catalog().resources().count(), 69);
     }
 
     #[test]

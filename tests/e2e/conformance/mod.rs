@@ -28,7 +28,7 @@ const MOST_BYTES: u64 = 2 << 30;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_api_server_conforms() {
-    let server = LoneServer::start().await;
+    let server = LoneServer::with(&["--runtime-config=api/beta=true"]).await;
     let api = Api::new(server.client().await);
     let chosen = std::env::var("TRICORN_CONFORMANCE").unwrap_or_default();
     let begun = std::time::Instant::now();

@@ -1,4 +1,4 @@
-"""Who somebody is: requests for certificates, the lives of tokens, and speaking for others."""
+"""Who somebody is: requests for certificates, trust bundles, the lives of tokens, and speaking for others."""
 
 import base64
 import json
@@ -68,6 +68,29 @@ def certificates():
     yield from (own("PATCH", f"{REQUESTS}/a/status", {"status": {"certificate": data}}, MERGE) for data in [encoded(issued), encoded(issued + issued), None])
 
 
+def bundles():
+    """A bundle holds authorities alone, is named after its signer, and is written by who may speak for that."""
+    group, path = "certificates.k8s.io", "/apis/certificates.k8s.io/v1beta1/clustertrustbundles"
+    one, other, leaf = (pem("/CN=a", "-x509", "-addext", f"basicConstraints=CA:{ca}").decode() for ca in ["true", "true", "false"])
+
+    def bundle(name, signer="", anchors=one):
+        return named(name, spec={"signerName": signer, "trustBundle": anchors})
+
+    faulty = [leaf, pem("/CN=a").decode(), one.replace("\n", "\nA: b\n\n", 1), one.replace("\n", "\nAAAA", 1)]
+    for anchors in [f"a\n{one}b\n{other}", one + other + one, one + " " * 2**20, *(one + one + entry for entry in faulty)]:
+        yield "POST", path + DRY, bundle("new", anchors=anchors)
+    yield from grant("attester", ("create patch", group, "clustertrustbundles"), ("attest", group, "signers", "a.example/*"))
+    for name in ["a", "a.example:a:b", "a.example:a:", "a.example:a:b:c", "b.example:a:b"]:
+        yield from (Asked("POST", path + DRY, bundle(name, signer), impersonate_user="attester") for signer in ["", "a.example/a", "b.example/a", "a"])
+    for domain in ["a.example", "b.example"]:
+        yield "POST", path, bundle(f"{domain}:a:b", f"{domain}/a")
+        changes = [{"spec": {"trustBundle": other}}, {"spec": {"signerName": None}}, {"metadata": {"labels": {"a": "b"}}}, {"metadata": {"finalizers": ["a.example/a"]}}]
+        yield from (Asked("PATCH", f"{path}/{domain}:a:b{DRY}", change, MERGE, impersonate_user="attester") for change in changes)
+    yield "PUT", f"{path}/a.example:a:b", bundle("a.example:a:b", "a.example/a", other)
+    for user in ["system:serviceaccount:default:default", "nobody"]:
+        yield Asked("GET", f"{path}?fieldSelector=spec.signerName=b.example/a", impersonate_user=user)
+
+
 def tokens():
     """A token says what it is bound to, and ends with that."""
     path, held = f"{SPACES}/tokens", {}
@@ -127,4 +150,4 @@ def deputies():
 
 def questions(_servers):
     """Names, and how a server is asked."""
-    return steps(certificates, tokens, deputies)
+    return steps(certificates, bundles, tokens, deputies)

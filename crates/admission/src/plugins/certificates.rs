@@ -1,9 +1,9 @@
-//! The three plugins of certificate signing requests: who may approve, who may sign, and what may not be asked for.
+//! The plugins of signers: who may approve a request, who may sign it, who may name their authorities, and what may not be asked for.
 
 use async_trait::async_trait;
 use base64::Engine;
 use serde_json::Value;
-use tricorn_authz::Attributes;
+use tricorn_authz::{Attributes, grants_as_before};
 use tricorn_meta::Status;
 use tricorn_pki::SigningRequest;
 
@@ -21,11 +21,14 @@ pub struct CertificateApproval;
 /// Handing out a certificate needs the verb `sign` on the signer.
 pub struct CertificateSigning;
 
+/// Writing a signer's ClusterTrustBundle needs the verb `attest` on the signer.
+pub struct ClusterTrustBundleAttest;
+
 /// The signer of API clients makes no superusers.
 pub struct CertificateSubjectRestriction;
 
-fn signer(csr: &Value) -> &str {
-    csr.pointer("/spec/signerName").and_then(Value::as_str).unwrap_or_default()
+fn signer(object: &Value) -> &str {
+    object.pointer("/spec/signerName").and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Whether the user holds `verb` on the signer, or on all signers of its domain.
@@ -85,6 +88,26 @@ impl Plugin for CertificateSigning {
 fn condition<'a>(csr: &'a Value, kind: &str) -> Option<&'a Value> {
     let conditions = csr.pointer("/status/conditions").and_then(Value::as_array)?;
     conditions.iter().find(|c| c.get("type").and_then(Value::as_str) == Some(kind))
+}
+
+#[async_trait]
+impl Plugin for ClusterTrustBundleAttest {
+    fn name(&self) -> &'static str {
+        "ClusterTrustBundleAttest"
+    }
+
+    fn validates(&self, request: &Request<'_>) -> bool {
+        request.writes(GROUP, "clustertrustbundles") && !signer(request.new_object()).is_empty()
+    }
+
+    async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+        let signer = signer(request.new_object());
+        // The garbage collector speaks for no signer.
+        if grants_as_before(request.new_object(), request.stored()) || may(request, objects, "attest", signer) {
+            return Ok(());
+        }
+        Err(request.forbidden(format!("user not permitted to attest for signerName {signer:?}")))
+    }
 }
 
 #[async_trait]

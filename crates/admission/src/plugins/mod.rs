@@ -18,7 +18,7 @@ mod storage_in_use;
 mod taint_nodes;
 mod volume_resize;
 
-pub use certificates::{CertificateApproval, CertificateSigning, CertificateSubjectRestriction};
+pub use certificates::{CertificateApproval, CertificateSigning, CertificateSubjectRestriction, ClusterTrustBundleAttest};
 pub use default_ingress_class::DefaultIngressClass;
 pub use default_storage_class::DefaultStorageClass;
 pub use default_toleration_seconds::DefaultTolerationSeconds;
@@ -55,6 +55,7 @@ pub(crate) fn default_plugins() -> Vec<Box<dyn Plugin>> {
         Box::new(RuntimeClass),
         Box::new(CertificateApproval),
         Box::new(CertificateSigning),
+        Box::new(ClusterTrustBundleAttest),
         Box::new(CertificateSubjectRestriction),
         Box::new(DefaultIngressClass),
         Box::new(PodTopologyLabels),

@@ -35,6 +35,7 @@ fn the_order_is_upstreams() {
         "RuntimeClass",
         "CertificateApproval",
         "CertificateSigning",
+        "ClusterTrustBundleAttest",
         "CertificateSubjectRestriction",
         "DefaultIngressClass",
         "PodTopologyLabels",

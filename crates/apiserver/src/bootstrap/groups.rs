@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tricorn_meta::Status;
-use tricorn_registry::{StoredResource, Version};
+use tricorn_registry::{Object, StoredResource, Version};
+use tricorn_schema::catalog;
 
 /// Says that the server has made an APIService: [`AT_START`], or to be [`KEPT`] as it is for as long as it is wanted.
 const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
@@ -55,6 +56,7 @@ fn of_builtin(group: &str, version: &str) -> Option<Value> {
     let of_version = match (word, version) {
         ("", _) => 1,
         (_, "v2") => 30,
+        (_, "v1beta1") => 9,
         ("flowcontrol" | "resource", _) => 21,
         _ => 15,
     };
@@ -112,7 +114,7 @@ async fn register(server: &Server, version: Version) -> Result<(), Status> {
     for existing in registered {
         done = done.and(match missing.remove(existing.name()) {
             Some(wanted) if updated(existing.value(), &wanted).is_some() => make(server, &wanted, updated).await,
-            None if existing.label(MANAGED) == Some(KEPT) && !stamp::is_terminating(existing.value()) => remove(server, &existing).await,
+            None if is_left_over(server, &existing) && !stamp::is_terminating(existing.value()) => remove(server, &existing).await,
             _ => Ok(()),
         });
     }
@@ -120,6 +122,14 @@ async fn register(server: &Server, version: Version) -> Result<(), Status> {
         done = done.and(make(server, wanted, updated).await);
     }
     done
+}
+
+/// Whether one that no definition asks for was made for a definition, or for a beta that has been switched off since.
+fn is_left_over(server: &Server, existing: &Object) -> bool {
+    let (version, group) = existing.name().split_once('.').unwrap_or_default();
+    let mut builtin = catalog().resources().filter(|resource| resource.group == group && resource.version == version).peekable();
+    let is_off = builtin.peek().is_some() && !builtin.any(|resource| server.config.runtime_config.serves(resource));
+    existing.label(MANAGED).is_some_and(|how| how == KEPT || (how == AT_START && is_off))
 }
 
 #[cfg(test)]

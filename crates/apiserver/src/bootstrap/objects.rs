@@ -10,6 +10,9 @@ const NAMESPACES: [&str; 4] = ["kube-system", "default", "kube-public", "kube-no
 pub(super) fn all(server: &Server) -> Vec<Value> {
     let mut all = namespaces();
     all.extend(tricorn_authz::bootstrap_objects());
+    if server.endpoints.load().any_version("certificates.k8s.io", "clustertrustbundles").is_some() {
+        all.extend(tricorn_authz::trust_bundle_objects());
+    }
     for (name, value, what) in [
         ("system-node-critical", 2_000_001_000, "Used for system critical pods that must not be moved from their current node."),
         (

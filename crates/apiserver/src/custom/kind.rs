@@ -318,7 +318,7 @@ mod tests {
             let mut version = json!({"name": "v1", "served": true, "storage": true});
             version.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             let crd = json!({"spec": {"group": "sea.example", "names": {"plural": plural, "kind": "Crown"}, "versions": [version]}});
-            let all = crate::endpoint::Endpoints::builtin().with_custom(served(crd));
+            let all = crate::endpoint::Endpoints::builtin(&crate::RuntimeConfig::default()).with_custom(served(crd));
             crate::openapi::document_hash(&all, "sea.example", "v1")
         };
         let plain = hash("crowns", json!({}));
@@ -338,7 +338,7 @@ mod tests {
         let custom: Vec<_> = ["sea.example", "air.example"].into_iter().flat_map(|group| served(crd(group))).collect();
         // What has no namespace cannot be selected by it.
         assert_eq!(["metadata.name", "metadata.namespace"].map(|field| custom[0].selects_by(field)), [true, false]);
-        let all = crate::endpoint::Endpoints::builtin().with_custom(custom);
+        let all = crate::endpoint::Endpoints::builtin(&crate::RuntimeConfig::default()).with_custom(custom);
         let groups: Vec<_> = all.groups().into_iter().map(|(group, _)| group).collect();
         assert!(groups.ends_with(&["resource.k8s.io", "air.example", "sea.example"]), "{groups:?}");
     }

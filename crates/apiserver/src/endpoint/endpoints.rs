@@ -2,6 +2,7 @@
 
 use super::Endpoint;
 use crate::openapi::Whole;
+use crate::runtime_config::RuntimeConfig;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,9 +19,10 @@ pub(crate) struct Endpoints {
 }
 
 impl Endpoints {
-    /// The built-in resources.
-    pub(crate) fn builtin() -> Self {
-        let in_order = catalog().resources().filter_map(Endpoint::builtin).map(Arc::new).collect();
+    /// The built-in resources that are switched on.
+    pub(crate) fn builtin(config: &RuntimeConfig) -> Self {
+        let in_order =
+            catalog().resources().filter(|resource| config.serves(resource)).filter_map(Endpoint::builtin).map(Arc::new).collect();
         Self::of(in_order)
     }
 

@@ -164,6 +164,7 @@ impl Endpoint {
             && match self.group.as_str() {
                 "admissionregistration.k8s.io" | "apiextensions.k8s.io" | "apiregistration.k8s.io" => false,
                 "coordination.k8s.io" | "node.k8s.io" | "policy" => false,
+                "certificates.k8s.io" => self.plural != "clustertrustbundles",
                 "storage.k8s.io" => matches!(self.plural.as_str(), "storageclasses" | "volumeattributesclasses"),
                 _ => true,
             }
@@ -187,7 +188,7 @@ mod tests {
 
     #[test]
     fn some_kinds_are_updated_in_a_version_that_is_named() {
-        let builtin = Endpoints::builtin();
+        let builtin = Endpoints::builtin(&crate::RuntimeConfig::default());
         for (group, plural, expected) in [
             ("", "services", true),
             ("admissionregistration.k8s.io", "validatingwebhookconfigurations", false),

@@ -29,7 +29,7 @@ fn columns(table: &Value) -> (Vec<&str>, Vec<&str>) {
 #[test]
 fn every_builtin_kind_is_printed_with_columns_of_its_own() {
     let now = Timestamp::from_seconds(0);
-    for endpoint in Endpoints::builtin().all() {
+    for endpoint in Endpoints::builtin(&"api/all".parse().unwrap()).all() {
         let table = endpoint.table(&[&json!({})], now);
         assert_eq!(table, tricorn_schema::columns::table(&endpoint.group, &endpoint.kind, &[&json!({})], now), "{}", endpoint.kind);
         let cells = table["rows"][0]["cells"].as_array().unwrap().len();

@@ -29,6 +29,8 @@ pub(super) const CSR: &[Column] = &[
     col("Condition", Cell::Make(|o, _| condition(o))),
 ];
 
+pub(super) const TRUST_BUNDLE: &[Column] = &[col("Name", Cell::Name), col("SignerName", Cell::Text("spec.signerName"))];
+
 fn subjects(binding: &Value, kind: &str) -> String {
     let of_kind = list(binding, "subjects").iter().filter(|s| text(s, "kind") == kind);
     let names: Vec<String> = of_kind

@@ -84,6 +84,7 @@ fn columns(group: &str, kind: &str) -> &'static [Column] {
         ("rbac.authorization.k8s.io", "Role" | "ClusterRole") => OTHERS,
         ("rbac.authorization.k8s.io", "RoleBinding" | "ClusterRoleBinding") => access::BINDING,
         ("certificates.k8s.io", "CertificateSigningRequest") => access::CSR,
+        ("certificates.k8s.io", "ClusterTrustBundle") => access::TRUST_BUNDLE,
         ("", "ServiceAccount") => access::SERVICE_ACCOUNT,
         ("", "Secret") => access::SECRET,
         _ => cluster::columns(group, kind).unwrap_or(OTHERS),

@@ -313,6 +313,7 @@ CSIDriver = Name! | AttachRequired:boolean | PodInfoOnMount:boolean | StorageCap
 CSINode = Name! | Drivers:integer | Age
 CSIStorageCapacity = Name! | StorageClassName | Capacity
 CertificateSigningRequest = Name! | Age | SignerName | Requestor | RequestedDuration | Condition
+ClusterTrustBundle = Name! | SignerName
 ClusterRoleBinding = Name! | Role | Age | Users* | Groups* | ServiceAccounts*
 ComponentStatus = Name! | Status | Message | Error
 ConfigMap = Name! | Data | Age

@@ -29,6 +29,8 @@ fn name_rule(group: &str, kind: &str) -> NameRule {
             wrong
         },
         ("networking.k8s.io", "IPAddress") => canonical_ip,
+        // It follows from the signer, which the rules of the kind see to.
+        ("certificates.k8s.io", "ClusterTrustBundle") => |_| Vec::new(),
         _ => names::dns1123_subdomain,
     }
 }

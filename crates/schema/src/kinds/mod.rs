@@ -30,6 +30,7 @@ mod service;
 mod storage;
 mod strategy;
 mod structural;
+mod trust_bundle;
 mod volume;
 mod warnings;
 mod webhook;
@@ -193,6 +194,7 @@ fn object_rules(group: &str, kind: &str, at: &At<'_>, errors: &mut Errors) {
         ("flowcontrol.apiserver.k8s.io", "FlowSchema") => flow::schema(at, errors),
         ("flowcontrol.apiserver.k8s.io", _) => flow::level(at, errors),
         ("certificates.k8s.io", "CertificateSigningRequest") => certificates::rules(at, errors),
+        ("certificates.k8s.io", "ClusterTrustBundle") => trust_bundle::rules(at, errors),
         ("coordination.k8s.io" | "scheduling.k8s.io" | "node.k8s.io", _) => configuration::rules(kind, at, errors),
         ("resource.k8s.io", _) => devices::rules(kind, at, errors),
         _ => {}
@@ -216,6 +218,7 @@ fn change_rules(group: &str, kind: &str, at: &At<'_>, before: &At<'_>, errors: &
         ("networking.k8s.io", _) => network::change(kind, at, before, errors),
         ("scheduling.k8s.io" | "node.k8s.io", _) => configuration::change(kind, at, before, errors),
         ("certificates.k8s.io", "CertificateSigningRequest") => certificates::change(at, before, None, errors),
+        ("certificates.k8s.io", "ClusterTrustBundle") => at.at("spec.signerName").text_unchanged(&before.at("spec.signerName"), errors),
         ("apiextensions.k8s.io", _) => definition::change(at, before, errors),
         ("resource.k8s.io", _) => devices::change(kind, at, before, errors),
         _ => {}

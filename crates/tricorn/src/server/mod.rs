@@ -21,7 +21,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use tricorn_apiserver::{AllowedOrigin, ApiServer, ApiServerConfig, Audit, Listening};
+use tricorn_apiserver::{AllowedOrigin, ApiServer, ApiServerConfig, Audit, Listening, RuntimeConfig};
 use tricorn_etcd_api::{EtcdApi, EtcdApiConfig};
 use tricorn_meta::ServiceAddresses;
 use tricorn_pki::{Allowed, ClientAuth, Handshake, Role, client_config, server_config};
@@ -96,6 +96,7 @@ pub struct ApiSettings {
     pub max_mutating_requests: usize,
     pub cors_allowed_origins: Vec<AllowedOrigin>,
     pub goaway_chance: f64,
+    pub runtime_config: RuntimeConfig,
 }
 
 impl ApiSettings {
@@ -107,6 +108,7 @@ impl ApiSettings {
             max_mutating_requests: self.max_mutating_requests,
             cors_allowed_origins: self.cors_allowed_origins.clone(),
             goaway_chance: self.goaway_chance,
+            runtime_config: self.runtime_config.clone(),
             ..defaults
         }
     }

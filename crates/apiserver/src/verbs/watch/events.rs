@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn watches_with_the_same_wishes_share_one_text() {
-        let endpoints = Endpoints::builtin();
+        let endpoints = Endpoints::builtin(&crate::RuntimeConfig::default());
         let event = |kind, name: &str| {
             let object = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": name}});
             WatchEvent { kind, object: Arc::new(Object::unstored(object).unwrap()) }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, AuditLog, AuditMode, AuditWebhook};
+use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, AuditLog, AuditMode, AuditWebhook, RuntimeConfig};
 use tricorn_meta::time::parse_duration;
 
 use crate::server::{ApiSettings, EncryptionFile};
@@ -61,6 +61,9 @@ pub struct Flags {
     /// The chance, up to 0.02, that a request over HTTP/2 has its client connect anew, so that a load balancer can spread clients out
     #[arg(long, env = "TRICORN_GOAWAY_CHANCE", value_name = "CHANCE", default_value_t = 0.0, value_parser = chance)]
     goaway_chance: f64,
+    /// Beta versions to serve: certificates.k8s.io/v1beta1=true for ClusterTrustBundles. Every server needs the same
+    #[arg(long, env = "TRICORN_RUNTIME_CONFIG", value_name = "VERSION=BOOL,...")]
+    runtime_config: Option<RuntimeConfig>,
 }
 
 fn chance(text: &str) -> Result<f64, String> {
@@ -94,6 +97,7 @@ impl Flags {
             max_mutating_requests: usize::try_from(self.max_mutating_requests_inflight)?,
             cors_allowed_origins: self.cors_allowed_origins,
             goaway_chance: self.goaway_chance,
+            runtime_config: self.runtime_config.unwrap_or_default(),
         })
     }
 }

@@ -1,0 +1,74 @@
+//! Bundles of trust anchors. Complaints are in the words of Kubernetes.
+
+use std::collections::BTreeMap;
+
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::pair::{CERTIFICATE, blocks};
+
+const BEGIN: &str = "-----BEGIN ";
+
+/// What is wrong with a PEM document that should hold certificates of authorities: one at least, each once, and nothing else but text between them.
+pub fn bundle_complaints(pem: &str) -> Vec<String> {
+    let (mut complaints, mut places) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    for (place, entry) in format!("\n{pem}").split(&format!("\n{BEGIN}")).skip(1).enumerate() {
+        match anchor(&format!("{BEGIN}{entry}")) {
+            Ok(der) => places.entry(der).or_default().push(place.to_string()),
+            Err(why) => complaints.push(format!("entry {place} {why}")),
+        }
+    }
+    if !complaints.is_empty() {
+        return complaints;
+    }
+    if places.is_empty() {
+        return vec!["at least one trust anchor must be provided".to_owned()];
+    }
+    places.values().filter(|same| same.len() > 1).map(|same| format!("duplicate trust anchor (indices [{}])", same.join(" "))).collect()
+}
+
+/// The certificate of one block. Go passes over a block that it cannot read; here it is refused, since another reader may find an anchor in it.
+fn anchor(entry: &str) -> Result<Vec<u8>, String> {
+    const UNREADABLE: &str = "does not parse as X.509";
+    if entry.lines().nth(1).is_some_and(|line| line.contains(':')) {
+        return Err("has PEM block headers".to_owned());
+    }
+    let block = blocks(entry.as_bytes()).into_iter().next().ok_or(UNREADABLE)?;
+    if block.label != CERTIFICATE {
+        return Err(format!("has bad block type: {}", block.label));
+    }
+    // This reader takes any frame, and Go's would find nothing in another.
+    let frame: Vec<_> = entry.lines().map(str::trim_end).filter(|line| line.starts_with("-----")).take(2).collect();
+    let is_authority = match X509Certificate::from_der(&block.contents) {
+        Ok(([], certificate)) if frame == ["-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"] => certificate.is_ca(),
+        _ => return Err(UNREADABLE.to_owned()),
+    };
+    if is_authority { Ok(block.contents) } else { Err("does not have the CA bit set".to_owned()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Authority, Profile};
+    use std::time::{Duration, SystemTime};
+
+    #[test]
+    fn a_bundle_has_authorities_each_once() {
+        let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+        let [one, other] = ["a", "b"].map(|name| Authority::create(name, now, day).unwrap());
+        let leaf = one.issue(&Profile::peer("peer", vec!["a".into()], day), now).unwrap().certificate_pem;
+        let (a, b) = (one.certificate_pem(), other.certificate_pem());
+        for (bundle, complaint) in [
+            (format!("first: a\n{a}then b\n{b}"), ""),
+            (a.replace('\n', "\r\n"), ""),
+            ("text".to_owned(), "at least one trust anchor must be provided"),
+            (format!("{a}{b}{a}"), "duplicate trust anchor (indices [0 2])"),
+            (format!("{a}{a}{leaf}"), "entry 2 does not have the CA bit set"),
+            (a.replace("CERTIFICATE", "PRIVATE KEY"), "entry 0 has bad block type: PRIVATE KEY"),
+            (a.replacen('\n', "\nA: b\n", 1), "entry 0 has PEM block headers"),
+            (a.replace("END CERTIFICATE", "END OTHER"), "entry 0 does not parse as X.509"),
+            (format!("{a}{}", b.replacen('\n', "\n!", 1)), "entry 1 does not parse as X.509"),
+        ] {
+            assert_eq!(bundle_complaints(&bundle).join("; "), complaint, "{bundle}");
+        }
+    }
+}
