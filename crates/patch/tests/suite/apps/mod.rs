@@ -23,13 +23,15 @@ pub fn app() -> Node<'static> {
                 "replicas": {"type": "integer"}, "paused": {"type": "boolean"},
                 "selector": {"type": "object", "x-kubernetes-map-type": "atomic", "properties": {"matchLabels": map}},
                 "args": {"type": "array", "items": text, "x-kubernetes-list-type": "atomic"},
-                "containers": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"], "items": {"$ref": "#/definitions/Container"}},
+                "containers": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
+                    "x-kubernetes-patch-strategy": "merge", "x-kubernetes-patch-merge-key": "name", "items": {"$ref": "#/definitions/Container"}},
                 "strategy": {"type": "object", "properties": {"type": text, "rolling": {"type": "object", "properties": {"surge": {"x-kubernetes-int-or-string": true}}}}}}},
             "Meta": {"type": "object", "properties": {"name": text, "namespace": text, "uid": text, "resourceVersion": text, "labels": map, "annotations": map,
                 "finalizers": {"type": "array", "items": text, "x-kubernetes-list-type": "set"},
                 "managedFields": {"type": "array", "items": {"type": "object"}}}},
             "Container": {"type": "object", "properties": {"name": text, "image": text, "resources": {"type": "object", "properties": {"limits": map}},
                 "ports": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["port", "protocol"],
+                    "x-kubernetes-patch-strategy": "merge", "x-kubernetes-patch-merge-key": "port",
                     "items": {"type": "object", "properties": {"port": {"type": "integer"}, "protocol": {"type": "string", "default": "TCP"}, "name": text}}}}}}}));
         all.set_written("App", "spec", Written::Always);
         all.set_written("Spec", "strategy", Written::Always);
