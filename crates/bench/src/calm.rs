@@ -49,6 +49,8 @@ pub struct EvenLoad {
 pub struct Phase {
     /// What went on.
     pub name: String,
+    /// The 99th percentile of each of its seconds, in milliseconds.
+    pub p99_ms: Vec<f64>,
     /// The worst window's 99th percentile, in milliseconds.
     pub worst_p99_ms: f64,
     /// That, divided by the median window's of the quiet phase.
@@ -111,13 +113,16 @@ async fn disturb(cluster: &mut EtcdCluster, members: &[Channel], follower: usize
     let begun = Instant::now();
     tokio::time::sleep(QUIET).await;
     spans.push(("quiet", begun, begun, Instant::now()));
-    for name in ["compaction", "snapshot", "defragment", "follower away", "follower catches up"] {
+    // The first catching up begins with the start of a process, on the cores and the disk of the others. The second is nothing else.
+    for name in ["compaction", "snapshot", "defragment", "follower away", "follower catches up", "follower paused", "follower goes on"] {
         let begun = Instant::now();
         match name {
             "compaction" => compact(members).await?,
             "snapshot" => snapshot(members).await?,
             "defragment" => defragment(members).await?,
             "follower away" => cluster.kill(follower)?,
+            "follower paused" => cluster.freeze(follower)?,
+            "follower goes on" => cluster.thaw(follower)?,
             _ => {
                 cluster.restart(follower)?;
                 cluster.ready().await?;
@@ -170,12 +175,15 @@ async fn write(mut kv: KvClient<Channel>, number: usize, shape: Shape, stop: Arc
 fn judge(spans: &[Span], writes: &[Write]) -> Calm {
     let mut usual = None;
     let phases = spans.iter().map(|(name, begun, done, end)| {
-        let windows = windows(*begun, *end, writes);
+        let p99_ms = windows(*begun, *end, writes);
+        let mut windows = p99_ms.clone();
+        windows.sort_by(f64::total_cmp);
         // The first phase is the quiet one.
         let usual = *usual.get_or_insert_with(|| windows.get(windows.len() / 2).copied().unwrap_or_default());
         let worst = windows.last().copied().unwrap_or_default();
         Phase {
             name: (*name).to_owned(),
+            p99_ms,
             worst_p99_ms: worst,
             times_the_usual: if usual > 0.0 { worst / usual } else { 0.0 },
             seconds: done.duration_since(*begun).as_secs_f64(),
@@ -186,7 +194,7 @@ fn judge(spans: &[Span], writes: &[Write]) -> Calm {
     Calm { usual_p99_ms: usual.unwrap_or_default(), phases }
 }
 
-/// The 99th percentile of each whole window of a span, in milliseconds, sorted.
+/// The 99th percentile of each whole window of a span, in milliseconds.
 fn windows(begun: Instant, end: Instant, writes: &[Write]) -> Vec<f64> {
     let count = end.duration_since(begun).as_secs() / WINDOW.as_secs();
     let mut all: Vec<Vec<Duration>> = vec![Vec::new(); usize::try_from(count).unwrap_or(0)];
@@ -197,9 +205,7 @@ fn windows(begun: Instant, end: Instant, writes: &[Write]) -> Vec<f64> {
             window.push(took.unwrap_or(REQUEST));
         }
     }
-    let mut found: Vec<f64> = all.into_iter().map(p99).collect();
-    found.sort_by(f64::total_cmp);
-    found
+    all.into_iter().map(p99).collect()
 }
 
 /// In milliseconds. A window in which nothing ended was the worst of all.
@@ -223,6 +229,7 @@ mod tests {
         let calm = judge(&spans, &writes);
         assert!((calm.usual_p99_ms - 2.0).abs() < 1e-9);
         let busy = &calm.phases[1];
+        assert_eq!(busy.p99_ms, [2.0, 50.0, 2.0]);
         assert_eq!((busy.times_the_usual.round(), busy.errors, busy.seconds.round()), (25.0, 1, 1.0));
     }
 

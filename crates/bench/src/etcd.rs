@@ -89,8 +89,17 @@ impl EtcdCluster {
 
     /// Has a member stand still, with its connections open.
     pub fn freeze(&self, n: usize) -> Result<()> {
+        self.signal(n, Signal::SIGSTOP)
+    }
+
+    /// Lets it go on.
+    pub fn thaw(&self, n: usize) -> Result<()> {
+        self.signal(n, Signal::SIGCONT)
+    }
+
+    fn signal(&self, n: usize, signal: Signal) -> Result<()> {
         let member = self.members.get(n).with_context(|| format!("there is no member {n}"))?;
-        signal::kill(Pid::from_raw(member.process.id().try_into()?), Signal::SIGSTOP).context("stop a member")
+        signal::kill(Pid::from_raw(member.process.id().try_into()?), signal).with_context(|| format!("send a member {signal}"))
     }
 
     /// Starts a member anew, on what it has. If it is still there it is killed first.

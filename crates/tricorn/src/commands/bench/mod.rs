@@ -1,6 +1,7 @@
 //! `tricorn bench`.
 
 mod apis;
+mod calm;
 mod report;
 mod stores;
 
@@ -34,6 +35,8 @@ enum Verb {
     Compare(compare::CompareArgs),
     /// The store beside etcd: all loads, the leader's death, housekeeping
     Stores(report::Args),
+    /// The p99 of even writes during compaction, snapshots, defragmentation and catching up
+    Calm(calm::Args),
     /// The Kubernetes API beside kube-apiserver over etcd: all loads, in turns
     Apis(report::Args),
     /// Every figure of docs/performance.md, in one run: needs root and Debian's etcd
@@ -52,6 +55,7 @@ impl Args {
             Verb::Api(args) => forms(&api::run(&args, &progress).await?, api::ApiReport::to_text),
             Verb::Compare(args) => forms(&compare::run(&args, &progress).await?, compare::Comparison::to_text),
             Verb::Stores(args) => forms(&Box::pin(stores::run(&args, scratch()?.path(), &progress)).await?, stores::Stores::to_text),
+            Verb::Calm(args) => forms(&Box::pin(calm::run(&args, scratch()?.path(), &progress)).await?, calm::Runs::to_text),
             Verb::Apis(args) => forms(&Box::pin(apis::run(&args, scratch()?.path(), &progress)).await?, apis::Apis::to_text),
             Verb::Report(args) => forms(&Box::pin(report::run(&args, scratch()?.path(), &progress)).await?, report::Report::to_text),
         }?;

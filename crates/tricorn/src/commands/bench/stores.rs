@@ -6,12 +6,13 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use indicatif::ProgressBar;
 use serde::Serialize;
-use tricorn_bench::calm::{self, Calm, EvenLoad};
+use tricorn_bench::calm::{self, Calm};
 use tricorn_bench::compare::{self, Comparison};
 use tricorn_bench::failover::{self, Loss};
 use tricorn_bench::kv::Load;
 use tricorn_bench::{EtcdCluster, Workload, at_share};
 
+use super::calm::EVEN;
 use super::report::Args;
 
 /// Members of each store.
@@ -20,8 +21,6 @@ pub const MEMBERS: usize = 3;
 const SAME_RATE: u64 = 500;
 /// The same for puts and gets, of which etcd takes about twice as many: here the processors count for more, and the disk for less.
 const BUSY_RATE: u64 = 2000;
-/// While a store keeps house: so much is there, and so much is written.
-const EVEN: EvenLoad = EvenLoad { rate: 300, keys: 50_000, versions: 5, value_bytes: 512 };
 
 /// The figures of both.
 #[derive(Serialize)]
@@ -108,19 +107,7 @@ impl Stores {
                 let _ = writeln!(text, "{:<42} {side:>5} {median:>10.0} {p99:>10.0} {worst:>10.0}   of {}", "", times.len());
             }
         }
-        let EvenLoad { rate, keys, versions, value_bytes } = EVEN;
-        let _ = writeln!(text, "\n{rate} puts a second of {value_bytes} bytes, {keys} keys of {versions} versions; p99 of each second, ms");
-        let _ = writeln!(text, "phase                 side    worst p99   times the usual   took s   errors");
-        for (side, calm) in ["ours", "etcd"].iter().zip(&self.calm) {
-            for phase in &calm.phases {
-                let _ = writeln!(
-                    text,
-                    "{:<20} {side:>5} {:>12.1} {:>16.1}x {:>8.1} {:>8}",
-                    phase.name, phase.worst_p99_ms, phase.times_the_usual, phase.seconds, phase.errors
-                );
-            }
-        }
-        text
+        text + "\n" + &super::calm::table(["ours", "etcd"].into_iter().zip(&self.calm))
     }
 }
 
