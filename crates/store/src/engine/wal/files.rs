@@ -120,17 +120,17 @@ fn opened(dir: &Path, number: u32, file: Arc<File>) -> io::Result<Ready> {
     Ok(Ready { number, size, mark, file })
 }
 
-/// Opens a file that is there, and reads it whole.
-pub(super) fn open(dir: &Path, number: u32) -> io::Result<(Ready, Vec<u8>)> {
+/// Opens a file that is there, and reads it whole into `bytes`: to be given so much memory anew takes longer than to read it.
+pub(super) fn open(dir: &Path, number: u32, bytes: &mut Vec<u8>) -> io::Result<Ready> {
     let path = path(dir, number);
     let mut file = File::options().read(true).write(true).open(&path)?;
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
+    bytes.clear();
+    file.read_to_end(bytes)?;
     let ready = opened(dir, number, Arc::new(file))?;
     if bytes.len() != ready.size as usize {
         return Err(damaged(&path, &format!("it has {} bytes and was made with {}", bytes.len(), ready.size)));
     }
-    Ok((ready, bytes))
+    Ok(ready)
 }
 
 /// The rest, and the bytes to write after it, for a file of which so many are `made` and so many `due`.

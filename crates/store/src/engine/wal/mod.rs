@@ -153,10 +153,10 @@ fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
     let numbers = files::list(dir, &trash)?;
     let mut rows = Rows::default();
     let mut current: Option<(Ready, usize)> = None;
-    let mut spare = None;
+    let (mut spare, mut bytes) = (None, Vec::new());
     for (place, number) in numbers.iter().copied().enumerate() {
         let damaged = |what: &str| files::damaged(&files::path(dir, number), what);
-        let (ready, bytes) = files::open(dir, number)?;
+        let ready = files::open(dir, number, &mut bytes)?;
         rows.open(number, ready.file.clone());
         let apply = |operations: &[Operation]| rows.apply(number, 0, &bytes, operations);
         let Walked { before, end: at, looks_to } = walk(&bytes, ready.mark, apply).map_err(|error| damaged(&error.to_string()))?;
