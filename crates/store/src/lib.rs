@@ -12,6 +12,7 @@ mod config;
 mod corruption;
 mod counters;
 mod current;
+mod effort;
 mod engine;
 mod error;
 mod events;

@@ -17,8 +17,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Bytes that are given back at once, and the rest before them.
-const STEP: u64 = 1 << 20;
-const REST: Duration = Duration::from_millis(30);
+const STEP: u64 = 256 << 10;
+const REST: Duration = Duration::from_millis(8);
 /// There is no rest while more bytes wait, or fewer are free on the disk.
 const MOST_BYTES: u64 = 256 << 20;
 const TIGHT_BYTES: u64 = 1 << 30;

@@ -3,10 +3,8 @@
 use super::brake::MOST_FILES;
 use super::hooks::Hooks;
 use super::{RocksEngine, failed};
-use crate::engine::trash::Trash;
 use crate::engine::wal::Wal;
 use crate::engine::{Disk, Engine, Purpose, private_dir, sync_dir};
-use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompactionStyle, DBCompressionType, Env, Options, UniversalCompactOptions,
 };
@@ -55,8 +53,10 @@ const UNCACHE: &str = "uncache_aggressiveness=10000";
 /// Bytes of a table that go to the disk at once; the next wait until it has taken these. A sync of the log waits for all that the disk has been
 /// given. How soon they follow is for [`super::pace`] to say.
 const BURST_BYTES: u64 = 256 << 10;
+/// Bytes that a merge asks of the disk at once, for the same reason.
+const AHEAD_BYTES: usize = 256 << 10;
 
-/// Bytes of a file. Where [`Trash`] has no time for steps, a sync of the log waits while one is removed: the longer the larger it is.
+/// Bytes of a file. Where [`crate::engine::trash`] has no time for steps, a sync of the log waits while one is removed: the longer the larger it is.
 pub(super) const FILE_BYTES: u64 = 8 << 20;
 /// Steps in which memory is taken for what is not on disk yet: small, so that buffers of nearly the same size are full at different times.
 const BUFFER_STEP: usize = 256 << 10;
@@ -143,8 +143,7 @@ impl RocksDisk {
         let (mean, eighth) = (options.write_buffer_bytes, options.write_buffer_bytes / 8);
         let options = RocksOptions { write_buffer_bytes: rand::random_range(mean - eighth..=mean + eighth), ..options };
         let cache = Cache::new_lru_cache(options.at_first().cache_bytes);
-        let hooks = Arc::new(Hooks { pace: Mutex::default(), trash: Arc::new(Trash::new()) });
-        Self { root: root.into(), options, cache, hooks, past_seconds: PAST_SECONDS }
+        Self { root: root.into(), options, cache, hooks: Arc::new(Hooks::new()), past_seconds: PAST_SECONDS }
     }
 
     pub(super) fn database(&self) -> io::Result<Options> {
@@ -160,6 +159,7 @@ impl RocksDisk {
         options.set_max_open_files(512);
         options.set_bytes_per_sync(BURST_BYTES);
         options.set_writable_file_max_buffer_size(BURST_BYTES);
+        options.set_compaction_readahead_size(AHEAD_BYTES);
         self.hooks.clone().set(&mut options);
         options.set_atomic_flush(true);
         // Else the last one to read what has been merged meanwhile removes its files, milliseconds for each: a range, or apply in a compaction.
@@ -172,6 +172,7 @@ impl RocksDisk {
 
     pub(super) fn family(&self, table: Table) -> io::Result<Options> {
         let mut options = Options::default().get_options_from_string(UNCACHE).map_err(failed)?;
+        self.hooks.clone().set(&mut options);
         let mut blocks = BlockBasedOptions::default();
         blocks.set_block_cache(&self.cache);
         blocks.set_cache_index_and_filter_blocks(true);
@@ -183,6 +184,10 @@ impl RocksDisk {
             // Each new key is looked for first, and is not among what is still in memory either.
             options.set_memtable_whole_key_filtering(true);
             options.set_memtable_prefix_bloom_ratio(0.01);
+        }
+        if table == Table::OLD || table == Table::LOG {
+            // Each is compressed by itself, and the versions of a key are much alike.
+            blocks.set_block_size(16 << 10);
         }
         if table == Table::CURRENT || table == Table::LEASE_KEY {
             options.add_compact_on_deletion_collector_factory(MASS_DELETION, MASS_DELETION * 7 / 8, 0.0);

@@ -2,15 +2,14 @@
 
 #include <rocksdb/c.h>
 #include <rocksdb/file_system.h>
+#include <rocksdb/options.h>
 #include <rocksdb/rate_limiter.h>
 #include <rocksdb/sst_file_manager.h>
+#include <rocksdb/table_properties.h>
 
-// What RocksDB's db/c.cc means by these names.
-struct rocksdb_ratelimiter_t {
-  std::shared_ptr<rocksdb::RateLimiter> rep;
-};
-struct rocksdb_sst_file_manager_t {
-  std::shared_ptr<rocksdb::SstFileManager> rep;
+// What RocksDB's db/c.cc means by this name.
+struct rocksdb_options_t {
+  rocksdb::Options rep;
 };
 
 namespace {
@@ -22,10 +21,13 @@ using Release = void (*)(const void* hooks);
 
 class Limiter final : public rocksdb::RateLimiter {
  public:
-  Limiter(Hooks hooks, Wait wait) : hooks_(std::move(hooks)), wait_(wait) {}
+  Limiter(Hooks hooks, Wait wait) : RateLimiter(Mode::kAllIo), hooks_(std::move(hooks)), wait_(wait) {}
 
   using RateLimiter::Request;
-  void Request(int64_t bytes, rocksdb::Env::IOPriority) override { wait_(hooks_.get(), bytes); }
+  // Of reads it hears only those of flushes and merges. One that drops most rows does little else.
+  void Request(int64_t bytes, rocksdb::Env::IOPriority, rocksdb::Statistics*, OpType type) override {
+    wait_(hooks_.get(), type == OpType::kWrite ? bytes : 0);
+  }
   // Writes are not cut into smaller ones.
   int64_t GetSingleBurstBytes() const override { return INT64_MAX; }
 
@@ -38,6 +40,38 @@ class Limiter final : public rocksdb::RateLimiter {
  private:
   Hooks hooks_;
   Wait wait_;
+};
+
+// Collects nothing: it is who hears of the rows that go into a table.
+class Rows final : public rocksdb::TablePropertiesCollector {
+ public:
+  Rows(Hooks hooks, Wait wait) : hooks_(std::move(hooks)), wait_(wait) {}
+
+  const char* Name() const override { return "Rows"; }
+
+  rocksdb::Status AddUserKey(const rocksdb::Slice&, const rocksdb::Slice&, rocksdb::EntryType, rocksdb::SequenceNumber, uint64_t) override {
+    if (++rows_ % kTogether == 0) wait_(hooks_.get(), 0);
+    return rocksdb::Status::OK();
+  }
+  rocksdb::Status Finish(rocksdb::UserCollectedProperties*) override { return rocksdb::Status::OK(); }
+  rocksdb::UserCollectedProperties GetReadableProperties() const override { return {}; }
+
+ private:
+  static constexpr uint64_t kTogether = 64;
+  Hooks hooks_;
+  Wait wait_;
+  uint64_t rows_ = 0;
+};
+
+class RowsFactory final : public rocksdb::TablePropertiesCollectorFactory {
+ public:
+  explicit RowsFactory(Rows rows) : rows_(std::move(rows)) {}
+
+  const char* Name() const override { return rows_.Name(); }
+  Rows* CreateTablePropertiesCollector(Context) override { return new Rows(rows_); }
+
+ private:
+  Rows rows_;
 };
 
 class Remover final : public rocksdb::FileSystemWrapper {
@@ -60,9 +94,7 @@ class Remover final : public rocksdb::FileSystemWrapper {
 
 extern "C" void tricorn_set_hooks(rocksdb_options_t* options, const void* raw, Wait wait, Remove remove, Release release) noexcept {
   const Hooks hooks(raw, release);
-  rocksdb_ratelimiter_t limiter{std::make_shared<Limiter>(hooks, wait)};
-  rocksdb_options_set_ratelimiter(options, &limiter);
-  rocksdb_sst_file_manager_t manager;
-  manager.rep.reset(rocksdb::NewSstFileManager(rocksdb::Env::Default(), std::make_shared<Remover>(hooks, remove)));
-  rocksdb_options_set_sst_file_manager(options, &manager);
+  options->rep.rate_limiter = std::make_shared<Limiter>(hooks, wait);
+  options->rep.sst_file_manager.reset(rocksdb::NewSstFileManager(rocksdb::Env::Default(), std::make_shared<Remover>(hooks, remove)));
+  options->rep.table_properties_collector_factories.push_back(std::make_shared<RowsFactory>(Rows(hooks, wait)));
 }

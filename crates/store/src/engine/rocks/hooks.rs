@@ -1,10 +1,12 @@
-//! Where RocksDB asks us: before it writes to a table, and to remove one. It does so through classes that only C++ can make, in `hooks.cc`.
+//! Where RocksDB asks us: while it makes a table, and to remove one. It does so through classes that only C++ can make, in `hooks.cc`.
 
 use super::pace::Pace;
+use crate::effort::Effort;
 use crate::engine::trash::Trash;
 use librocksdb_sys as ffi;
 use parking_lot::Mutex;
 use rocksdb::{AsRawPtr, Options};
+use std::cell::RefCell;
 use std::ffi::{CStr, OsStr, c_char, c_void};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
@@ -14,6 +16,9 @@ use std::time::Instant;
 pub(super) struct Hooks {
     pub pace: Mutex<Pace>,
     pub trash: Arc<Trash>,
+    /// How often a thread had the chance of a short rest.
+    #[cfg(test)]
+    pub eased: Mutex<u32>,
 }
 
 unsafe extern "C" {
@@ -28,19 +33,42 @@ unsafe extern "C" {
 }
 
 impl Hooks {
-    /// Has a database that is opened with these options ask here.
+    pub fn new() -> Self {
+        Self {
+            pace: Mutex::default(),
+            trash: Arc::new(Trash::new()),
+            #[cfg(test)]
+            eased: Mutex::default(),
+        }
+    }
+
+    /// Has a database that is opened with these options ask here. Those of its column families need it too.
     pub fn set(self: Arc<Self>, options: &mut Options) {
         // SAFETY: nobody else looks at the options meanwhile, and hooks may be used and dropped on any thread.
         unsafe { tricorn_set_hooks(options.as_raw_ptr(), Arc::into_raw(self).cast(), wait, remove, release) }
     }
 }
 
+thread_local! {
+    static EFFORT: RefCell<Effort> = RefCell::default();
+}
+
+/// Asked before so many bytes are written, and with none every few rows.
 unsafe extern "C" fn wait(hooks: *const c_void, bytes: i64) {
     // SAFETY: it is what `Arc::into_raw` has made, and has not been released.
     let hooks = unsafe { &*hooks.cast::<Hooks>() };
-    let rest = hooks.pace.lock().rest(Instant::now(), bytes.unsigned_abs());
-    #[allow(clippy::disallowed_methods)] // a thread of RocksDB's
-    std::thread::sleep(rest);
+    if hooks.pace.lock().is_leisurely(Instant::now()) {
+        EFFORT.with_borrow_mut(Effort::ease);
+        #[cfg(test)]
+        {
+            *hooks.eased.lock() += 1;
+        }
+    }
+    if bytes > 0 {
+        let rest = hooks.pace.lock().rest(Instant::now(), bytes.unsigned_abs());
+        #[allow(clippy::disallowed_methods)] // a thread of RocksDB's
+        std::thread::sleep(rest);
+    }
 }
 
 /// Whether the file is gone.

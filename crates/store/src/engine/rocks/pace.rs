@@ -43,11 +43,21 @@ impl Pace {
         self.writes.map_or(0.0, |(last, rate)| rate * (-now.saturating_duration_since(last).div_duration_f64(MEMORY)).exp())
     }
 
-    /// How long to rest before so many bytes of a table are written. Who is slower than the pace by itself never does.
-    pub fn rest(&mut self, now: Instant, bytes: u64) -> Duration {
+    fn gives_way(&self, now: Instant) -> bool {
         let disturbs = self.writes.is_some_and(|(last, _)| now < last + MEMORY);
         let is_urgent = self.overdue >= BEHIND_FILES || self.defragmenting.is_some_and(|begun| now >= begun + PATIENCE);
-        if !disturbs || is_urgent {
+        disturbs && !is_urgent
+    }
+
+    /// Whether tables are made with little [`Effort`](crate::effort::Effort) too: bytes say nothing of the work that deletions are. That is
+    /// so while writes are few enough for the slowest pace.
+    pub fn is_leisurely(&self, now: Instant) -> bool {
+        self.gives_way(now) && AHEAD * self.rate(now) <= SLOWEST
+    }
+
+    /// How long to rest before so many bytes of a table are written. Who is slower than the pace by itself never does.
+    pub fn rest(&mut self, now: Instant, bytes: u64) -> Duration {
+        if !self.gives_way(now) {
             return Duration::ZERO;
         }
         let turn = self.free.map_or(now, |free| free.max(now));
@@ -105,6 +115,18 @@ mod tests {
             let pace = Pace { overdue, defragmenting: taken.map(|_| now), ..Pace::default() };
             assert_eq!(rested(pace, now + taken.unwrap_or_default(), 1000, Duration::ZERO) > 0, rests, "{overdue} files, {taken:?}");
         }
+    }
+
+    #[test]
+    fn the_processor_is_spared_only_beside_few_writes() {
+        let now = Instant::now();
+        let is_leisurely = |bytes, overdue, later| {
+            let mut pace = Pace { overdue, ..Pace::default() };
+            pace.written(now, bytes);
+            pace.is_leisurely(now + later)
+        };
+        assert!(is_leisurely(BURST, 0, MS));
+        assert_eq!([is_leisurely(MIB, 0, MS), is_leisurely(BURST, BEHIND_FILES, MS), is_leisurely(BURST, 0, MEMORY)], [false; 3]);
     }
 
     /// Were it by the rate alone, writes that wait for a table would slow that table down.

@@ -89,6 +89,29 @@ fn tables_keep_to_the_pace_for_as_long_as_their_engine_is_open() {
 }
 
 #[test]
+fn who_writes_few_bytes_for_much_work_may_rest_often_and_a_reader_never() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let engine = opened(&disk);
+    let chances = |work: &dyn Fn()| {
+        // As if a little were written all the time.
+        disk.hooks.pace.lock().written(Instant::now() + Duration::from_secs(3600), 0);
+        *disk.hooks.eased.lock() = 0;
+        work();
+        *disk.hooks.eased.lock()
+    };
+    engine.write(past(0..3200), true).unwrap();
+    let read = chances(&|| {
+        assert!(engine.get(Table::OLD, &[0; 4]).unwrap().is_some());
+        engine.view().unwrap().scan(Table::OLD, &[], None).unwrap().skip_to(&[0, 0, 9]).unwrap();
+    });
+    engine.write(gone(0..3200), false).unwrap();
+    let deletions = chances(&|| engine.flush().unwrap());
+    let merge_that_leaves_nothing = chances(&|| engine.reclaim().unwrap());
+    assert!(read == 0 && deletions >= 50 && merge_that_leaves_nothing >= 10, "{read}, {deletions}, {merge_that_leaves_nothing}");
+}
+
+#[test]
 fn tables_that_have_been_merged_go_to_the_trash() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());
