@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use x509_parser::prelude::{FromDer, X509Certificate};
-
+use crate::inspect::parse;
 use crate::pair::{CERTIFICATE, blocks};
 
 const BEGIN: &str = "-----BEGIN ";
@@ -38,8 +37,8 @@ fn anchor(entry: &str) -> Result<Vec<u8>, String> {
     }
     // This reader takes any frame, and Go's would find nothing in another.
     let frame: Vec<_> = entry.lines().map(str::trim_end).filter(|line| line.starts_with("-----")).take(2).collect();
-    let is_authority = match X509Certificate::from_der(&block.contents) {
-        Ok(([], certificate)) if frame == ["-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"] => certificate.is_ca(),
+    let is_authority = match parse(&block.contents) {
+        Ok(certificate) if frame == ["-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"] => certificate.is_ca(),
         _ => return Err(UNREADABLE.to_owned()),
     };
     if is_authority { Ok(block.contents) } else { Err("does not have the CA bit set".to_owned()) }
@@ -50,6 +49,13 @@ mod tests {
     use super::*;
     use crate::{Authority, Profile};
     use std::time::{Duration, SystemTime};
+
+    #[test]
+    fn nothing_may_follow_a_certificate() {
+        let authority = Authority::create("a", SystemTime::now(), Duration::from_secs(60)).unwrap();
+        let der = anchor(authority.certificate_pem()).unwrap();
+        assert!(parse(&[&der[..], &[0]].concat()).is_err());
+    }
 
     #[test]
     fn a_bundle_has_authorities_each_once() {

@@ -71,7 +71,10 @@ pub fn certificate_info(pem: &str) -> Result<CertificateInfo, Error> {
 }
 
 pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
-    x509_parser::parse_x509_certificate(der).map(|(_, certificate)| certificate).map_err(|error| Error::read("certificate", error))
+    match x509_parser::parse_x509_certificate(der).map_err(|error| Error::read("certificate", error))? {
+        ([], certificate) => Ok(certificate),
+        _ => Err(Error::read("certificate", "x509: trailing data")),
+    }
 }
 
 fn subject_of(certificate: &X509Certificate<'_>) -> Subject {
