@@ -204,7 +204,7 @@ impl<'a> At<'a> {
     }
 
     /// The text must satisfy a rule of names.
-    pub fn named(&self, rule: fn(&str) -> Vec<String>, errors: &mut Errors) {
+    pub fn named(&self, rule: impl Fn(&str) -> Vec<String>, errors: &mut Errors) {
         rule(self.text()).into_iter().for_each(|wrong| self.invalid_as(self.shown(), wrong, errors));
     }
 
@@ -216,7 +216,7 @@ impl<'a> At<'a> {
     }
 
     /// The text must satisfy a rule of names, where it is given.
-    pub fn maybe_named(&self, rule: fn(&str) -> Vec<String>, errors: &mut Errors) {
+    pub fn maybe_named(&self, rule: impl Fn(&str) -> Vec<String>, errors: &mut Errors) {
         if !self.is_empty() {
             self.named(rule, errors);
         }

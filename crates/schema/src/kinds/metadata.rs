@@ -38,18 +38,10 @@ fn name_rule(group: &str, kind: &str) -> NameRule {
 /// The rules for a new object.
 pub(crate) fn create(group: &str, kind: &str, namespaced: bool, object: &Value, errors: &mut Errors) {
     let metadata = At::root(object).get("metadata");
-    let rule = name_rule(group, kind);
-    let prefix = metadata.get("generateName");
-    if !prefix.is_empty() {
-        // What is generated is appended, so a trailing dash or dot is fine.
-        let probe = format!("{}a", prefix.text());
-        rule(&probe).into_iter().for_each(|wrong| prefix.invalid(wrong, errors));
-    }
+    named(&metadata, name_rule(group, kind), errors);
     let name = metadata.get("name");
     if name.is_empty() {
-        name.required("name or generateName is required", errors)
-    } else {
-        name.named(rule, errors)
+        name.required("name or generateName is required", errors);
     }
     let namespace = metadata.get("namespace");
     match namespaced {
@@ -58,6 +50,16 @@ pub(crate) fn create(group: &str, kind: &str, namespaced: bool, object: &Value, 
         false => {}
     }
     common(is_ours(group, kind), &metadata, errors);
+}
+
+/// Holds a name, and those that would be made up, to a rule.
+pub(super) fn named(metadata: &At<'_>, rule: impl Fn(&str) -> Vec<String>, errors: &mut Errors) {
+    let (prefix, name) = (metadata.get("generateName"), metadata.get("name"));
+    if !prefix.is_empty() {
+        // What is generated is appended, so a trailing dash or dot is fine.
+        rule(&format!("{}a", prefix.text())).into_iter().for_each(|wrong| prefix.invalid(wrong, errors));
+    }
+    name.maybe_named(rule, errors);
 }
 
 /// The rule for an object whose name follows from what it says: none is made up for it.

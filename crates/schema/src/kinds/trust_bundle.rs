@@ -5,17 +5,14 @@ use tricorn_pki::bundle_complaints;
 
 use super::certificates::signer_name;
 use super::check::{At, Errors};
+use super::metadata;
 
 const BUNDLE_MAX_BYTES: usize = 1 << 20;
 
 /// The rules for a bundle.
 pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
     let (signer, bundle) = (at.at("spec.signerName"), at.at("spec.trustBundle"));
-    for (name, generated) in [(at.at("metadata.generateName"), "a"), (at.at("metadata.name"), "")] {
-        if !name.is_empty() {
-            name_of(signer.text(), &format!("{}{generated}", name.text())).into_iter().for_each(|wrong| name.invalid(wrong, errors));
-        }
-    }
+    metadata::named(&at.get("metadata"), |name| name_of(signer.text(), name), errors);
     if !signer.is_empty() {
         signer_name(&signer, errors);
     }
