@@ -19,6 +19,12 @@ pub enum Address {
     Unix(PathBuf),
 }
 
+impl Address {
+    pub(crate) fn path(&self) -> Option<&Path> {
+        if let Self::Unix(path) = self { Some(path) } else { None }
+    }
+}
+
 impl fmt::Display for Address {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -44,7 +44,7 @@ use crate::error::ServeError;
 use crate::gateway;
 use crate::gateway::pages::{self, Pages};
 use crate::http::{Endpoints, routes, unknown};
-use crate::listener::{Listener, Socket};
+use crate::listener::{Address, Listener, Socket};
 use crate::metrics::Metrics;
 use crate::shared::{ClientName, Shared};
 use crate::unary::{Call, Either};
@@ -144,7 +144,8 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
             tasks.spawn(door.accept(listener));
         }
     }
-    tracing::info!(?addresses, tls = config.tls.is_some(), "ready to serve client requests");
+    let sockets: Vec<_> = config.listen.iter().chain(&config.http_listen).filter_map(Address::path).collect();
+    tracing::info!(?addresses, ?sockets, tls = config.tls.is_some(), "ready to serve client requests");
     Ok(EtcdApi { addresses, metrics_addresses, tasks, background: shared.background, drain: config.drain })
 }
 

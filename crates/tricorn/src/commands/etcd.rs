@@ -392,6 +392,13 @@ mod tests {
         store.shutdown().await.unwrap();
     }
 
+    #[tokio::test]
+    async fn peers_have_no_unix_sockets_and_get_no_open_port_for_one() {
+        for scheme in ["unix", "unixs"] {
+            assert!(resolve(&format!("{scheme}://127.0.0.1:1"), "--listen-peer-urls").await.is_err(), "{scheme}");
+        }
+    }
+
     #[test]
     fn timings_that_cannot_work_are_refused() {
         use clap::{Args as _, FromArgMatches as _};

@@ -93,7 +93,8 @@ async fn listen(urls: &[String], flag: &str, without_tls: &mut Vec<Address>) -> 
     for (_, url) in urls.iter().enumerate().filter(|(at, url)| !urls[..*at].contains(url)) {
         let address = match url.split_once("://") {
             Some(("unix" | "unixs", path)) if !path.is_empty() => Address::Unix(path.into()),
-            _ => Address::Tcp(resolve(url, flag).await?),
+            Some(("http" | "https", _)) => Address::Tcp(resolve(url, flag).await?),
+            _ => anyhow::bail!("{flag} {url}: want http://HOST:PORT, https://HOST:PORT, unix://PATH or unixs://PATH"),
         };
         if !is_secure(url) {
             without_tls.push(address.clone());
@@ -154,7 +155,8 @@ mod tests {
         assert_eq!(sockets.listen, ["127.0.0.1:1", "/a/b"].map(|path| Address::Unix(path.into())));
         assert_eq!(sockets.without_tls, sockets.listen[1..]);
         for scheme in ["unixx", "htps", "HTTPS"] {
-            assert!(parsed(&format!("--listen-client-urls {scheme}://127.0.0.1:1")).config().await.is_err(), "{scheme}");
+            let refused = parsed(&format!("--listen-client-urls {scheme}://127.0.0.1:1")).config().await;
+            assert!(refused.is_err_and(|error| error.to_string().contains("unix://PATH")), "{scheme}");
         }
     }
 }
