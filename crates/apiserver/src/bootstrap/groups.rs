@@ -128,8 +128,8 @@ async fn register(server: &Server, version: Version) -> Result<(), Status> {
 fn is_left_over(server: &Server, existing: &Object) -> bool {
     let (version, group) = existing.name().split_once('.').unwrap_or_default();
     let mut builtin = catalog().resources().filter(|resource| resource.group == group && resource.version == version).peekable();
-    let is_off = builtin.peek().is_some() && !builtin.any(|resource| server.config.runtime_config.serves(resource));
-    existing.label(MANAGED).is_some_and(|how| how == KEPT || (how == AT_START && is_off))
+    let mut is_off = || builtin.peek().is_some() && !builtin.any(|resource| server.config.runtime_config.serves(resource));
+    existing.label(MANAGED).is_some_and(|how| how == KEPT || (how == AT_START && is_off()))
 }
 
 #[cfg(test)]
@@ -151,6 +151,18 @@ mod tests {
         register(&world.server, Version::Latest).await.unwrap();
         let all = world.get(SERVICES, "").await.1;
         all["items"].as_array().unwrap().iter().map(|one| json!([one["spec"]["version"], one["spec"]["versionPriority"]])).collect()
+    }
+
+    #[tokio::test]
+    async fn that_of_a_beta_goes_when_it_is_off_and_that_of_a_newer_server_stays() {
+        let world = World::start().await;
+        for version in ["v1", "v1beta1", "v2"] {
+            let metadata = json!({"name": format!("{version}.certificates.k8s.io"), "labels": {MANAGED: AT_START}});
+            let spec = json!({"group": "certificates.k8s.io", "version": version, "groupPriorityMinimum": 1, "versionPriority": 3});
+            world.create(SERVICES, &json!({"metadata": metadata, "spec": spec})).await;
+        }
+        assert_eq!(registered(&world).await, json!([["v1", 3], ["v2", 3]]));
+        world.stop().await;
     }
 
     #[tokio::test]
