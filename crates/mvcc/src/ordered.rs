@@ -26,7 +26,7 @@ use std::ops::ControlFlow;
 pub(crate) const HELD_BYTES: usize = 190 << 20;
 
 /// Rows that are looked at without a word.
-const BREATH: usize = 64;
+const BREATH: usize = 256;
 
 /// Asked again and again while there is nothing to show; it may end the work.
 type GoOn<'a, E> = &'a mut dyn FnMut() -> Result<(), E>;

@@ -12,7 +12,6 @@ mod config;
 mod corruption;
 mod counters;
 mod current;
-mod effort;
 mod engine;
 mod error;
 mod events;

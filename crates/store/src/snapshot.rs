@@ -3,7 +3,6 @@
 //! `TRICSNAP`, a format number, a head that says whose state it is and how far it goes, the rows of each table, a zero byte,
 //! the number of rows, and a SHA-256 over everything before it.
 
-use crate::effort::Effort;
 use crate::engine::Engine;
 use crate::host::{self, Host};
 use crate::state::Position;
@@ -26,6 +25,10 @@ const STORED: usize = 512 << 10;
 const CHECKSUM: usize = 32;
 /// Snapshots that etcd's tools have saved are as long as a whole number of these, and a checksum.
 const BLOCK: usize = 512;
+/// How many times as long as it reads the thread that reads a snapshot rests.
+const REST: u32 = 3;
+/// A read that took longer has waited for others already.
+const LONGEST_REST: Duration = Duration::from_millis(20);
 /// For so long a snapshot gives way to other work. One that went on so would be outrun by the writes that follow it.
 const GENTLE: Duration = Duration::from_secs(20);
 /// Who takes nothing of a snapshot for so long gets no more: while it is read, no file of the state can go.
@@ -59,6 +62,11 @@ fn damaged(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("damaged snapshot: {what}"))
 }
 
+/// How long to rest after a chunk that took `read`, in a snapshot that has gone on for `age`: so whoever else wants the processor gets it.
+fn rest(read: Duration, age: Duration) -> Option<Duration> {
+    (age < GENTLE).then(|| read.min(LONGEST_REST) * REST)
+}
+
 /// Says whose state it is, once that is known.
 pub(crate) type Announce = tokio::sync::oneshot::Sender<Head>;
 /// Takes the next bytes; it rests then, and fails when nobody wants them any more. So it does with no bytes, while there are none yet.
@@ -83,12 +91,13 @@ pub(crate) async fn send(
         let reading = tokio::task::spawn_blocking(move || {
             let _place = place;
             let gone = |()| io::Error::new(io::ErrorKind::BrokenPipe, "nobody reads the snapshot");
-            let (begun, mut effort) = (Instant::now(), Effort::default());
+            let first = Instant::now();
+            let mut begun = first;
             let mut pass = |chunk: io::Result<Bytes>| {
-                if begun.elapsed() < GENTLE {
-                    effort.ease();
+                if let Some(rest) = rest(begun.elapsed(), first.elapsed()) {
+                    host::nap(rest);
                 }
-                match chunk {
+                let sent = match chunk {
                     Ok(nothing) if nothing.is_empty() => {
                         if chunks.is_closed() {
                             Err(gone(()))
@@ -97,7 +106,9 @@ pub(crate) async fn send(
                         }
                     }
                     chunk => chunks.blocking_send(chunk).map_err(|_| gone(())),
-                }
+                };
+                begun = Instant::now();
+                sent
             };
             if let Err(error) = form(engine.as_ref(), cluster_id, head_known, &mut pass) {
                 // Nobody left to tell when the receiver is gone.
@@ -360,6 +371,14 @@ impl Loader {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_young_snapshot_rests() {
+        let ms = Duration::from_millis;
+        assert_eq!(rest(ms(1), ms(0)), Some(ms(3)));
+        assert_eq!(rest(ms(500), ms(19_000)), Some(ms(60)));
+        assert_eq!(rest(ms(1), ms(20_000)), None);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn who_takes_nothing_is_given_up_and_told_so_but_not_who_is_slow() {

@@ -1,7 +1,7 @@
 //! Where RocksDB asks us: while it makes a table, and to remove one. It does so through classes that only C++ can make, in `hooks.cc`.
 
+use super::effort::Effort;
 use super::pace::Pace;
-use crate::effort::Effort;
 use crate::engine::trash::Trash;
 use librocksdb_sys as ffi;
 use parking_lot::Mutex;

@@ -3,6 +3,7 @@
 mod blobs;
 mod brake;
 mod disk;
+mod effort;
 mod hooks;
 mod litter;
 mod moment;

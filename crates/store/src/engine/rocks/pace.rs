@@ -49,7 +49,7 @@ impl Pace {
         disturbs && !is_urgent
     }
 
-    /// Whether tables are made with little [`Effort`](crate::effort::Effort) too: bytes say nothing of the work that deletions are. That is
+    /// Whether tables are made with little [`Effort`](super::effort::Effort) too: bytes say nothing of the work that deletions are. That is
     /// so while writes are few enough for the slowest pace.
     pub fn is_leisurely(&self, now: Instant) -> bool {
         self.gives_way(now) && AHEAD * self.rate(now) <= SLOWEST

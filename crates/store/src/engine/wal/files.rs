@@ -120,7 +120,7 @@ fn opened(dir: &Path, number: u32, file: Arc<File>) -> io::Result<Ready> {
     Ok(Ready { number, size, mark, file })
 }
 
-/// Opens a file that is there, and reads it whole into `bytes`: to be given so much memory anew takes longer than to read it.
+/// Opens a file that is there, and reads it whole into `bytes`: the kernel would have to clear new memory for each.
 pub(super) fn open(dir: &Path, number: u32, bytes: &mut Vec<u8>) -> io::Result<Ready> {
     let path = path(dir, number);
     let mut file = File::options().read(true).write(true).open(&path)?;

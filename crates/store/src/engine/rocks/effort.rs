@@ -16,7 +16,7 @@ const LONGEST: Duration = Duration::from_millis(20);
 
 /// What one thread has worked and rested. Only that thread may use it.
 #[derive(Debug, Default)]
-pub(crate) struct Effort {
+pub(super) struct Effort {
     /// The reading of its processor clock up to which it has rested.
     paid: Duration,
 }
