@@ -393,8 +393,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn peers_have_no_unix_sockets_and_get_no_open_port_for_one() {
-        for scheme in ["unix", "unixs"] {
+    async fn peers_get_no_open_port_for_a_unix_socket_or_a_misspelt_scheme() {
+        for scheme in ["unix", "unixs", "unixx", "htps", "HTTPS"] {
             assert!(resolve(&format!("{scheme}://127.0.0.1:1"), "--listen-peer-urls").await.is_err(), "{scheme}");
         }
     }
