@@ -14,6 +14,8 @@ use tricorn_e2e::{Members, alone, free_urls, spawn, until};
 
 const ROUNDS: usize = 200;
 const WRITERS: usize = 8;
+/// One in so many values is so large that it lies apart from its record.
+const LARGE_EVERY: u64 = 50;
 /// A request that takes longer has an unknown outcome.
 const REQUEST: Duration = Duration::from_secs(2);
 const SOON: Duration = Duration::from_secs(60);
@@ -36,7 +38,8 @@ async fn count(endpoints: Vec<String>, writer: usize, stop: Arc<AtomicBool>) -> 
         let Ok(mut client) = Client::connect([&endpoints[turn % endpoints.len()]], None).await else { continue };
         while !stop.load(Ordering::Relaxed) {
             known.sent += 1;
-            let put = client.put(format!("w/{writer}"), known.sent.to_string(), Some(PutOptions::new().with_prev_key()));
+            let digits = if known.sent.is_multiple_of(LARGE_EVERY) { 4 << 10 } else { 1 };
+            let put = client.put(format!("w/{writer}"), format!("{:0digits$}", known.sent), Some(PutOptions::new().with_prev_key()));
             let Ok(Ok(answer)) = tokio::time::timeout(REQUEST, put).await else {
                 unanswered.insert(known.sent);
                 break;

@@ -107,7 +107,7 @@ impl<'v> Reader<'v> {
             let start = if first == 0 { &request.key } else { &earlier.pieces[first].first };
             let end = earlier.pieces.get(behind).map_or(&request.range_end, |next| &next.first);
             self.visit(Span::new(start, end), self.revision, &mut |key, record| {
-                pieces.put(key, &record, false).map(ControlFlow::Continue)
+                pieces.put(key, &record, self.view).map(ControlFlow::Continue)
             })?;
         }
         Ok(Some(Answer::new(request, self.revision, pieces.finish())))

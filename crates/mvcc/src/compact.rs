@@ -51,6 +51,9 @@ impl Pending<'_> {
                 if row.previous.main > 0 {
                     gone.push((Table::OLD, old_key(row.key, row.previous).into()));
                 }
+                if row.was_apart {
+                    gone.push((Table::VALUE, Bytes::copy_from_slice(&log_key(row.previous))));
+                }
                 if last.main < compacted {
                     if row.deleted {
                         gone.push((Table::OLD, old_key(row.key, last).into()));

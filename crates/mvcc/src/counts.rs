@@ -107,7 +107,7 @@ impl<'v> Reader<'v> {
         if span.is_empty() {
             return Ok(0);
         }
-        let (mut cursor, mut now) = (self.view.keys(Table::CURRENT, span.start(), span.end())?, 0);
+        let (mut cursor, mut now) = (self.view.scan(Table::CURRENT, span.start(), span.end())?, 0);
         while cursor.row().is_some() {
             self.still_wanted()?;
             now += 1;

@@ -19,12 +19,12 @@ pub(crate) struct Encoded<'a> {
     before: Heads,
     key: &'a [u8],
     between: Heads,
-    value: &'a [u8],
+    value_bytes: usize,
     behind: Heads,
 }
 
 impl<'a> Encoded<'a> {
-    pub fn new(key: &'a [u8], record: &Record<'a>) -> Self {
+    pub fn new(key: &'a [u8], record: &Record<'_>) -> Self {
         let between = [
             (CREATE_REVISION, record.create.cast_unsigned()),
             (MOD_REVISION, record.modified.main.cast_unsigned()),
@@ -35,19 +35,19 @@ impl<'a> Encoded<'a> {
             before: Heads::of(&[(KEY, key.len() as u64)]),
             key,
             between: Heads::of(&between),
-            value: record.value,
+            value_bytes: record.value.len(),
             behind: Heads::of(&[(LEASE, record.lease.cast_unsigned())]),
         }
     }
 
-    /// Its bytes: the parts follow each other.
-    pub fn parts(&self) -> [&[u8]; 5] {
-        [self.before.bytes(), self.key, self.between.bytes(), self.value, self.behind.bytes()]
+    /// Its bytes, given the record's value: the parts follow each other.
+    pub fn parts<'p>(&'p self, value: &'p [u8]) -> [&'p [u8]; 5] {
+        [self.before.bytes(), self.key, self.between.bytes(), value, self.behind.bytes()]
     }
 
     /// How many bytes those are.
     pub fn length(&self) -> usize {
-        self.parts().iter().map(|part| part.len()).sum()
+        self.parts(&[]).iter().map(|part| part.len()).sum::<usize>() + self.value_bytes
     }
 }
 

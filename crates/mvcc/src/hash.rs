@@ -84,7 +84,7 @@ impl Reader<'_> {
                 let length = length.map_err(|_| Error::State("a row is too long for a checksum".into()))?;
                 // Sums are kept inverted. This one begins without a bit, so that zeros would leave it alone: what it becomes is the row's doing.
                 let begun = crc32c::crc32c_append(!0, key.bytes());
-                let changed = !message.parts().iter().fold(begun, |sum, part| crc32c::crc32c_append(sum, part));
+                let changed = !message.parts(&found.value(self.view)?).iter().fold(begun, |sum, part| crc32c::crc32c_append(sum, part));
                 Ok(Some((length, changed)))
             },
             &mut |_, (length, changed)| {
@@ -96,7 +96,7 @@ impl Reader<'_> {
     }
 
     /// The checksum of every row that is kept: of keys, their past, leases, users and roles, as etcd's `Hash` sums up its database
-    /// file. Members that have applied the same, and have given the same compacted rows back, have the same.
+    /// file. Members that have stored the same in the same format, and have given the same compacted rows back, have the same.
     pub fn hash_everything(&self) -> Result<u32> {
         let mut hash = 0;
         // Counters are left out: among them stands what only this member knows.

@@ -100,7 +100,7 @@ impl Reader<'_> {
             let mut cursor = self.view.scan(table, start, end.as_deref())?;
             while let Some((key, row)) = cursor.row() {
                 versions.insert(if table == Table::OLD { split_old_key(key)?.1 } else { Record::decode(row)?.modified });
-                bytes += key.len() + row.len();
+                bytes += key.len() + if row.is_empty() { 0 } else { Record::decode(row)?.bytes() };
                 if versions.len() > limits.rows || bytes > limits.bytes {
                     return Ok(None);
                 }
@@ -116,7 +116,7 @@ impl Reader<'_> {
             0 => None,
             _ if !previous => None,
             _ => match self.view.get(Table::OLD, &old_key(row.key, row.previous))? {
-                Some(old) => Some(shared_key_value(key.clone(), &old)?),
+                Some(old) => Some(shared_key_value(key.clone(), &old, self.view)?),
                 None => None,
             },
         };
@@ -128,7 +128,7 @@ impl Reader<'_> {
             // Only at the compacted revision itself can a superseded record be gone while its log row stays.
             return Err(Error::Compacted);
         };
-        Ok(Event { r#type: EventType::Put.into(), kv: Some(shared_key_value(key, &record)?), prev_kv })
+        Ok(Event { r#type: EventType::Put.into(), kv: Some(shared_key_value(key, &record, self.view)?), prev_kv })
     }
 
     /// What a revision has made of a key, wherever that lies by now; an empty row of a deletion.

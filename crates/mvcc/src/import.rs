@@ -4,7 +4,7 @@ use crate::auth::{AuthState, rows};
 use crate::lease::Lease;
 use crate::pending::Pending;
 use crate::read::{COMPACTED, REVISION, counter};
-use crate::record::{Record, Revision, attached_key, lease_key};
+use crate::record::{Record, Revision, lease_key};
 use crate::table::{Table, View};
 use crate::write::Writer;
 use crate::{Error, Result};
@@ -45,14 +45,12 @@ impl Import {
         }
         self.last = revision;
         self.rows += 1;
-        let record = (!deleted).then_some(Record {
-            create: kv.create_revision,
-            modified: revision,
-            version: kv.version,
-            lease: kv.lease,
-            value: &kv.value,
+        let row = (!deleted).then(|| {
+            let value = pending.place(revision, &kv.value);
+            Record { create: kv.create_revision, modified: revision, version: kv.version, lease: kv.lease, value }.encode()
         });
-        Writer::new(pending, revision.main, 0).adopt(&kv.key, revision, record)
+        let before = pending.get(Table::CURRENT, &kv.key)?;
+        Writer::new(pending, revision.main, 0).replace(&kv.key, revision, before.as_ref(), row).map(drop)
     }
 
     /// Takes one lease over; `remaining` seconds are left of it, 0 when it is full.
@@ -110,29 +108,4 @@ fn split(key: &[u8]) -> Result<(Revision, bool)> {
     };
     let (main, sub) = (number(0)?, u32::try_from(number(9)?).map_err(|_| damaged())?);
     if main < 1 { Err(damaged()) } else { Ok((Revision { main, sub }, deleted)) }
-}
-
-impl Writer<'_, '_> {
-    /// Puts a revision that was made elsewhere on top of what is there; none is a deletion.
-    fn adopt(&mut self, key: &Bytes, revision: Revision, record: Option<Record<'_>>) -> Result<()> {
-        let before = self.pending.get(Table::CURRENT, key)?;
-        let held = before.as_deref().map(Record::decode).transpose()?.map_or(0, |old| old.lease);
-        let lease = record.map_or(0, |record| record.lease);
-        if held != lease {
-            self.detach(held, key);
-            if lease != 0 {
-                self.pending.put(Table::LEASE_KEY, attached_key(lease, key).into(), Bytes::new());
-            }
-        }
-        let (previous, _) = self.supersede(key, before.as_ref())?;
-        self.log(revision, key, previous, record.is_none());
-        match record {
-            Some(record) => self.pending.put(Table::CURRENT, key.clone(), record.encode()),
-            None => {
-                self.bury(key, revision);
-                self.pending.delete(Table::CURRENT, key.clone());
-            }
-        }
-        Ok(())
-    }
 }

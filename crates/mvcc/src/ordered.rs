@@ -68,7 +68,7 @@ impl Reader<'_> {
     pub fn whole<E: From<Error>>(&self, go_on: GoOn<'_, E>) -> Result<Option<Vec<Whole>>, E> {
         let (mut rows, mut bytes) = (Vec::<(Revision, Whole)>::new(), 0);
         self.everything::<E>(go_on, &mut |found| {
-            let row = found.whole();
+            let row = found.whole(self.view)?;
             bytes += size_of::<(Revision, Whole)>() + row.1.len();
             if bytes > self.held {
                 return Ok(ControlFlow::Break(()));

@@ -3,6 +3,7 @@
 use crate::encoded::{BYTES, Encoded, Heads};
 use crate::read::{ANSWER_BYTES, Plan, Reader, header};
 use crate::record::Record;
+use crate::table::View;
 use crate::{Error, Result};
 use bytes::Bytes;
 use std::mem::take;
@@ -58,7 +59,8 @@ impl Reader<'_> {
             (RangeResponse { header: header(self.revision), kvs: Vec::new(), more: false, count }, pieces)
         } else {
             let mut out = Pieces::new(self.piece_bytes);
-            let (response, pieces) = (self.find(&plan, |key, record| out.put(key, &record, request.keys_only))?, out.finish());
+            let (response, pieces) =
+                (self.find(&plan, |key, record| out.put(key, &record.or_bare(request.keys_only), self.view))?, out.finish());
             if let Some(answers) = answers.filter(|_| !response.more) {
                 answers.note(request, self.revision, &pieces);
             }
@@ -73,7 +75,7 @@ impl Pieces {
         Self { piece_bytes, ..Self::default() }
     }
 
-    pub fn put(&mut self, key: &[u8], record: &Record<'_>, keys_only: bool) -> Result<()> {
+    pub fn put(&mut self, key: &[u8], record: &Record<'_>, view: &dyn View) -> Result<()> {
         if self.piece.len() >= self.piece_bytes {
             self.close();
         }
@@ -82,7 +84,7 @@ impl Pieces {
         }
         self.keys += 1;
         let before = self.piece.len();
-        put_kv(&mut self.piece, key, record, keys_only);
+        put_kv(&mut self.piece, key, record, &record.read_value(view)?);
         self.grown(self.piece.len() - before)
     }
 
@@ -115,9 +117,8 @@ impl Pieces {
     }
 }
 
-fn put_kv(out: &mut Vec<u8>, key: &[u8], record: &Record<'_>, keys_only: bool) {
-    let value = if keys_only { &[][..] } else { record.value };
-    let kv = Encoded::new(key, &Record { value, ..*record });
+fn put_kv(out: &mut Vec<u8>, key: &[u8], record: &Record<'_>, value: &[u8]) {
+    let kv = Encoded::new(key, record);
     let length = kv.length();
     if out.capacity() == 0 {
         // Whatever comes last goes a little beyond it.
@@ -125,14 +126,14 @@ fn put_kv(out: &mut Vec<u8>, key: &[u8], record: &Record<'_>, keys_only: bool) {
     }
     // No key is empty, and neither is what it is in.
     out.extend_from_slice(Heads::of(&[(KVS, length as u64)]).bytes());
-    kv.parts().iter().for_each(|part| out.extend_from_slice(part));
+    kv.parts(value).iter().for_each(|part| out.extend_from_slice(part));
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::record::Revision;
+    use crate::record::{Revision, Value};
     use crate::tests::{Nothing, delete, joined, put, run};
     use crate::{Machine, Pending};
     use proptest::collection::vec;
@@ -142,11 +143,11 @@ mod tests {
     #[test]
     fn pieces_follow_each_other() {
         let value = [7; 1000];
-        let record = Record { create: 1, modified: Revision { main: 2, sub: 0 }, version: 1, lease: 0, value: &value };
+        let record = Record { create: 1, modified: Revision { main: 2, sub: 0 }, version: 1, lease: 0, value: Value::Here(&value) };
         let (mut pieces, mut whole) = (Pieces::new(PIECE_BYTES), Vec::new());
         for n in 0..500_u32 {
-            pieces.put(&n.to_be_bytes(), &record, false).unwrap();
-            put_kv(&mut whole, &n.to_be_bytes(), &record, false);
+            pieces.put(&n.to_be_bytes(), &record, &Nothing).unwrap();
+            put_kv(&mut whole, &n.to_be_bytes(), &record, &value);
         }
         let pieces: Vec<_> = pieces.finish().into_iter().map(|piece| piece.bytes).collect();
         assert!(pieces.len() > 5 && pieces.iter().all(|piece| piece.len() < PIECE_BYTES + 2000));
@@ -156,11 +157,12 @@ mod tests {
     #[test]
     fn encoded_as_the_message_would_be() {
         for (number, lease, value) in [(3, 0, &b""[..]), (127, 7, b"some value"), (1 << 40, i64::MAX, &[1; 300]), (-1, -1, &[1; 20_000])] {
-            let record = Record { create: number, modified: Revision { main: number, sub: 2 }, version: number, lease, value };
-            for keys_only in [false, true] {
-                let kvs = vec![record.to_key_value(Bytes::from_static(b"key"), keys_only)];
+            let modified = Revision { main: number, sub: 2 };
+            let record = Record { create: number, modified, version: number, lease, value: Value::Here(value) };
+            for record in [record, record.or_bare(true)] {
+                let kvs = vec![record.to_key_value(b"key", &Nothing).unwrap()];
                 let mut out = Vec::new();
-                put_kv(&mut out, b"key", &record, keys_only);
+                put_kv(&mut out, b"key", &record, &kvs[0].value);
                 assert_eq!(out, RangeResponse { kvs, ..RangeResponse::default() }.encode_to_vec());
             }
         }
@@ -197,7 +199,7 @@ mod tests {
             steps in vec((0..9_u8, prop::option::weighted(0.8, vec(any::<u8>(), 0..4))), 0..30),
             requests in vec(request(), 1..20),
         ) {
-            let mut rows = Pending::new(&Nothing);
+            let mut rows = Pending::new(&Nothing).apart_from(2);
             let mut machine = Machine::load(&Nothing).unwrap();
             for (key, value) in steps {
                 run(&mut machine, &mut rows, value.map_or_else(|| delete(key), |value| put(key, value)));

@@ -1,6 +1,6 @@
 //! Rows that have been written but not stored yet: later reads see them, and the host stores them all at once.
 
-use crate::record::{Revision, old_key};
+use crate::record::{Record, Revision, Value, log_key, old_key};
 use crate::table::{Cursor, Table, View};
 use crate::{Error, Result};
 use bytes::Bytes;
@@ -26,6 +26,9 @@ const HELD_BYTES: usize = 32 << 20;
 const PART_BYTES: usize = 4 << 20;
 /// Bytes of values that the commands of one entry may write again without having brought them. All members must agree on this.
 const COPIED_BYTES: usize = 256 << 20;
+/// Values from this size on lie apart from their records: they are written once, and stay where they are when those are superseded. One more
+/// read for each is the price, which smaller ones would pay in ranges. Members need not agree on it.
+const APART_BYTES: usize = 4 << 10;
 
 /// Rows of a run that make way for one more, at most.
 const MOVED_ROWS: usize = 32;
@@ -137,6 +140,8 @@ pub struct Pending<'v> {
     /// The entry that has copied values last, and how many bytes.
     copied: (u64, usize),
     most_copied: usize,
+    apart_from: usize,
+    recalls: bool,
 }
 
 impl<'v> Pending<'v> {
@@ -151,6 +156,8 @@ impl<'v> Pending<'v> {
             most_held: HELD_BYTES,
             copied: (0, 0),
             most_copied: COPIED_BYTES,
+            apart_from: APART_BYTES,
+            recalls: true,
         }
     }
 
@@ -166,10 +173,23 @@ impl<'v> Pending<'v> {
         Self { most_copied: bytes, ..self }
     }
 
+    /// Keeps values of so many bytes and more apart from their records.
+    #[must_use]
+    pub fn apart_from(self, bytes: usize) -> Self {
+        Self { apart_from: bytes, ..self }
+    }
+
+    /// Whether events say what their keys were before. Who wants that finds it in history too; without, no large value is read that is replaced.
+    #[must_use]
+    pub fn recalling(self, recalls: bool) -> Self {
+        Self { recalls, ..self }
+    }
+
     /// Room for the entry at `index` to write the value of a key once more.
     pub(crate) fn room_for_copy(&mut self, index: u64, key: &[u8]) -> Result<()> {
         let before = if self.copied.0 == index { self.copied.1 } else { 0 };
-        self.copied = (index, before.saturating_add(self.get(Table::CURRENT, key)?.map_or(0, |row| row.len())));
+        let bytes = self.get(Table::CURRENT, key)?.as_deref().map(Record::decode).transpose()?.map_or(0, |record| record.bytes());
+        self.copied = (index, before.saturating_add(bytes));
         if self.copied.1 > self.most_copied { Err(Error::RequestTooLarge) } else { Ok(()) }
     }
 
@@ -191,18 +211,28 @@ impl<'v> Pending<'v> {
         self.set(table, key, Row::Gone);
     }
 
-    /// Keeps what has been the latest record of a key for those who read the past. Returns whether it is held in memory; otherwise it stays
-    /// where it is until all is stored.
-    pub(crate) fn supersede(&mut self, key: &Bytes, revision: Revision, record: &Bytes) -> bool {
-        let old = Bytes::from(old_key(key, revision));
-        self.bytes += old.len() + record.len();
+    /// Finds the place for a value that is written at `revision`.
+    pub(crate) fn place<'a>(&mut self, revision: Revision, value: &'a [u8]) -> Value<'a> {
+        let Some(length) = u32::try_from(value.len()).ok().filter(|_| value.len() >= self.apart_from) else { return Value::Here(value) };
+        // A copy: it is a part of a larger buffer, which must not live as long as an event does.
+        self.put(Table::VALUE, Bytes::copy_from_slice(&log_key(revision)), Bytes::copy_from_slice(value));
+        Value::Apart(length)
+    }
+
+    /// Keeps what has been the latest record of a key, and its `row`, for those who read the past. Returns whether an event is to have it
+    /// too: there must be room in memory for that, and a row for which there is none stays where it is until all is stored.
+    pub(crate) fn supersede(&mut self, key: &Bytes, record: &Record<'_>, row: &Bytes) -> bool {
+        let old = Bytes::from(old_key(key, record.modified));
+        self.bytes += old.len() + row.len();
+        let fits = |bytes| self.held + bytes <= self.most_held;
         let is_changed = || self.rows.get(usize::from(Table::CURRENT.0)).is_some_and(|rows| rows.get(key).is_some());
-        let is_held = self.held + record.len() <= self.most_held || is_changed();
+        let is_held = fits(row.len()) || is_changed();
+        let is_whole = self.recalls && (fits(record.bytes()) || !record.value.is_apart());
         if is_held {
-            self.held += record.len();
+            self.held += if is_whole { record.bytes() } else { row.len() };
         }
-        self.set(Table::OLD, old, if is_held { Row::Here(record.clone()) } else { Row::InBase(key.clone()) });
-        is_held
+        self.set(Table::OLD, old, if is_held { Row::Here(row.clone()) } else { Row::InBase(key.clone()) });
+        is_held && is_whole
     }
 
     fn set(&mut self, table: Table, key: Bytes, row: Row) {

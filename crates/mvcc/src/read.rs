@@ -4,7 +4,7 @@ use crate::answers::Answers;
 use crate::counts::{Counts, Then};
 use crate::ordered::HELD_BYTES;
 use crate::page::PIECE_BYTES;
-use crate::record::{Record, Revision, behind_old, old_key, old_prefix, read_i64, shared_key_value, split_old_key};
+use crate::record::{Record, Revision, Value, behind_old, log_key, old_key, old_prefix, read_i64, split_old_key};
 use crate::span::Span;
 use crate::table::{Table, View};
 use crate::{Error, Result};
@@ -207,18 +207,21 @@ impl<'v> Reader<'v> {
         }
     }
 
-    /// etcd's Range of one key at its newest, without a view: `row` is its row, and `revision` was the newest one shortly before that
-    /// was read. None when there is more to it: a filter, an old revision, no row, or one that is newer still.
+    /// etcd's Range of one key at its newest, without a view: `get` reads a row as it is now, and `revision` was the newest one shortly
+    /// before. None when there is more to it: a filter, an old revision, no row, one that is newer still, or a value that has gone meanwhile.
     #[must_use]
-    pub fn latest(request: &RangeRequest, row: Option<Bytes>, revision: i64) -> Option<RangeResponse> {
+    pub fn latest(request: &RangeRequest, revision: i64, get: impl Fn(Table, &[u8]) -> Option<Bytes>) -> Option<RangeResponse> {
         if !request.range_end.is_empty() || request.revision > 0 || is_filtered(request) {
             return None;
         }
-        let mut found = shared_key_value(request.key.clone(), &row?).ok().filter(|found| found.mod_revision <= revision)?;
-        if request.keys_only {
-            found.value = Bytes::new();
-        }
-        let kvs = if request.count_only { Vec::new() } else { vec![found] };
+        let row = get(Table::CURRENT, &request.key)?;
+        let record = Record::decode(&row).ok().filter(|record| record.modified.main <= revision)?;
+        let value = match record.value {
+            _ if request.keys_only || request.count_only => Bytes::new(),
+            Value::Here(value) => row.slice_ref(value),
+            Value::Apart(_) => get(Table::VALUE, &log_key(record.modified))?,
+        };
+        let kvs = if request.count_only { Vec::new() } else { vec![record.with_value(request.key.clone(), value)] };
         Some(RangeResponse { header: header(revision), kvs, more: false, count: 1 })
     }
 
@@ -234,7 +237,7 @@ impl<'v> Reader<'v> {
         let keys_only = request.keys_only && plan.target != SortTarget::Value;
         let mut found = Vec::new();
         let mut response = self.find(&plan, |key, record| {
-            let next = record.to_key_value(Bytes::copy_from_slice(key), keys_only);
+            let next = record.or_bare(keys_only).to_key_value(key, self.view)?;
             room.take(&next.key, &next.value)?;
             found.push(next);
             if plan.is_crowded(found.len()) {
@@ -267,7 +270,7 @@ impl<'v> Reader<'v> {
                 more = !request.count_only;
                 return Ok(if kvs.len() >= limit { Then::Count } else { Then::Stop });
             }
-            let next = record.to_key_value(Bytes::copy_from_slice(key), request.keys_only);
+            let next = record.or_bare(request.keys_only).to_key_value(key, self.view)?;
             taken += weight(&next.key, &next.value);
             kvs.push(next);
             Ok(Then::Next)

@@ -1,7 +1,9 @@
 //! How rows are written: fixed big-endian heads, so that byte order is the order of revisions.
 
+use crate::table::{Table, View};
 use crate::{Error, Result};
 use bytes::{BufMut, Bytes, BytesMut};
+use std::borrow::Cow;
 use tricorn_proto::mvccpb::KeyValue;
 
 /// One change: the revision of its transaction, and its place within it.
@@ -13,6 +15,11 @@ pub(crate) struct Revision {
 
 const HEAD: usize = 36;
 const LOG_HEAD: usize = 13;
+/// Set in a record's revision, which is never negative, where the length of the value stands in the place of the value.
+const APART: i64 = i64::MIN;
+/// What the first byte of a LOG row can say.
+const DELETED: u8 = 1;
+const WAS_APART: u8 = 2;
 
 fn damaged(what: &str) -> Error {
     Error::State(format!("damaged {what} row"))
@@ -28,6 +35,28 @@ fn read_u32(bytes: &[u8], what: &str) -> Result<u32> {
     Ok(u32::from_be_bytes(head))
 }
 
+/// Where a record's value is.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Value<'a> {
+    /// In its row.
+    Here(&'a [u8]),
+    /// In [`Table::VALUE`], under the record's revision; it has so many bytes.
+    Apart(u32),
+}
+
+impl Value<'_> {
+    pub fn len(self) -> usize {
+        match self {
+            Self::Here(value) => value.len(),
+            Self::Apart(length) => length as usize,
+        }
+    }
+
+    pub fn is_apart(self) -> bool {
+        matches!(self, Self::Apart(_))
+    }
+}
+
 /// A key's value and counters at one revision, borrowed from its row.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Record<'a> {
@@ -35,38 +64,65 @@ pub(crate) struct Record<'a> {
     pub modified: Revision,
     pub version: i64,
     pub lease: i64,
-    pub value: &'a [u8],
+    pub value: Value<'a>,
 }
 
 impl<'a> Record<'a> {
     pub fn decode(row: &'a [u8]) -> Result<Self> {
-        if row.len() < HEAD {
-            return Err(damaged("record"));
-        }
+        let (head, rest) = row.split_at_checked(HEAD).ok_or_else(|| damaged("record"))?;
+        let main = read_i64(&head[8..], "record")?;
         Ok(Self {
-            create: read_i64(row, "record")?,
-            modified: Revision { main: read_i64(&row[8..], "record")?, sub: read_u32(&row[16..], "record")? },
-            version: read_i64(&row[20..], "record")?,
-            lease: read_i64(&row[28..], "record")?,
-            value: &row[HEAD..],
+            create: read_i64(head, "record")?,
+            modified: Revision { main: main & !APART, sub: read_u32(&head[16..], "record")? },
+            version: read_i64(&head[20..], "record")?,
+            lease: read_i64(&head[28..], "record")?,
+            value: if main & APART == 0 { Value::Here(rest) } else { Value::Apart(read_u32(rest, "record")?) },
         })
     }
 
     pub fn encode(&self) -> Bytes {
-        let mut row = BytesMut::with_capacity(HEAD + self.value.len());
+        let (mark, rest) = match self.value {
+            Value::Here(value) => (0, value),
+            Value::Apart(length) => (APART, &length.to_be_bytes()[..]),
+        };
+        let mut row = BytesMut::with_capacity(HEAD + rest.len());
         row.put_i64(self.create);
-        row.put_i64(self.modified.main);
+        row.put_i64(self.modified.main | mark);
         row.put_u32(self.modified.sub);
         row.put_i64(self.version);
         row.put_i64(self.lease);
-        row.put_slice(self.value);
+        row.put_slice(rest);
         row.freeze()
     }
 
+    /// Bytes of its head and its value, wherever that is.
+    pub fn bytes(&self) -> usize {
+        HEAD + self.value.len()
+    }
+
+    /// The same with an empty value where only keys are wanted.
+    pub fn or_bare(self, keys_only: bool) -> Self {
+        if keys_only { Self { value: Value::Here(&[]), ..self } } else { self }
+    }
+
+    /// Its value, from the view that it was read in.
+    pub fn read_value(&self, view: &dyn View) -> Result<Cow<'a, [u8]>> {
+        Ok(match self.value {
+            Value::Here(value) => Cow::Borrowed(value),
+            Value::Apart(_) => Cow::Owned(self.fetch(view)?.into()),
+        })
+    }
+
+    /// A value that is apart.
+    fn fetch(&self, view: &dyn View) -> Result<Bytes> {
+        let Revision { main, sub } = self.modified;
+        let value = view.get(Table::VALUE, &log_key(self.modified))?.filter(|value| value.len() == self.value.len());
+        value.ok_or_else(|| Error::State(format!("revision {main}.{sub} has lost its value")))
+    }
+
     /// The wire form, with the value copied.
-    pub fn to_key_value(self, key: Bytes, keys_only: bool) -> KeyValue {
-        let value = if keys_only { Bytes::new() } else { Bytes::copy_from_slice(self.value) };
-        self.with_value(key, value)
+    pub fn to_key_value(self, key: &[u8], view: &dyn View) -> Result<KeyValue> {
+        Ok(self.with_value(Bytes::copy_from_slice(key), self.read_value(view)?.into_owned().into()))
     }
 
     pub fn with_value(self, key: Bytes, value: Bytes) -> KeyValue {
@@ -74,10 +130,10 @@ impl<'a> Record<'a> {
     }
 }
 
-/// The wire form of a whole row, sharing the row's bytes.
-pub(crate) fn shared_key_value(key: Bytes, row: &Bytes) -> Result<KeyValue> {
+/// The wire form of a whole row of `view`, sharing the row's bytes.
+pub(crate) fn shared_key_value(key: Bytes, row: &Bytes, view: &dyn View) -> Result<KeyValue> {
     let record = Record::decode(row)?;
-    Ok(record.with_value(key, row.slice(HEAD..)))
+    Ok(record.with_value(key, if record.value.is_apart() { record.fetch(view)? } else { row.slice(HEAD..) }))
 }
 
 /// Appends `key` so that it ends by itself and sorts as before: 00 becomes 00 FF, the end is 00 00.
@@ -139,7 +195,7 @@ pub(crate) fn split_old_key(row: &[u8]) -> Result<(Vec<u8>, Revision)> {
     }
 }
 
-/// The key of a LOG row.
+/// The key of a LOG or a VALUE row.
 pub(crate) fn log_key(revision: Revision) -> [u8; 12] {
     let mut out = [0; 12];
     out[..8].copy_from_slice(&revision.main.to_be_bytes());
@@ -157,6 +213,8 @@ pub(crate) struct LogRow<'a> {
     pub deleted: bool,
     /// The version this one superseded; zero when there was none.
     pub previous: Revision,
+    /// That version has a row in [`Table::VALUE`].
+    pub was_apart: bool,
     pub key: &'a [u8],
 }
 
@@ -166,7 +224,8 @@ impl<'a> LogRow<'a> {
             return Err(damaged("log"));
         }
         Ok(Self {
-            deleted: row[0] == 1,
+            deleted: row[0] & DELETED != 0,
+            was_apart: row[0] & WAS_APART != 0,
             previous: Revision { main: read_i64(&row[1..], "log")?, sub: read_u32(&row[9..], "log")? },
             key: &row[LOG_HEAD..],
         })
@@ -174,7 +233,7 @@ impl<'a> LogRow<'a> {
 
     pub fn encode(&self) -> Bytes {
         let mut row = BytesMut::with_capacity(LOG_HEAD + self.key.len());
-        row.put_u8(u8::from(self.deleted));
+        row.put_u8((u8::from(self.deleted) * DELETED) | (u8::from(self.was_apart) * WAS_APART));
         row.put_i64(self.previous.main);
         row.put_u32(self.previous.sub);
         row.put_slice(self.key);

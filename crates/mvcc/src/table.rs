@@ -22,8 +22,10 @@ impl Table {
     pub const META: Self = Self(5);
     /// Users, roles, and whether they count.
     pub const AUTH: Self = Self(6);
+    /// Revision to the value that it wrote, if that is large. It stays here when its record is superseded, and goes when that does.
+    pub const VALUE: Self = Self(7);
     /// Every table, in order.
-    pub const ALL: [Self; 7] = [Self::CURRENT, Self::OLD, Self::LOG, Self::LEASE, Self::LEASE_KEY, Self::META, Self::AUTH];
+    pub const ALL: [Self; 8] = [Self::CURRENT, Self::OLD, Self::LOG, Self::LEASE, Self::LEASE_KEY, Self::META, Self::AUTH, Self::VALUE];
 
     /// A stable name, for files and logs.
     #[must_use]
@@ -35,6 +37,7 @@ impl Table {
             Self::LEASE => "lease",
             Self::LEASE_KEY => "lease_key",
             Self::AUTH => "auth",
+            Self::VALUE => "value",
             _ => "meta",
         }
     }
@@ -49,11 +52,6 @@ pub trait View {
     ///
     /// Who wants a whole table, from the empty key on without an end, does not want it again soon: nothing of it need be kept at hand.
     fn scan<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>>;
-
-    /// The same for one who does not look at values: they may be left out, and then it takes no longer where they are large.
-    fn keys<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
-        self.scan(table, start, end)
-    }
 }
 
 /// A place in an ordered run of rows. It begins at the first one.

@@ -3,6 +3,7 @@
 use crate::read::{ANSWER_BYTES, Reader, Room, header};
 use crate::record::Record;
 use crate::span::Span;
+use crate::table::View;
 use crate::write::Writer;
 use crate::{Error, Result};
 use std::cmp::Ordering;
@@ -43,10 +44,10 @@ impl Reader<'_> {
         let mut any = false;
         self.visit(Span::new(&compare.key, &compare.range_end), self.revision, &mut |_, record| {
             any = true;
-            all = matches(compare, Some(&record));
+            all = matches(compare, Some(&record), self.view)?;
             Ok(if all { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
-        Ok(if any { all } else { matches(compare, None) })
+        if any { Ok(all) } else { matches(compare, None, self.view) }
     }
 
     /// Refuses, before anything is written, what would fail half way.
@@ -145,17 +146,17 @@ impl Writer<'_, '_> {
 }
 
 /// A missing key counts as zero, except for its value, of which nothing is true.
-fn matches(compare: &Compare, record: Option<&Record<'_>>) -> bool {
+fn matches(compare: &Compare, record: Option<&Record<'_>>, view: &dyn View) -> Result<bool> {
     let number = |have: Option<i64>, want: i64| have.unwrap_or(0).cmp(&want);
     let target = CompareTarget::try_from(compare.target).unwrap_or(CompareTarget::Version);
     let order = match (target, &compare.target_union) {
         (CompareTarget::Value, union) => {
-            let Some(record) = record else { return false };
+            let Some(record) = record else { return Ok(false) };
             let want: &[u8] = match union {
                 Some(TargetUnion::Value(want)) => want,
                 _ => &[],
             };
-            record.value.cmp(want)
+            record.read_value(view)?.as_ref().cmp(want)
         }
         (CompareTarget::Version, Some(TargetUnion::Version(want))) => number(record.map(|it| it.version), *want),
         (CompareTarget::Version, _) => number(record.map(|it| it.version), 0),
@@ -166,11 +167,11 @@ fn matches(compare: &Compare, record: Option<&Record<'_>>) -> bool {
         (CompareTarget::Lease, Some(TargetUnion::Lease(want))) => number(record.map(|it| it.lease), *want),
         (CompareTarget::Lease, _) => number(record.map(|it| it.lease), 0),
     };
-    match CompareResult::try_from(compare.result) {
+    Ok(match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => order == Ordering::Equal,
         Ok(CompareResult::NotEqual) => order != Ordering::Equal,
         Ok(CompareResult::Greater) => order == Ordering::Greater,
         Ok(CompareResult::Less) => order == Ordering::Less,
         Err(_) => true,
-    }
+    })
 }

@@ -26,7 +26,7 @@ pub(crate) struct Writer<'p, 'v> {
     /// The revision before this transaction.
     pub begin: i64,
     pub compacted: i64,
-    /// What watchers see. Of very much at once it is not said what was before: it has to be read from history.
+    /// What watchers see. Of very much at once, or if nobody wants it, it is not said what was before: it has to be read from history.
     pub events: Vec<Event>,
     /// What the answer may still hold of what was read.
     pub room: Room,
@@ -66,46 +66,47 @@ impl<'p, 'v> Writer<'p, 'v> {
             return Err(Error::KeyNotFound);
         }
         let lease = if request.ignore_lease { old.map_or(0, |old| old.lease) } else { request.lease };
+        let kept = old.filter(|_| request.ignore_value).map(|old| old.read_value(&*self.pending)).transpose()?;
         let revision = self.next();
         let record = Record {
             create: old.map_or(revision.main, |old| old.create),
             modified: revision,
             version: old.map_or(0, |old| old.version) + 1,
             lease,
-            value: if request.ignore_value { old.map_or(&[][..], |old| old.value) } else { &request.value },
+            value: self.pending.place(revision, kept.as_deref().unwrap_or(&request.value)),
         };
         let row = record.encode();
-        let held = old.map_or(0, |old| old.lease);
-        if held != lease {
-            self.detach(held, &request.key);
-            if lease != 0 {
-                self.pending.put(Table::LEASE_KEY, attached_key(lease, &request.key).into(), Bytes::new());
-            }
-        }
-        let (previous, is_held) = self.supersede(&request.key, before.as_ref())?;
-        self.log(revision, &request.key, previous, false);
-        let kv = shared_key_value(request.key.clone(), &row)?;
-        self.pending.put(Table::CURRENT, request.key.clone(), row);
-        let was = before.as_ref().map(|row| shared_key_value(request.key.clone(), row)).transpose()?;
-        let prev_kv = if request.prev_kv { was.clone().and_then(|was| self.told(was)) } else { None };
-        self.publish(EventType::Put, kv, was.filter(|_| is_held));
+        let kv = shared_key_value(request.key.clone(), &row, &*self.pending)?;
+        let prev_kv = self.change(kv, revision, before.as_ref(), Some(row), request.prev_kv)?;
         Ok(PutResponse { header: header(revision.main), prev_kv })
     }
 
-    /// Tells watchers. Most commands change one key, and need no room for more.
-    fn publish(&mut self, kind: EventType, kv: KeyValue, prev_kv: Option<KeyValue>) {
+    /// Does what [`Writer::replace`] does, and tells watchers that `kv` has come of it. Returns what the key was, if that `is_asked`.
+    fn change(
+        &mut self,
+        kv: KeyValue,
+        revision: Revision,
+        before: Option<&Bytes>,
+        row: Option<Bytes>,
+        is_asked: bool,
+    ) -> Result<Option<KeyValue>> {
+        let kind = if row.is_some() { EventType::Put } else { EventType::Delete };
+        let is_held = self.replace(&kv.key, revision, before, row)?;
+        let is_asked = is_asked && self.too_large.is_none();
+        let was = before.filter(|_| is_held || is_asked).map(|row| shared_key_value(kv.key.clone(), row, &*self.pending)).transpose()?;
+        let told = if is_asked { was.clone().and_then(|was| self.told(was)) } else { None };
+        // Most commands change one key, and need no room for more.
         if self.events.is_empty() {
             self.events.reserve_exact(1);
         }
-        self.events.push(Event { r#type: kind.into(), kv: Some(kv), prev_kv });
+        self.events.push(Event { r#type: kind.into(), kv: Some(kv), prev_kv: was.filter(|_| is_held) });
+        Ok(told)
     }
 
     /// What a key was, as a part of the answer. What no longer fits does not undo what is written, and the answer is an error in the end: members
     /// of different builds must agree on what is there, whatever each of them can tell of it.
     fn told(&mut self, was: KeyValue) -> Option<KeyValue> {
-        if self.too_large.is_none() {
-            self.too_large = self.room.take(&was.key, &was.value).err();
-        }
+        self.too_large = self.room.take(&was.key, &was.value).err();
         self.too_large.is_none().then_some(was)
     }
 
@@ -116,11 +117,8 @@ impl<'p, 'v> Writer<'p, 'v> {
             let part;
             (part, start) = self.first_rows(Span::new(&key, &request.range_end))?;
             for (key, row) in part {
-                let was = self.remove(key, &row)?;
+                prev_kvs.extend(self.remove(key, &row, request.prev_kv)?);
                 deleted += 1;
-                if request.prev_kv {
-                    prev_kvs.extend(self.told(was));
-                }
             }
         }
         Ok(DeleteRangeResponse { header: header(self.revision()), deleted, prev_kvs })
@@ -150,45 +148,39 @@ impl<'p, 'v> Writer<'p, 'v> {
     /// Removes one key, if it is there.
     pub fn delete(&mut self, key: Bytes) -> Result<()> {
         if let Some(row) = self.pending.get(Table::CURRENT, &key)? {
-            self.remove(key, &row)?;
+            self.remove(key, &row, false)?;
         }
         Ok(())
     }
 
-    /// Removes a key whose latest row is `before`, and says what it was.
-    fn remove(&mut self, key: Bytes, before: &Bytes) -> Result<KeyValue> {
-        let gone = shared_key_value(key.clone(), before)?;
+    /// Removes a key whose latest row is `before`, and says what it was, if that `is_asked`.
+    fn remove(&mut self, key: Bytes, before: &Bytes, is_asked: bool) -> Result<Option<KeyValue>> {
         let revision = self.next();
-        self.detach(gone.lease, &key);
-        self.bury(&key, revision);
-        let (previous, is_held) = self.supersede(&key, Some(before))?;
-        self.log(revision, &key, previous, true);
-        self.pending.delete(Table::CURRENT, key.clone());
-        let kv = KeyValue { key, mod_revision: revision.main, ..KeyValue::default() };
-        self.publish(EventType::Delete, kv, is_held.then(|| gone.clone()));
-        Ok(gone)
+        self.change(KeyValue { key, mod_revision: revision.main, ..KeyValue::default() }, revision, Some(before), None, is_asked)
     }
 
-    /// Leaves a tombstone.
-    pub fn bury(&mut self, key: &[u8], revision: Revision) {
-        self.pending.put(Table::OLD, old_key(key, revision).into(), Bytes::new());
-    }
-
-    pub fn detach(&mut self, lease: i64, key: &[u8]) {
-        if lease != 0 {
-            self.pending.delete(Table::LEASE_KEY, attached_key(lease, key).into());
+    /// Makes `row` the latest of a key in the place of `before`; none deletes it. Returns whether an event is to say what it was.
+    pub fn replace(&mut self, key: &Bytes, revision: Revision, before: Option<&Bytes>, row: Option<Bytes>) -> Result<bool> {
+        let old = before.map(|row| Record::decode(row)).transpose()?;
+        let new = row.as_deref().map(Record::decode).transpose()?;
+        let [held, lease] = [old, new].map(|record| record.map_or(0, |record| record.lease));
+        if held != lease && held != 0 {
+            self.pending.delete(Table::LEASE_KEY, attached_key(held, key).into());
         }
-    }
-
-    /// Moves the latest record to the old ones. Returns which it was, and whether it is held in memory: events go without others.
-    pub fn supersede(&mut self, key: &Bytes, before: Option<&Bytes>) -> Result<(Revision, bool)> {
-        let Some(before) = before else { return Ok((Revision::default(), true)) };
-        let revision = Record::decode(before)?.modified;
-        Ok((revision, self.pending.supersede(key, revision, before)))
-    }
-
-    pub fn log(&mut self, revision: Revision, key: &[u8], previous: Revision, deleted: bool) {
-        let row = LogRow { deleted, previous, key }.encode();
-        self.pending.put(Table::LOG, Bytes::copy_from_slice(&log_key(revision)), row);
+        if held != lease && lease != 0 {
+            self.pending.put(Table::LEASE_KEY, attached_key(lease, key).into(), Bytes::new());
+        }
+        let is_held = old.zip(before).is_some_and(|(old, row)| self.pending.supersede(key, &old, row));
+        let (previous, was_apart) = old.map(|old| (old.modified, old.value.is_apart())).unwrap_or_default();
+        let logged = LogRow { deleted: row.is_none(), previous, was_apart, key };
+        self.pending.put(Table::LOG, Bytes::copy_from_slice(&log_key(revision)), logged.encode());
+        match row {
+            Some(row) => self.pending.put(Table::CURRENT, key.clone(), row),
+            None => {
+                self.pending.put(Table::OLD, old_key(key, revision).into(), Bytes::new());
+                self.pending.delete(Table::CURRENT, key.clone());
+            }
+        }
+        Ok(is_held)
     }
 }

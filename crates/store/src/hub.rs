@@ -206,11 +206,13 @@ pub(crate) struct Hub {
     inner: Mutex<Inner>,
     counters: Arc<Counters>,
     pub past: Past,
+    /// Watchers that want to know what keys were before. While there are none, apply does not say.
+    pub recalling: AtomicUsize,
 }
 
 impl Hub {
     pub fn new(revision: i64, counters: Arc<Counters>) -> Self {
-        Self { inner: Mutex::new(Inner { revision, ..Inner::default() }), counters, past: Past::default() }
+        Self { inner: Mutex::new(Inner { revision, ..Inner::default() }), counters, past: Past::default(), recalling: AtomicUsize::new(0) }
     }
 
     /// Feeds a new watcher from `start` on; 0 for what happens from now on.

@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 pub(crate) const FILE: &str = "store.json";
 /// Where this is there, the directory is of no use, and it says why.
 const DISOWNED: &str = "disowned";
-/// The format this version reads and writes. Before 2 the log was kept in RocksDB.
-pub(crate) const FORMAT: u32 = 2;
+/// The format this version writes. Before 3 every value was in its record's row.
+pub(crate) const FORMAT: u32 = 3;
+/// The oldest that it reads, and goes on from as it is. Before 2 the log was kept in RocksDB.
+const OLDEST: u32 = 2;
 
 /// Which member of which cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +74,7 @@ impl Identity {
         if format > u64::from(FORMAT) {
             return Err(refuse(format!("written in format {format} by a newer version; this one reads {FORMAT}. Nothing was touched")));
         }
-        if format > 0 && format < u64::from(FORMAT) {
+        if format > 0 && format < u64::from(OLDEST) {
             let cure = "remove the member and add it anew, or restore a snapshot";
             return Err(refuse(format!("written in format {format} by an earlier version, whose log this one cannot read: {cure}")));
         }
@@ -87,5 +89,23 @@ impl Identity {
         let written = Written { identity: self.clone(), checksum: self.checksum() };
         let content = serde_json::to_vec_pretty(&written).map_err(|error| Error::Config(error.to_string()))?;
         disk.replace(FILE, &content).map_err(|error| Error::disk(format!("write {FILE} in {}", disk.location()), &error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::{MemoryDisk, Storage, Store, StoreConfig};
+    use std::sync::Arc;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_directory_of_an_earlier_format_is_taken_over_so_that_earlier_builds_refuse_it() {
+        let disk = MemoryDisk::default();
+        let earlier = Identity { format: OLDEST, cluster_id: 7, member_id: 1, name: "a".into(), restored: false };
+        earlier.write(&disk).unwrap();
+        let config = StoreConfig { storage: Storage::Disk(Arc::new(disk.clone())), ..StoreConfig::new("a", "") };
+        Store::start(config).await.unwrap().shutdown().await.unwrap();
+        assert_eq!(Identity::read(&disk).unwrap(), Some(Identity { format: FORMAT, ..earlier }));
     }
 }

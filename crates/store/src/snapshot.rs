@@ -17,7 +17,8 @@ use tricorn_mvcc::{Change, Reader, Table};
 use tricorn_proto::peer;
 
 const MAGIC: &[u8; 8] = b"TRICSNAP";
-const FORMAT: u32 = 1;
+/// The format that is written. Those before it are read too: in 1 every value was in its record's row.
+const FORMAT: u32 = 2;
 /// Bytes that are read, and summed up, between two rests.
 const CHUNK: usize = 64 << 10;
 /// Bytes of rows that are stored together when they come in.
@@ -269,8 +270,8 @@ impl Decoder {
         }
         let mut fixed = &self.buffer[8..32];
         let format = fixed.get_u32();
-        if format != FORMAT {
-            return Err(damaged(&format!("format {format}, this version reads {FORMAT}")));
+        if !(1..=FORMAT).contains(&format) {
+            return Err(damaged(&format!("format {format}, this version reads up to {FORMAT}")));
         }
         let (cluster_id, revision, length) = (fixed.get_u64(), fixed.get_i64(), fixed.get_u32() as usize);
         if length > MAX_FIELD {
@@ -378,6 +379,16 @@ mod tests {
         assert_eq!(rest(ms(1), ms(0)), Some(ms(3)));
         assert_eq!(rest(ms(500), ms(19_000)), Some(ms(60)));
         assert_eq!(rest(ms(1), ms(20_000)), None);
+    }
+
+    #[test]
+    fn an_earlier_format_is_read_and_a_later_one_is_not() {
+        let is_read = |format: u32| {
+            let mut head = Head::default().encode().to_vec();
+            head[MAGIC.len()..][..4].copy_from_slice(&format.to_be_bytes());
+            Decoder::new().feed(&head, &mut Vec::new()).is_ok()
+        };
+        assert_eq!([0, 1, FORMAT, FORMAT + 1].map(is_read), [false, true, true, false]);
     }
 
     #[tokio::test(start_paused = true)]

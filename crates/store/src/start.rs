@@ -136,10 +136,10 @@ async fn listen(listen: PeerListen) -> Result<Vec<TcpListener>> {
 /// does, as etcd has it.
 async fn identify(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transport) -> Result<(Identity, Founders)> {
     let identity = match Identity::read(disk)? {
-        Some(known) if known.name == config.name => known,
+        Some(known) if known.name == config.name && known.format == FORMAT => known,
         known => {
             let identity = match known {
-                Some(known) => Identity { name: config.name.clone(), ..known },
+                Some(known) => Identity { format: FORMAT, name: config.name.clone(), ..known },
                 None => begin(config, transport).await?,
             };
             identity.write(disk)?;

@@ -186,12 +186,12 @@ impl State {
         self.compacted.load(Ordering::Acquire)
     }
 
-    /// A range of one key, when that is all there is to it.
-    pub fn latest(&self, request: &RangeRequest) -> Result<Option<RangeResponse>> {
+    /// A range of one key, when that is all there is to it. What cannot be read is left for a view to tell.
+    pub fn latest(&self, request: &RangeRequest) -> Option<RangeResponse> {
         // In this order: a row that is not newer than the revision was the latest at that revision.
         let revision = self.applied.borrow().revision;
-        let row = self.engine().get(Table::CURRENT, &request.key).map_err(|error| Error::disk("read the state", &error))?;
-        Ok(Reader::latest(request, row, revision))
+        let engine = self.engine();
+        Reader::latest(request, revision, |table, key| engine.get(table, key).ok()?)
     }
 
     /// About the bytes that the state takes, never less; exact when that would be more than `enough`.
@@ -411,7 +411,7 @@ impl Applier {
         let recent = std::mem::take(&mut self.recent);
         recent.borrow_mut().is_thrifty = engine.is_thrifty();
         let rows = Remembered { base: view.as_ref(), recent: &recent };
-        let mut pending = Pending::new(&rows);
+        let mut pending = Pending::new(&rows).recalling(self.state.hub.recalling.load(Ordering::Relaxed) > 0);
         let mut effects = Effects::default();
         let mut answers = Vec::new();
         while pending.bytes() < BATCH_BYTES {

@@ -172,7 +172,7 @@ impl Store {
         let single = request.range_end.is_empty();
         if self.is_free()
             && single
-            && let Some(mut response) = self.node().noticed(self.node().state.latest(&request))?
+            && let Some(mut response) = self.node().state.latest(&request)
         {
             return complete!(self, response);
         }

@@ -8,6 +8,7 @@ use crate::state::State;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -141,6 +142,7 @@ impl WatchHandle {
 
 impl Watcher {
     pub(crate) fn new(hub: Arc<Hub>, state: Arc<State>, options: WatchOptions) -> Self {
+        hub.recalling.fetch_add(options.prev_kv.into(), Ordering::Relaxed);
         let feed = hub.add(options.key.clone(), options.range_end.clone(), options.start_revision);
         Self { hub, state, feed, options, ready: VecDeque::new(), reading: None, is_wide: false, piece: None, due: None, ended: false }
     }
@@ -307,6 +309,7 @@ impl Watcher {
 impl Drop for Watcher {
     fn drop(&mut self) {
         self.hub.remove(&self.feed);
+        self.hub.recalling.fetch_sub(self.options.prev_kv.into(), Ordering::Relaxed);
     }
 }
 
@@ -388,6 +391,23 @@ mod tests {
         assert_eq!(past.at_hand(), None);
         assert_eq!(revision(past.next().await), Some(2));
         assert_eq!(revision(past.at_hand()), Some(3), "read with the one before it");
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn what_a_large_value_was_is_read_with_the_write_only_while_somebody_wants_it() {
+        let store = alone().await;
+        let put = |byte: u8| store.put(PutRequest { key: "k".into(), value: vec![byte; 5000].into(), ..PutRequest::default() }, None);
+        put(1).await.unwrap();
+        let feed = store.node().state.hub.add("k".into(), bytes::Bytes::new(), 0);
+        let is_bare = || matches!(feed.step(), Step::Deliver(Item::Events(_, events)) if events.lack_previous());
+        let mut watch = store.watch(WatchOptions { key: "k".into(), prev_kv: true, ..WatchOptions::default() });
+        put(2).await.unwrap();
+        let Some(WatchMessage::Events { events, .. }) = watch.at_hand() else { panic!("it has to be read") };
+        assert!(events[0].prev_kv.as_ref().unwrap().value == [1; 5000][..] && !is_bare());
+        drop(watch);
+        put(3).await.unwrap();
+        assert!(is_bare());
         store.shutdown().await.unwrap();
     }
 

@@ -61,6 +61,8 @@ fn lease() -> impl Strategy<Value = i64> {
 fn put() -> impl Strategy<Value = PutRequest> {
     (key(), "[a-c]{0,3}", lease(), any::<bool>(), 0..10_u8).prop_map(|(key, value, lease, prev_kv, odd)| {
         let (ignore_value, ignore_lease) = (odd == 0, odd == 1);
+        // On both sides of the size from which a value lies apart from its record.
+        let value = if odd == 2 { value.repeat(2048) } else { value };
         PutRequest {
             key,
             value: if ignore_value { Bytes::new() } else { value.into() },

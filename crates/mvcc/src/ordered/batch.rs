@@ -62,6 +62,6 @@ impl<'v> Batch<'v> {
         let row = self.reader.row_at(key, revision)?;
         let row = row.ok_or_else(|| Error::State(format!("revision {} has lost its row", revision.main)))?;
         let record = if row.is_empty() { None } else { Some(Record::decode(&row)?) };
-        Ok(Found { key, revision, record, newer: None }.whole())
+        Found { key, revision, record, newer: None }.whole(self.reader.view)
     }
 }

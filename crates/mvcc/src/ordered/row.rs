@@ -1,10 +1,14 @@
 //! A row as etcd's database has it: a key that is a revision, and the message `KeyValue`.
 
+use crate::Result;
 use crate::encoded::Encoded;
-use crate::record::{Record, Revision};
+use crate::record::{Record, Revision, Value};
+use crate::table::View;
+use std::borrow::Cow;
 
 /// Of a deletion the message has the key alone.
-const DELETED: Record<'static> = Record { create: 0, modified: Revision { main: 0, sub: 0 }, version: 0, lease: 0, value: &[] };
+const DELETED: Record<'static> =
+    Record { create: 0, modified: Revision { main: 0, sub: 0 }, version: 0, lease: 0, value: Value::Here(&[]) };
 
 /// Key and value in one piece, and how long the key is.
 pub(crate) type Whole = (usize, Box<[u8]>);
@@ -30,11 +34,16 @@ impl Found<'_> {
         Encoded::new(self.key, &self.record.unwrap_or(DELETED))
     }
 
-    /// Both.
-    pub fn whole(&self) -> Whole {
-        let (row_key, message) = (self.row_key(), self.message());
-        let [before, key, between, value, behind] = message.parts();
-        (row_key.bytes().len(), [row_key.bytes(), before, key, between, value, behind].concat().into())
+    /// The value within that message, from the view that it was come upon in.
+    pub fn value(&self, view: &dyn View) -> Result<Cow<'_, [u8]>> {
+        self.record.unwrap_or(DELETED).read_value(view)
+    }
+
+    /// Its key and its message.
+    pub fn whole(&self, view: &dyn View) -> Result<Whole> {
+        let (row_key, message, value) = (self.row_key(), self.message(), self.value(view)?);
+        let [before, key, between, value, behind] = message.parts(&value);
+        Ok((row_key.bytes().len(), [row_key.bytes(), before, key, between, value, behind].concat().into()))
     }
 }
 
@@ -61,7 +70,7 @@ impl RowKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
+    use crate::tests::Nothing;
     use proptest::collection::vec;
     use proptest::prelude::*;
     use prost::Message;
@@ -77,11 +86,11 @@ mod tests {
             deleted in any::<bool>(),
         ) {
             let [create, main, version, lease]: [i64; 4] = std::array::from_fn(|n| if none[n] { 0 } else { numbers[n] });
-            let record = Record { create, modified: Revision { main, sub: 7 }, version, lease, value: &value };
-            let whole = record.to_key_value(Bytes::copy_from_slice(&key), false);
+            let record = Record { create, modified: Revision { main, sub: 7 }, version, lease, value: Value::Here(&value) };
+            let whole = record.to_key_value(&key, &Nothing)?;
             let message = if deleted { KeyValue { key: whole.key, ..KeyValue::default() } } else { whole };
             let found = Found { key: &key, revision: record.modified, record: (!deleted).then_some(record), newer: None };
-            let (length, row) = found.whole();
+            let (length, row) = found.whole(&Nothing)?;
             let mark = if deleted { &b"t"[..] } else { b"" };
             prop_assert_eq!(&row[..length], [&main.to_be_bytes()[..], b"_", &7_u64.to_be_bytes(), mark].concat());
             prop_assert_eq!(&row[length..], message.encode_to_vec());

@@ -112,7 +112,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #[test]
     fn history_is_the_same_however_little_is_held(steps in vec(step(), 1..60), held in 0..3000_usize) {
-        let (mut rows, mut machine) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap());
+        let (mut rows, mut machine) = (Pending::new(&Nothing).apart_from(100), Machine::load(&Nothing).unwrap());
         for step in steps {
             match step {
                 Step::Put(key, value) => run(&mut machine, &mut rows, put(key, value)),

@@ -274,10 +274,15 @@ proptest! {
     }
 
     #[test]
-    fn the_machine_is_the_model(steps in prop::collection::vec(step(), 1..60), held in prop_oneof![Just(0), Just(usize::MAX)]) {
+    fn the_machine_is_the_model(
+        steps in prop::collection::vec((step(), 0..5_usize), 1..60),
+        held in prop_oneof![Just(0), Just(usize::MAX)],
+    ) {
         let mut host = Host { held, ..Host::new() };
         let mut model = Model::new();
-        for step in &steps {
+        for (step, apart) in &steps {
+            // As if builds took turns that keep other values apart, or none.
+            host.apart = Some(*apart);
             run(&mut host, &mut model, step);
         }
         compare(&host, &model);
@@ -290,5 +295,20 @@ proptest! {
             prop_assert_eq!(database(&reader).len(), host.rows.count(Table::CURRENT) + host.rows.count(Table::OLD));
         }
         compare(&host, &model);
+    }
+
+    #[test]
+    fn values_that_lie_apart_change_no_checksum_and_go_with_their_records(steps in prop::collection::vec(step(), 1..60), recalls: bool) {
+        let mut hosts = [Host::new(), Host { apart: Some(0), recalls, ..Host::new() }];
+        for host in &mut hosts {
+            let mut model = Model::new();
+            steps.iter().for_each(|step| run(host, &mut model, step));
+        }
+        let [beside, apart] = &hosts;
+        prop_assert_eq!(apart.reader().hash(0).unwrap(), beside.reader().hash(0).unwrap());
+        let all = database(&apart.reader());
+        prop_assert_eq!(&all, &database(&beside.reader()));
+        let puts = all.iter().filter(|(revision, _)| revision.len() == 17).count();
+        prop_assert_eq!([beside, apart].map(|host| host.rows.count(Table::VALUE)), [0, puts]);
     }
 }

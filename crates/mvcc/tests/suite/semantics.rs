@@ -5,8 +5,8 @@ use bytes::Bytes;
 use prost::Message;
 use std::cell::RefCell;
 use tricorn_mvcc::{
-    Cursor, Error, HistoryLimits, LeaseChange, Limits, Machine, Pending, Place, Reader, Span, Table, View, check_command, check_range,
-    is_serializable,
+    Change, Cursor, Error, HistoryLimits, LeaseChange, Limits, Machine, Pending, Place, Reader, Span, Table, View, check_command,
+    check_range, is_serializable,
 };
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -231,7 +231,8 @@ fn what_a_transaction_reads_beside_its_writes_has_a_bound() {
 /// A few bytes of a request may stand for megabytes, and all that one entry writes is in memory at once.
 #[test]
 fn an_entry_copies_only_so_many_values() {
-    let mut host = Host::new();
+    // The first lies apart, and its copies do not: members that differ in that must refuse the same.
+    let mut host = Host { apart: Some(0), ..Host::new() };
     host.put("k", &"x".repeat(1000));
     let keep = PutRequest { ignore_value: true, ..put("k", "") };
     let within =
@@ -258,7 +259,8 @@ fn nobody_sees_that_much_is_being_deleted_before_it_is() {
 
 /// Holds for a command that deletes all keys, which hang on lease 9.
 fn goes_at_once_and_is_not_held(op: Op) {
-    let mut host = Host::new();
+    // A few large rows stand for many small ones.
+    let mut host = Host { apart: Some(usize::MAX), ..Host::new() };
     host.apply(Op::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 60 })).answer.unwrap();
     for n in 0..10 {
         for megabytes in [1, 2] {
@@ -299,6 +301,37 @@ fn goes_at_once_and_is_not_held(op: Op) {
         let told = |event: &Event| event.prev_kv.as_ref().map(|kv| kv.value.len());
         let expected = [previous.then_some(2 << 20); 7];
         assert_eq!(history.revisions[0].1.iter().map(told).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+fn a_large_value_is_written_once_and_read_only_for_who_wants_it() {
+    let (mut host, large) = (Host { recalls: false, ..Host::new() }, "v".repeat(4 << 10));
+    for key in ["a", "b", "c"] {
+        host.put(key, &large);
+    }
+    let lost = |revision: i64| Error::State(format!("revision {revision}.0 has lost its value"));
+    let value_of = |revision: i64| [&revision.to_be_bytes()[..], &[0; 4]].concat().into();
+    host.rows.take((2..5).map(|revision| Change { table: Table::VALUE, key: value_of(revision), value: None }).collect());
+    assert_eq!(host.range("b", "", 0), Err(lost(3)));
+    for without in [RangeRequest { keys_only: true, ..range("a", "d") }, RangeRequest { count_only: true, ..range("a", "d") }] {
+        assert_eq!(host.reader().range(&without).unwrap().count, 3);
+        assert_eq!(host.reader().range_encoded(&without).unwrap().0.count, 3);
+    }
+    let unchanged = compare("a", CompareResult::Equal, CompareTarget::Mod, TargetUnion::ModRevision(2));
+    assert!(host.txn(txn(vec![unchanged], vec![op(Request::RequestPut(put("a", &large)))], vec![])).unwrap().succeeded);
+    assert_eq!(host.apply(Op::DeleteRange(DeleteRangeRequest { prev_kv: false, ..delete("b", "d") })).events.len(), 2);
+    assert_eq!(host.rows.count(Table::VALUE), 1);
+
+    let same = compare("a", CompareResult::Equal, CompareTarget::Value, TargetUnion::Value(bytes(&large)));
+    assert!(host.txn(txn(vec![same], vec![], vec![])).unwrap().succeeded);
+    // Room for one of them, or for none.
+    for (recalls, held, is_told) in [(false, 5000, false), (true, 5000, true), (true, 4000, false)] {
+        (host.recalls, host.held) = (recalls, held);
+        let applied = host.apply(Op::Put(PutRequest { ignore_value: true, prev_kv: true, ..put("a", "") }));
+        let (Ok(Reply::Put(answer)), [event]) = (applied.answer, &applied.events[..]) else { panic!("no answer to a put") };
+        assert_eq!([&answer.prev_kv, &event.kv].map(|kv| kv.as_ref().unwrap().value == large), [true; 2]);
+        assert_eq!(event.prev_kv, answer.prev_kv.filter(|_| is_told));
     }
 }
 

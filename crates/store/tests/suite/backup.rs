@@ -37,7 +37,7 @@ fn plan(disk: &MemoryDisk) -> RestoreConfig {
 async fn a_snapshot_becomes_a_new_group() {
     let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
     for n in 0..200 {
-        within(store.put(put(&format!("k{n}"), &"v".repeat(1000)), None)).await.unwrap();
+        within(store.put(put(&format!("k{n}"), &"v".repeat(n * 25)), None)).await.unwrap();
     }
     let bytes = collect(store.snapshot().await.unwrap()).await;
     let info = inspect(bytes.as_slice()).unwrap();
@@ -67,7 +67,7 @@ async fn a_snapshot_becomes_a_new_group() {
     restore(bytes.as_slice(), plan(&disk)).unwrap();
     assert!(matches!(restore(bytes.as_slice(), plan(&disk)), Err(Error::DataDir { .. })));
     let store = within(Store::start(config(&disk))).await.unwrap();
-    assert_eq!(value(&store, "k199").await.unwrap().len(), 1000);
+    assert_eq!(value(&store, "k199").await.unwrap().len(), 199 * 25);
     assert_eq!(store.hash_kv(0).await.unwrap(), hash);
     assert_ne!(store.cluster_id(), info.cluster_id);
     within(store.put(put("new", "x"), None)).await.unwrap();
@@ -133,14 +133,14 @@ async fn newer_and_damaged_directories_are_refused() {
     let store = Store::start(config(&disk)).await.unwrap();
     within(store.shutdown()).await.unwrap();
     let text = String::from_utf8(disk.read("store.json").unwrap().unwrap()).unwrap();
-    let newer = text.replace("\"format\": 2", "\"format\": 3");
+    let newer = text.replace("\"format\": 3", "\"format\": 4");
     assert_ne!(text, newer);
     disk.replace("store.json", newer.as_bytes()).unwrap();
     let error = Store::start(config(&disk)).await.err().unwrap().to_string();
     assert!(error.contains("newer version"), "{error}");
     assert_eq!(disk.read("store.json").unwrap().unwrap(), newer.as_bytes());
     for (from, to, told) in
-        [("\"format\": 2", "\"format\": 1", "earlier version"), ("\"name\": \"a\"", "\"name\": \"b\"", "checksum mismatch")]
+        [("\"format\": 3", "\"format\": 1", "earlier version"), ("\"name\": \"a\"", "\"name\": \"b\"", "checksum mismatch")]
     {
         disk.replace("store.json", text.replacen(from, to, 1).as_bytes()).unwrap();
         let error = Store::start(config(&disk)).await.err().unwrap().to_string();

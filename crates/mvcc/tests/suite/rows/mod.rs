@@ -92,12 +92,16 @@ pub struct Host {
     pub machine: Machine,
     /// Bytes of superseded records that a command may hold in memory.
     pub held: usize,
+    /// Bytes from which a value lies apart from its record; none for as many as usual.
+    pub apart: Option<usize>,
+    /// Whether events tell what such values were.
+    pub recalls: bool,
 }
 
 impl Host {
     pub fn new() -> Self {
         let rows = Rows::default();
-        Self { machine: Machine::load(&rows).unwrap(), rows, held: usize::MAX }
+        Self { machine: Machine::load(&rows).unwrap(), rows, held: usize::MAX, apart: None, recalls: true }
     }
 
     pub fn apply(&mut self, op: Op) -> Applied {
@@ -105,7 +109,10 @@ impl Host {
     }
 
     pub fn apply_in(&mut self, command: Command, term: u64) -> Applied {
-        let mut pending = Pending::new(&self.rows).holding(self.held);
+        let mut pending = Pending::new(&self.rows).holding(self.held).recalling(self.recalls);
+        if let Some(bytes) = self.apart {
+            pending = pending.apart_from(bytes);
+        }
         let applied = self.machine.apply(&mut pending, &command, Place { term, index: 7 });
         let changes = parts(pending).concat();
         self.rows.take(changes);

@@ -1,18 +1,18 @@
 //! How many large values are moved on while their keys are merged, so that the files in which they lie can go.
 //!
 //! RocksDB knows one rule for it: each merge copies what lives in the oldest files, a fixed share of them, whether anything in them is dead or
-//! not. With gigabytes of values a merge then takes minutes and gains nothing. So the share follows from how much is dead.
+//! not. With gigabytes of values a merge then takes minutes and gains nothing. So the share follows from how much there is, and how much is dead.
 
-/// Up to so many bytes it is not worth a thought: a merge is over in a second, whatever it moves.
-const LITTLE: u64 = 256 << 20;
-/// The share of the files that is moved on at most, and while they are few.
-const MOST_MOVED: f64 = 0.25;
-/// Twentieths of all bytes that may be dead before anything is moved, and from which on most is. Each in between doubles the share.
-const DEAD_TWENTIETHS: (u64, u64) = (4, 10);
+/// Bytes of files that one merge empties: nothing else is merged meanwhile, for about a second. Each writes the keys anew, so it is not far fewer.
+const ROUND_BYTES: u64 = 256 << 20;
+/// But no more than one in so many files: the younger ones are history that will die by itself.
+const OLDEST: u64 = 4;
+/// Nothing is moved while less than one in so many bytes is dead.
+const BEARABLE: u64 = 3;
 /// A defragmentation leaves values alone of which less than one in so many bytes is dead.
 const WORTH_IT: u64 = 32;
 
-/// The files of a table's large values.
+/// The files of large values.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Blobs {
     /// How many they are.
@@ -26,12 +26,9 @@ pub(super) struct Blobs {
 impl Blobs {
     /// The share of the files, oldest first, that an ordinary merge empties.
     pub fn moved_on(self) -> f64 {
-        let (least, most) = DEAD_TWENTIETHS;
-        match self.dead * 20 / self.bytes.max(1) {
-            _ if self.bytes <= LITTLE => MOST_MOVED,
-            dead if dead < least => 0.0,
-            dead => MOST_MOVED / f64::from(1 << most.saturating_sub(dead)),
-        }
+        // In powers of two, so that it seldom changes.
+        let rounds = u32::try_from(self.bytes.div_ceil(ROUND_BYTES).max(OLDEST).next_power_of_two()).unwrap_or(u32::MAX);
+        if self.dead > self.bytes / BEARABLE { 1.0 / f64::from(rounds) } else { 0.0 }
     }
 
     /// Whether a defragmentation gains anything by moving them.
@@ -42,7 +39,7 @@ impl Blobs {
     /// Files that it empties in one round. Nothing else is merged meanwhile, so they are few; but each round writes all `key_bytes` anew, and
     /// that shall not be the greater part of the work.
     pub fn round(self, key_bytes: u64) -> u64 {
-        self.files.div_ceil(self.bytes.div_ceil(key_bytes.max(LITTLE)).max(1)).max(1)
+        self.files.div_ceil(self.bytes.div_ceil(key_bytes.max(ROUND_BYTES)).max(1)).max(1)
     }
 
     /// The share that so many files are. RocksDB rounds down.
@@ -57,11 +54,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_more_is_dead_the_more_is_moved() {
+    fn once_a_third_is_dead_a_merge_moves_a_quarter_or_what_takes_a_second() {
         let one_in = |bytes: u64, percent: u64| 1.0 / Blobs { files: 1, bytes, dead: bytes / 100 * percent }.moved_on();
-        let large = [0, 19, 21, 26, 49, 51, 99].map(|percent| one_in(30 << 30, percent));
-        assert_eq!(large, [f64::INFINITY, f64::INFINITY, 256.0, 128.0, 8.0, 4.0, 4.0]);
-        assert_eq!([one_in(0, 0), one_in(LITTLE, 0), one_in(LITTLE, 30)], [4.0; 3]);
+        assert_eq!([one_in(0, 0), one_in(1 << 20, 33), one_in(30 << 30, 33)], [f64::INFINITY; 3]);
+        assert_eq!([one_in(1 << 20, 34), one_in(1 << 30, 99), one_in(2 << 30, 34), one_in(30 << 30, 34)], [4.0, 4.0, 8.0, 128.0]);
     }
 
     #[test]

@@ -32,10 +32,6 @@ impl Default for RocksOptions {
     }
 }
 
-/// Values from this size on lie in files of their own: merging tables moves the keys then, and leaves the values where they are. One more
-/// read for each is the price, which smaller ones would pay in ranges.
-const APART_BYTES: u64 = 4 << 10;
-
 /// Files of history that are merged together: each row is copied once until there are so many times as many.
 pub(super) const PAST_RUNS: i32 = 16;
 
@@ -45,6 +41,12 @@ const PAST_SECONDS: u64 = 24 * 60 * 60;
 
 /// A file with so many deletions in a row is merged at once: until then, every range there goes through them and through what they hide.
 const MASS_DELETION: usize = 8192;
+
+/// A file that has so many large values go is merged at once: only that tells which of their files can go too.
+pub(super) const MANY_DEAD: usize = 4096;
+
+/// Bytes of a file of their keys, which stands for a hundred megabytes of them and more. All of it is written anew when some of them are moved.
+const VALUE_KEYS_BYTES: u64 = 512 << 10;
 
 /// The blocks of a file that has been merged into others leave the cache with it. Left to age out, they would fill all of the cache on any
 /// member that is written to, however little it holds. The number says how long RocksDB looks for them: to the end.
@@ -197,7 +199,7 @@ impl RocksDisk {
         }
         options.set_block_based_table_factory(&blocks);
         options.set_compression_type(DBCompressionType::Lz4);
-        options.set_write_buffer_size(self.options.at_first().table_buffer_bytes());
+        options.set_write_buffer_size(self.options.at_first().table_buffer_bytes(table));
         // With two, writes stop whenever the next is full a moment before the last is on the disk. The third takes no memory until then.
         options.set_max_write_buffer_number(3);
         options.set_arena_block_size(BUFFER_STEP);
@@ -214,16 +216,23 @@ impl RocksDisk {
             options.set_num_levels(PAST_RUNS * 2);
             options.set_periodic_compaction_seconds(self.past_seconds);
         }
-        if table == Table::CURRENT || table == Table::OLD {
+        if table == Table::VALUE {
+            // Merging moves their keys, and leaves them where they are.
             options.set_enable_blob_files(true);
-            options.set_min_blob_size(APART_BYTES);
             options.set_blob_file_size(FILE_BYTES);
             options.set_blob_compression_type(DBCompressionType::Lz4);
-            // What is old is forgotten in the order in which it was written, so its files empty themselves.
-            options.set_enable_blob_gc(table == Table::CURRENT);
+            options.set_enable_blob_gc(true);
             // Merges begin before anybody has looked.
             options.set_blob_gc_age_cutoff(0.0);
             options.set_blob_gc_force_threshold(0.5);
+            options.add_compact_on_deletion_collector_factory(MANY_DEAD * 2, MANY_DEAD, 0.0);
+            options.set_periodic_compaction_seconds(self.past_seconds);
+            options.set_target_file_size_base(VALUE_KEYS_BYTES);
+            options.set_max_bytes_for_level_base(VALUE_KEYS_BYTES * 4);
+            // Who asks for one knows that it is there.
+            options.set_optimize_filters_for_hits(true);
+            // Keys come in order, so their tiny files would be moved down one by one and stay thousands, were it not for another compression there.
+            options.set_bottommost_compression_type(DBCompressionType::None);
         }
         Ok(options)
     }

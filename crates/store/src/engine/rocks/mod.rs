@@ -6,11 +6,11 @@ mod disk;
 mod effort;
 mod hooks;
 mod litter;
-mod moment;
 mod pace;
 #[cfg(test)]
 mod tests;
 mod thrift;
+mod view;
 
 pub use disk::{RocksDisk, RocksOptions};
 
@@ -21,17 +21,16 @@ use bytes::Bytes;
 use disk::merged_together;
 use hooks::Hooks;
 use litter::Litter;
-use moment::{Moment, Walk};
 use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, FlushOptions, WriteBatch, WriteOptions};
-use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use thrift::Thrift;
-use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
+use tricorn_mvcc::{Change, Error, Result, Table, View};
+use view::RocksView;
 
 /// The share of the files of large values, oldest first, whose living values are moved on while keys are merged, so that the files can go.
 const MOVED_ON: &str = "blob_garbage_collection_age_cutoff";
@@ -119,10 +118,12 @@ impl RocksEngine {
 
     /// Takes larger buffers, if the state has just outgrown its small ones.
     fn grow(&self) -> io::Result<()> {
-        let Some(bytes) = self.thrift.outgrown(|| self.size()) else { return Ok(()) };
+        let Some(most) = self.thrift.outgrown(|| self.size()) else { return Ok(()) };
         // RocksDB writes a file for each, and the others have short rows.
-        let widen = |table| self.db.set_options_cf(self.family(table)?, &[("write_buffer_size", &bytes.to_string())]).map_err(failed);
-        [Table::CURRENT, Table::OLD].into_iter().try_for_each(widen)
+        [Table::CURRENT, Table::OLD, Table::VALUE].into_iter().try_for_each(|table| {
+            let bytes = most.table_buffer_bytes(table).to_string();
+            self.db.set_options_cf(self.family(table)?, &[("write_buffer_size", &bytes)]).map_err(failed)
+        })
     }
 
     fn backlog(&self) -> Backlog {
@@ -176,12 +177,12 @@ impl RocksEngine {
             self.db.compact_range_cf(self.family(table)?, None::<&[u8]>, None::<&[u8]>);
         }
         let at_first = self.blobs();
-        let step = at_first.round(self.of_table(Table::CURRENT, "rocksdb.live-sst-files-size").unwrap_or(0));
+        let step = at_first.round(self.of_table(Table::VALUE, "rocksdb.live-sst-files-size").unwrap_or(0));
         let mut all = CompactOptions::default();
         all.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         for _ in (0..at_first.files.div_ceil(step)).take_while(|_| self.blobs().are_worth_moving()) {
             self.move_on(moving, self.blobs().share_of(step))?;
-            self.db.compact_range_cf_opt(self.family(Table::CURRENT)?, None::<&[u8]>, None::<&[u8]>, &all);
+            self.db.compact_range_cf_opt(self.family(Table::VALUE)?, None::<&[u8]>, None::<&[u8]>, &all);
         }
         // RocksDB does not say that it has left off.
         if self.has_ceased.load(Ordering::Relaxed) {
@@ -191,11 +192,11 @@ impl RocksEngine {
     }
 
     fn blobs(&self) -> Blobs {
-        let of_current = |property| self.of_table(Table::CURRENT, property).unwrap_or(0);
+        let of_values = |property| self.of_table(Table::VALUE, property).unwrap_or(0);
         Blobs {
-            files: of_current("rocksdb.num-blob-files"),
-            bytes: of_current("rocksdb.live-blob-file-size"),
-            dead: of_current("rocksdb.live-blob-file-garbage-size"),
+            files: of_values("rocksdb.num-blob-files"),
+            bytes: of_values("rocksdb.live-blob-file-size"),
+            dead: of_values("rocksdb.live-blob-file-garbage-size"),
         }
     }
 
@@ -203,7 +204,7 @@ impl RocksEngine {
     fn move_on(&self, moving: &mut Moving, share: f64) -> io::Result<()> {
         moving.looked = Some(Instant::now());
         if moving.share.total_cmp(&share).is_ne() && !self.has_ceased.load(Ordering::Relaxed) {
-            self.db.set_options_cf(self.family(Table::CURRENT)?, &[(MOVED_ON, &share.to_string())]).map_err(failed)?;
+            self.db.set_options_cf(self.family(Table::VALUE)?, &[(MOVED_ON, &share.to_string())]).map_err(failed)?;
             moving.share = share;
         }
         Ok(())
@@ -228,7 +229,7 @@ impl Drop for RocksEngine {
 
 impl Engine for RocksEngine {
     fn view(&self) -> io::Result<Box<dyn View + '_>> {
-        Ok(Box::new(RocksView { engine: self, moment: Moment::of(&self.db), read: Cell::new(0) }))
+        Ok(Box::new(RocksView::of(self)))
     }
 
     fn get(&self, table: Table, key: &[u8]) -> io::Result<Option<Bytes>> {
@@ -293,45 +294,5 @@ impl Engine for RocksEngine {
         self.db.cancel_all_background_work(true);
         // Until a defragmentation has left.
         drop(self.moving.lock());
-    }
-}
-
-struct RocksView<'a> {
-    engine: &'a RocksEngine,
-    moment: Moment<'a>,
-    /// Rows of [`Table::CURRENT`] that ranges have gone through.
-    read: Cell<u64>,
-}
-
-impl RocksView<'_> {
-    fn walk<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>, walk: Walk) -> Result<Box<dyn Cursor + 'a>> {
-        let mut rows = self.moment.rows(self.engine.family(table)?, start, end, walk)?;
-        if table == Table::CURRENT && walk != Walk::RowsOnce {
-            rows.count_in(&self.read);
-        }
-        Ok(Box::new(rows))
-    }
-}
-
-impl Drop for RocksView<'_> {
-    fn drop(&mut self) {
-        if self.read.get() > 0 {
-            self.engine.thrift.read(self.read.get());
-            self.engine.tidy_after(self.read.get());
-        }
-    }
-}
-
-impl View for RocksView<'_> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        self.moment.get(self.engine.family(table)?, key)
-    }
-
-    fn scan<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
-        self.walk(table, start, end, if start.is_empty() && end.is_none() { Walk::RowsOnce } else { Walk::Rows })
-    }
-
-    fn keys<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
-        self.walk(table, start, end, Walk::Keys)
     }
 }

@@ -1,7 +1,7 @@
 //! What merging keeps, gives back and costs, on real files.
 #![allow(clippy::unwrap_used)]
 
-use super::disk::{FILE_BYTES, MERGING_NICE, PAST_RUNS, listed, removable};
+use super::disk::{FILE_BYTES, MANY_DEAD, MERGING_NICE, PAST_RUNS, listed, removable};
 use super::*;
 use crate::engine::{Disk, Purpose, trash};
 use rocksdb::{ColumnFamilyDescriptor, DBCompactionStyle};
@@ -263,22 +263,19 @@ async fn history_that_is_merged_makes_no_large_file() {
 /// Rows of 64 KiB that cannot be compressed.
 fn large(rows: Range<u32>) -> Vec<Change> {
     let value: Bytes = (0..8192).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect();
-    rows.map(|n| Change { table: Table::CURRENT, key: n.reverse_bits().to_be_bytes().to_vec().into(), value: Some(value.clone()) })
-        .collect()
+    rows.map(|n| Change { table: Table::VALUE, key: n.to_be_bytes().to_vec().into(), value: Some(value.clone()) }).collect()
 }
 
-#[tokio::test]
-async fn many_large_values_lie_still_until_some_are_dead_and_give_their_room_back_then() {
+#[test]
+fn many_large_values_lie_still_until_some_are_dead_and_give_their_room_back_then() {
     const ROWS: u32 = 4800;
     let dir = tempfile::tempdir().unwrap();
     let engine = opened(&RocksDisk::new(dir.path(), RocksOptions::default()));
     (0..ROWS).step_by(100).for_each(|n| engine.write(large(n..n + 100), false).unwrap());
     engine.reclaim().unwrap();
-    let files = || files_of(dir.path(), "blob");
-    // What was moved on while there was little is removed some time after its merge has ended.
-    let before: Vec<PathBuf> = until_merged(|| files().collect::<Vec<_>>(), |files| files.len() as u64 == engine.blobs().files).await;
-    // Their keys lie among those of all files, and are merged with them.
-    (ROWS..ROWS + 8).for_each(|n| engine.write(large(n..n + 1), true).unwrap());
+    let before: Vec<PathBuf> = files_of(dir.path(), "blob").collect();
+    // These lie among the keys of all files, and are merged with them.
+    (1..9).for_each(|n| engine.write(large(n * 500..n * 500 + 1), true).unwrap());
     engine.reclaim().unwrap();
     assert!(before.len() > 30 && before.iter().all(|file| file.exists()), "{before:?}");
 
@@ -289,8 +286,42 @@ async fn many_large_values_lie_still_until_some_are_dead_and_give_their_room_bac
     assert!(all.iter().skip(1).step_by(2).all(|row| engine.get(row.table, &row.key).unwrap().is_some_and(|value| value.len() == 64 << 10)));
 }
 
+#[tokio::test]
+async fn large_values_give_their_room_back_without_a_defragmentation_though_some_in_every_file_live() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = opened(&RocksDisk::new(dir.path(), RocksOptions::default()));
+    let shortened = |row: Change| Change { value: row.value.map(|value| value.slice(..4 << 10)), ..row };
+    let all: Vec<Change> = large(0..u32::try_from(MANY_DEAD * 5 / 4).unwrap()).into_iter().map(shortened).collect();
+    all.chunks(256).for_each(|some| engine.write(some.to_vec(), true).unwrap());
+    until_merged(|| files_of(dir.path(), "sst").count(), |tables| *tables < 10).await;
+    let (whole, live) = (engine.size(), |row: &&Change| row.key[3].is_multiple_of(16));
+    engine.write(all.iter().filter(|row| !live(row)).map(|row| Change { value: None, ..row.clone() }).collect(), true).unwrap();
+    // Nothing is flushed any more, and writes are the occasion to look.
+    until_merged(|| engine.write(Vec::new(), false).map(|()| engine.size()).unwrap(), |size| *size < whole / 3).await;
+    assert!(all.iter().filter(live).all(|row| engine.get(row.table, &row.key).unwrap() == row.value));
+}
+
 #[test]
-fn keys_are_walked_without_their_large_values_and_a_damaged_value_is_an_error() {
+fn large_values_that_an_earlier_build_kept_under_their_keys_are_read_and_go_when_they_are_dead() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let families = [Table::CURRENT].map(|table| ColumnFamilyDescriptor::new(table.name(), disk.family(Table::VALUE).unwrap()));
+    let earlier = DB::open_cf_descriptors(&disk.database().unwrap(), dir.path().join("state"), families).unwrap();
+    let (family, rows) = (earlier.cf_handle(Table::CURRENT.name()).unwrap(), large(0..50));
+    rows.iter().for_each(|row| earlier.put_cf(family, &row.key, row.value.as_ref().unwrap()).unwrap());
+    earlier.flush_cf(family).unwrap();
+    drop(earlier);
+
+    let engine = opened(&disk);
+    engine.reclaim().unwrap();
+    assert!(rows.iter().all(|row| engine.get(Table::CURRENT, &row.key).unwrap() == row.value));
+    engine.write(rows.into_iter().map(|row| Change { table: Table::CURRENT, value: None, ..row }).collect(), true).unwrap();
+    engine.reclaim().unwrap();
+    assert!(engine.size() < 2_500_000, "{} bytes are left", engine.size());
+}
+
+#[test]
+fn a_damaged_value_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
     engine.write(large(0..20), true).unwrap();
@@ -299,17 +330,7 @@ fn keys_are_walked_without_their_large_values_and_a_damaged_value_is_an_error() 
         fs::write(file, damaged).unwrap();
     }
     let view = engine.view().unwrap();
-    engine.write(large(20..30), false).unwrap();
-    let (mut cursor, mut keys) = (view.keys(Table::CURRENT, &[], None).unwrap(), 0);
-    while cursor.row().is_some() {
-        keys += 1;
-        cursor.advance().unwrap();
-    }
-    assert_eq!(keys, 20);
-    // To go on from the end leads nowhere.
-    cursor.advance().unwrap();
-    assert_eq!(cursor.row(), None);
-    for error in [view.scan(Table::CURRENT, &[], None).err(), view.get(Table::CURRENT, &[0; 4]).err()] {
+    for error in [view.scan(Table::VALUE, &[], None).err(), view.get(Table::VALUE, &[0; 4]).err()] {
         assert!(matches!(&error, Some(Error::State(reason)) if reason.starts_with("Corruption")), "{error:?}");
     }
 }

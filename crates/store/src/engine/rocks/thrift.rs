@@ -4,6 +4,7 @@
 use super::RocksOptions;
 use rocksdb::Cache;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use tricorn_mvcc::Table;
 
 /// Bytes of blocks to begin with.
 const FIRST_CACHE_BYTES: usize = 4 << 20;
@@ -19,9 +20,9 @@ impl RocksOptions {
         if self.is_thrifty { little } else { self }
     }
 
-    /// The write buffer of one table. Two take most of what is written: the living keys, and what they were.
-    pub(super) fn table_buffer_bytes(self) -> usize {
-        self.write_buffer_bytes / 2
+    /// The write buffer of one table. Two take most of what is written, the living keys and what they were, unless values are large.
+    pub(super) fn table_buffer_bytes(self, table: Table) -> usize {
+        if table == Table::VALUE { self.write_buffer_bytes } else { self.write_buffer_bytes / 2 }
     }
 }
 
@@ -49,12 +50,12 @@ impl Thrift {
         }
     }
 
-    /// Ends for good if the state has become large, and then says how large the buffer of each table is to be.
-    pub fn outgrown(&self, size: impl FnOnce() -> u64) -> Option<usize> {
+    /// Ends for good if the state has become large, and then says what is to be taken.
+    pub fn outgrown(&self, size: impl FnOnce() -> u64) -> Option<RocksOptions> {
         (self.lasts() && size() > SMALL_BYTES).then(|| {
             self.lasts.store(false, Ordering::Relaxed);
             self.widen_cache();
-            self.most.table_buffer_bytes()
+            self.most
         })
     }
 
