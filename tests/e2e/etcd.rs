@@ -380,7 +380,7 @@ async fn who_cannot_read_its_data_says_so_and_ends_in_good_order() {
         let all: Vec<&str> = [&[endpoint.as_str()], arguments].concat();
         run("etcdctl", &all, &[("ETCDCTL_API", Path::new("3"))]).await
     };
-    // Large enough to lie in a file of their own, which is read when they are replaced: before the member serves again.
+    // Large enough to lie in a file of their own, which is read when a put asks what they were: before the member serves again.
     let mut bytes = rand::rngs::StdRng::seed_from_u64(1);
     let mut values = || Alphanumeric.sample_string(&mut bytes, 100_000);
     until("it takes writes", SOON, async || {
@@ -390,7 +390,7 @@ async fn who_cannot_read_its_data_says_so_and_ends_in_good_order() {
     .await;
     for round in 0..2 {
         for n in 0..15 {
-            etcdctl(&["put", &format!("/large/{n}"), &values()]).await.ok();
+            etcdctl(&["put", "--prev-kv", &format!("/large/{n}"), &values()]).await.ok();
         }
         if round == 0 {
             etcdctl(&["defrag"]).await.ok();

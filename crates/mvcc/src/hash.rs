@@ -96,7 +96,7 @@ impl Reader<'_> {
     }
 
     /// The checksum of every row that is kept: of keys, their past, leases, users and roles, as etcd's `Hash` sums up its database
-    /// file. Members that have stored the same in the same format, and have given the same compacted rows back, have the same.
+    /// file. Members whose builds have stored the same alike, and that have given the same compacted rows back, have the same.
     pub fn hash_everything(&self) -> Result<u32> {
         let mut hash = 0;
         // Counters are left out: among them stands what only this member knows.

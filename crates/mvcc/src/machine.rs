@@ -47,7 +47,8 @@ pub struct Place {
 pub struct Applied {
     /// For the proposer.
     pub answer: Result<Reply>,
-    /// What watchers see; all of it happened at `revision`. Where very much has changed at once, `prev_kv` is missing: history has it.
+    /// What watchers see; all of it happened at `revision`. Where very much has changed at once, `prev_kv` is missing, and so is
+    /// a large one without [`Pending::recalling`]: history has it.
     pub events: Vec<Event>,
     /// The newest revision now.
     pub revision: i64,

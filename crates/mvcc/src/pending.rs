@@ -179,7 +179,7 @@ impl<'v> Pending<'v> {
         Self { apart_from: bytes, ..self }
     }
 
-    /// Whether events say what their keys were before. Who wants that finds it in history too; without, no large value is read that is replaced.
+    /// Whether a value that lies apart is read only so that an event can say what its key was before. Who wants that finds it in history too.
     #[must_use]
     pub fn recalling(self, recalls: bool) -> Self {
         Self { recalls, ..self }
@@ -223,13 +223,14 @@ impl<'v> Pending<'v> {
     /// too: there must be room in memory for that, and a row for which there is none stays where it is until all is stored.
     pub(crate) fn supersede(&mut self, key: &Bytes, record: &Record<'_>, row: &Bytes) -> bool {
         let old = Bytes::from(old_key(key, record.modified));
-        self.bytes += old.len() + row.len();
         let fits = |bytes| self.held + bytes <= self.most_held;
         let is_changed = || self.rows.get(usize::from(Table::CURRENT.0)).is_some_and(|rows| rows.get(key).is_some());
         let is_held = fits(row.len()) || is_changed();
-        let is_whole = self.recalls && (fits(record.bytes()) || !record.value.is_apart());
+        let is_whole = !record.value.is_apart() || (self.recalls && fits(record.bytes()));
+        let bytes = if is_whole { record.bytes() } else { row.len() };
+        self.bytes += old.len() + bytes;
         if is_held {
-            self.held += if is_whole { record.bytes() } else { row.len() };
+            self.held += bytes;
         }
         self.set(Table::OLD, old, if is_held { Row::Here(row.clone()) } else { Row::InBase(key.clone()) });
         is_held && is_whole
@@ -241,7 +242,7 @@ impl<'v> Pending<'v> {
         }
     }
 
-    /// Roughly how much has been written.
+    /// Roughly how much has been written, or read for events.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -26,7 +26,7 @@ pub(crate) struct Writer<'p, 'v> {
     /// The revision before this transaction.
     pub begin: i64,
     pub compacted: i64,
-    /// What watchers see. Of very much at once, or if nobody wants it, it is not said what was before: it has to be read from history.
+    /// What watchers see. Of very much at once, and of large values that nobody recalls, it is not said what was before: history has it.
     pub events: Vec<Event>,
     /// What the answer may still hold of what was read.
     pub room: Room,

@@ -53,7 +53,7 @@ impl Events {
         self.0.bare.get_or_init(bare).clone()
     }
 
-    /// Whether it is left out of some what the keys were before, as it is where very much has changed at once, or nobody had asked.
+    /// Whether it is left out of some what the keys were before, as it is where very much has changed at once, or nobody had asked for a large value.
     pub(crate) fn lack_previous(&self) -> bool {
         self.iter().any(lacks_previous)
     }

@@ -206,7 +206,7 @@ pub(crate) struct Hub {
     inner: Mutex<Inner>,
     counters: Arc<Counters>,
     pub past: Past,
-    /// Watchers that want to know what keys were before. While there are none, apply does not say.
+    /// Watchers that want to know what keys were before. While there are none, apply reads no large value that it replaces.
     pub recalling: AtomicUsize,
 }
 

@@ -136,10 +136,10 @@ async fn listen(listen: PeerListen) -> Result<Vec<TcpListener>> {
 /// does, as etcd has it.
 async fn identify(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transport) -> Result<(Identity, Founders)> {
     let identity = match Identity::read(disk)? {
-        Some(known) if known.name == config.name && known.format == FORMAT => known,
+        Some(known) if known.name == config.name => known,
         known => {
             let identity = match known {
-                Some(known) => Identity { format: FORMAT, name: config.name.clone(), ..known },
+                Some(known) => Identity { name: config.name.clone(), ..known },
                 None => begin(config, transport).await?,
             };
             identity.write(disk)?;
@@ -290,6 +290,10 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     let opened = opened.await.map_err(|error| Error::Raft(error.to_string()))?;
     let unusable = |error: std::io::Error| Error::disk(format!("open {}", disk.location()), &error);
     let (state, log) = opened.map_err(unusable)?;
+    // Only now is it certain that no earlier build is still running here. Nothing has been applied yet.
+    if identity.format != FORMAT {
+        Identity { format: FORMAT, ..identity.clone() }.write(disk.as_ref())?;
+    }
     let links = Arc::new(Links::new(transport));
     if config.corruption_checks.at_start {
         corruption::check_at_start(identity.member_id, &state, &links, disk.location()).await?;

@@ -54,7 +54,7 @@ impl Past {
 
 /// What a watch is reading from history.
 enum Reading {
-    /// The events of a revision, since too much has changed for the feed to say what was before.
+    /// The events of a revision, since the feed does not say what was before: see [`Events::lack_previous`].
     Whole(i64, AbortOnDropHandle<Result<Events>>),
     /// What it has missed; none if that cannot be found by its keys.
     Missed(AbortOnDropHandle<Result<Option<History>>>),

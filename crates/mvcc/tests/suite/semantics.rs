@@ -325,6 +325,12 @@ fn a_large_value_is_written_once_and_read_only_for_who_wants_it() {
 
     let same = compare("a", CompareResult::Equal, CompareTarget::Value, TargetUnion::Value(bytes(&large)));
     assert!(host.txn(txn(vec![same], vec![], vec![])).unwrap().succeeded);
+    for recalls in [false, true] {
+        let mut pending = Pending::new(&host.rows).recalling(recalls);
+        let command = Command { op: Some(Op::Put(put("a", ""))), ..Command::default() };
+        Machine::load(&host.rows).unwrap().apply(&mut pending, &command, Place { term: 1, index: 7 }).answer.unwrap();
+        assert_eq!(pending.bytes() > large.len(), recalls, "what is read for an event makes a batch full sooner");
+    }
     // Room for one of them, or for none.
     for (recalls, held, is_told) in [(false, 5000, false), (true, 5000, true), (true, 4000, false)] {
         (host.recalls, host.held) = (recalls, held);

@@ -9,6 +9,8 @@ const ROUND_BYTES: u64 = 256 << 20;
 const OLDEST: u64 = 4;
 /// Nothing is moved while less than one in so many bytes is dead.
 const BEARABLE: u64 = 3;
+/// So many bytes may be dead however few live.
+const LITTLE: u64 = 32 << 20;
 /// A defragmentation leaves values alone of which less than one in so many bytes is dead.
 const WORTH_IT: u64 = 32;
 
@@ -29,6 +31,11 @@ impl Blobs {
         // In powers of two, so that it seldom changes.
         let rounds = u32::try_from(self.bytes.div_ceil(ROUND_BYTES).max(OLDEST).next_power_of_two()).unwrap_or(u32::MAX);
         if self.dead > self.bytes / BEARABLE { 1.0 / f64::from(rounds) } else { 0.0 }
+    }
+
+    /// Whether most bytes are dead. Merges may never get to those: they do not go past old files in which all lives, and whose keys nobody touches.
+    pub fn are_mostly_dead(self) -> bool {
+        self.dead > (self.bytes / 2).max(LITTLE)
     }
 
     /// Whether a defragmentation gains anything by moving them.

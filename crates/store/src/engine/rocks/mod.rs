@@ -6,6 +6,7 @@ mod disk;
 mod effort;
 mod hooks;
 mod litter;
+mod mover;
 mod pace;
 #[cfg(test)]
 mod tests;
@@ -15,27 +16,25 @@ mod view;
 pub use disk::{RocksDisk, RocksOptions};
 
 use super::Engine;
-use blobs::Blobs;
 use brake::Brake;
 use bytes::Bytes;
 use disk::merged_together;
 use hooks::Hooks;
 use litter::Litter;
+use mover::Mover;
 use parking_lot::Mutex;
-use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, FlushOptions, WriteBatch, WriteOptions};
+use rocksdb::{ColumnFamily, DB, FlushOptions, WriteBatch, WriteOptions};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use thrift::Thrift;
 use tricorn_mvcc::{Change, Error, Result, Table, View};
 use view::RocksView;
 
-/// The share of the files of large values, oldest first, whose living values are moved on while keys are merged, so that the files can go.
-const MOVED_ON: &str = "blob_garbage_collection_age_cutoff";
-/// So often it is looked whether that share and the buffers still suit, as long as anything is written.
-const MOVING_LOOK: Duration = Duration::from_secs(1);
+/// So often it is looked whether what merges move and the buffers still suit, as long as anything is written.
+const LOOK: Duration = Duration::from_secs(1);
 
 /// What a row takes in a batch beside its bytes, at most.
 const ROW_BYTES: usize = 16;
@@ -45,6 +44,16 @@ const SIZES: [&str; 3] = ["rocksdb.live-sst-files-size", "rocksdb.live-blob-file
 
 fn failed(error: rocksdb::Error) -> io::Error {
     io::Error::other(error)
+}
+
+fn family(db: &DB, table: Table) -> Result<&ColumnFamily> {
+    db.cf_handle(table.name()).ok_or_else(|| Error::State(format!("no table {}", table.name())))
+}
+
+/// A number that RocksDB keeps of a table.
+fn of_table(db: &DB, table: Table, property: &str) -> Option<u64> {
+    // Some it only tells as text.
+    db.property_value_cf(family(db, table).ok()?, property).ok()??.parse().ok()
 }
 
 struct RocksEngine {
@@ -57,15 +66,11 @@ struct RocksEngine {
     written: AtomicU64,
     /// The last merge that readers have asked for: when it began, and the thread that waits for it.
     tidying: Mutex<Option<(Instant, JoinHandle<()>)>>,
-    /// Held by a defragmentation for as long as it takes.
-    moving: Mutex<Moving>,
-    has_ceased: AtomicBool,
-}
-
-/// What [`MOVED_ON`] is, and when that was last found to be right.
-struct Moving {
-    share: f64,
-    looked: Option<Instant>,
+    mover: Arc<Mover>,
+    /// See [`LOOK`].
+    looked: Mutex<Option<Instant>>,
+    /// The last thread that was to catch up with dead values.
+    moving: Mutex<Option<JoinHandle<()>>>,
 }
 
 /// The most files of any table that wait to be merged, and the most that should not have had to.
@@ -77,8 +82,10 @@ struct Backlog {
 
 impl RocksEngine {
     fn new(db: DB, disk: &RocksDisk) -> Self {
+        let db = Arc::new(db);
         Self {
-            db: Arc::new(db),
+            mover: Arc::new(Mover::new(db.clone())),
+            db,
             brake: Brake::default(),
             hooks: disk.hooks.clone(),
             thrift: Thrift::new(disk.options, disk.cache.clone()),
@@ -86,13 +93,13 @@ impl RocksEngine {
             // Nobody knows what the last run has left.
             written: AtomicU64::new(u64::from(u32::MAX)),
             tidying: Mutex::new(None),
-            moving: Mutex::new(Moving { share: 0.0, looked: None }),
-            has_ceased: AtomicBool::new(false),
+            looked: Mutex::new(None),
+            moving: Mutex::new(None),
         }
     }
 
     fn family(&self, table: Table) -> Result<&ColumnFamily> {
-        self.db.cf_handle(table.name()).ok_or_else(|| Error::State(format!("no table {}", table.name())))
+        family(&self.db, table)
     }
 
     fn commit(&self, batch: WriteBatch) -> io::Result<()> {
@@ -107,13 +114,23 @@ impl RocksEngine {
         });
         #[allow(clippy::disallowed_methods)] // who writes here waits for the disk anyway, and is no thread of the runtime's
         std::thread::sleep(pause);
-        if let Some(mut moving) = self.moving.try_lock()
-            && moving.looked.is_none_or(|looked| looked.elapsed() >= MOVING_LOOK)
-            && let Err(error) = self.move_on(&mut moving, self.blobs().moved_on()).and(self.grow())
-        {
+        if let Err(error) = self.look() {
             tracing::warn!(%error, "the state's options stay as they were, though others would suit it better");
         }
         self.db.write_opt(batch, &options).map_err(failed)
+    }
+
+    /// See [`LOOK`].
+    fn look(&self) -> io::Result<()> {
+        let Some(mut looked) = self.looked.try_lock().filter(|looked| looked.is_none_or(|at| at.elapsed() >= LOOK)) else { return Ok(()) };
+        *looked = Some(Instant::now());
+        let mut moving = self.moving.lock();
+        if self.mover.look()? && moving.as_ref().is_none_or(JoinHandle::is_finished) {
+            let mover = self.mover.clone();
+            let catch_up = move || mover.catch_up().unwrap_or_else(|error| tracing::warn!(%error, "dead values go on taking room"));
+            *moving = Some(std::thread::Builder::new().name("moving".into()).spawn(catch_up)?);
+        }
+        self.grow()
     }
 
     /// Takes larger buffers, if the state has just outgrown its small ones.
@@ -169,59 +186,17 @@ impl RocksEngine {
         }
     }
 
-    /// Merges every table into one run, and moves the large values on until few dead ones are left among them.
-    fn merge_all(&self, moving: &mut Moving) -> io::Result<()> {
-        // Only merging tells which large values are dead.
-        self.move_on(moving, 0.0)?;
-        for table in Table::ALL {
-            self.db.compact_range_cf(self.family(table)?, None::<&[u8]>, None::<&[u8]>);
-        }
-        let at_first = self.blobs();
-        let step = at_first.round(self.of_table(Table::VALUE, "rocksdb.live-sst-files-size").unwrap_or(0));
-        let mut all = CompactOptions::default();
-        all.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-        for _ in (0..at_first.files.div_ceil(step)).take_while(|_| self.blobs().are_worth_moving()) {
-            self.move_on(moving, self.blobs().share_of(step))?;
-            self.db.compact_range_cf_opt(self.family(Table::VALUE)?, None::<&[u8]>, None::<&[u8]>, &all);
-        }
-        // RocksDB does not say that it has left off.
-        if self.has_ceased.load(Ordering::Relaxed) {
-            return Err(io::ErrorKind::Interrupted.into());
-        }
-        self.move_on(moving, self.blobs().moved_on())
-    }
-
-    fn blobs(&self) -> Blobs {
-        let of_values = |property| self.of_table(Table::VALUE, property).unwrap_or(0);
-        Blobs {
-            files: of_values("rocksdb.num-blob-files"),
-            bytes: of_values("rocksdb.live-blob-file-size"),
-            dead: of_values("rocksdb.live-blob-file-garbage-size"),
-        }
-    }
-
-    /// Sets [`MOVED_ON`]. RocksDB writes a file for that, so not if it is so already.
-    fn move_on(&self, moving: &mut Moving, share: f64) -> io::Result<()> {
-        moving.looked = Some(Instant::now());
-        if moving.share.total_cmp(&share).is_ne() && !self.has_ceased.load(Ordering::Relaxed) {
-            self.db.set_options_cf(self.family(Table::VALUE)?, &[(MOVED_ON, &share.to_string())]).map_err(failed)?;
-            moving.share = share;
-        }
-        Ok(())
-    }
-
-    /// A number that RocksDB keeps of a table.
     fn of_table(&self, table: Table, property: &str) -> Option<u64> {
-        // Some it only tells as text.
-        self.db.property_value_cf(self.family(table).ok()?, property).ok()??.parse().ok()
+        of_table(&self.db, table, property)
     }
 }
 
 impl Drop for RocksEngine {
     /// The directory is free when this returns.
     fn drop(&mut self) {
-        if let Some((_, thread)) = self.tidying.get_mut().take() {
-            self.db.cancel_all_background_work(true);
+        let tidying = self.tidying.get_mut().take().map(|(_, thread)| thread);
+        for thread in [tidying, self.moving.get_mut().take()].into_iter().flatten() {
+            self.mover.cease();
             drop(thread.join());
         }
     }
@@ -278,9 +253,8 @@ impl Engine for RocksEngine {
     }
 
     fn reclaim(&self) -> io::Result<()> {
-        let mut moving = self.moving.lock();
         self.hooks.pace.lock().defragmenting = Some(Instant::now());
-        let merged = self.merge_all(&mut moving);
+        let merged = self.mover.merge_all();
         self.hooks.pace.lock().defragmenting = None;
         merged
     }
@@ -290,9 +264,6 @@ impl Engine for RocksEngine {
     }
 
     fn cease(&self) {
-        self.has_ceased.store(true, Ordering::Relaxed);
-        self.db.cancel_all_background_work(true);
-        // Until a defragmentation has left.
-        drop(self.moving.lock());
+        self.mover.cease();
     }
 }

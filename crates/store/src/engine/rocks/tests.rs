@@ -301,6 +301,26 @@ async fn large_values_give_their_room_back_without_a_defragmentation_though_some
     assert!(all.iter().filter(live).all(|row| engine.get(row.table, &row.key).unwrap() == row.value));
 }
 
+#[tokio::test]
+async fn dead_values_give_their_room_back_behind_old_files_in_which_all_live() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = opened(&RocksDisk::new(dir.path(), RocksOptions::default()));
+    let (lasting, brief) = (large(0..400), large(400..1300));
+    engine.write(lasting.clone(), true).unwrap();
+    // One in each file lives on. Nobody has looked whether that is to be moved before all is known to be dead.
+    *engine.looked.lock() = Some(Instant::now() + Duration::from_secs(3600));
+    for some in brief.chunks(100) {
+        engine.write(some.to_vec(), true).unwrap();
+        engine.write(some[1..].iter().map(|row| Change { value: None, ..row.clone() }).collect(), true).unwrap();
+    }
+    engine.db.compact_range_cf(engine.family(Table::VALUE).unwrap(), None::<&[u8]>, None::<&[u8]>);
+    assert!(engine.size() > 1300 << 16);
+    *engine.looked.lock() = None;
+    engine.write(Vec::new(), false).unwrap();
+    until_merged(|| engine.mover.blobs().bytes, |bytes| *bytes < 850 << 16).await;
+    assert!(lasting.iter().chain(brief.iter().step_by(100)).all(|row| engine.get(row.table, &row.key).unwrap() == row.value));
+}
+
 #[test]
 fn large_values_that_an_earlier_build_kept_under_their_keys_are_read_and_go_when_they_are_dead() {
     let dir = tempfile::tempdir().unwrap();
@@ -439,7 +459,7 @@ fn a_thrifty_engine_takes_memory_when_it_is_much_read_or_large() {
     };
     assert!(!buffers_six_megabytes());
     grown.write(large(0..u32::try_from(thrift::SMALL_BYTES >> 16).unwrap()), true).unwrap();
-    grown.moving.lock().looked = None;
+    *grown.looked.lock() = None;
     grown.write(past(0..1), false).unwrap();
     assert_eq!((cache_mib(&grown), grown.is_thrifty(), buffers_six_megabytes()), (256, false, true));
 }
