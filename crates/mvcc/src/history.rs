@@ -99,8 +99,13 @@ impl Reader<'_> {
         for (table, start, end) in [(Table::CURRENT, span.start(), end), (Table::OLD, &old_start[..], old_end)] {
             let mut cursor = self.view.scan(table, start, end.as_deref())?;
             while let Some((key, row)) = cursor.row() {
-                versions.insert(if table == Table::OLD { split_old_key(key)?.1 } else { Record::decode(row)?.modified });
-                bytes += key.len() + if row.is_empty() { 0 } else { Record::decode(row)?.bytes() };
+                let (revision, row_bytes) = if table == Table::OLD && row.is_empty() {
+                    (split_old_key(key)?.1, 0)
+                } else {
+                    Record::decode(row).map(|record| (record.modified, record.bytes()))?
+                };
+                versions.insert(revision);
+                bytes += key.len() + row_bytes;
                 if versions.len() > limits.rows || bytes > limits.bytes {
                     return Ok(None);
                 }

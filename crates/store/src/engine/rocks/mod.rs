@@ -176,7 +176,7 @@ impl RocksEngine {
         self.written.store(0, Ordering::Relaxed);
         let db = self.db.clone();
         let merge = move || {
-            if let Some(family) = db.cf_handle(Table::CURRENT.name()) {
+            if let Ok(family) = family(&db, Table::CURRENT) {
                 db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
             }
         };

@@ -221,6 +221,9 @@ fn range(engine: &RocksEngine, start: &[u8]) {
         cursor.advance().unwrap();
     }
     assert_eq!(cursor.row(), None);
+    // To go on from the end leads nowhere.
+    cursor.advance().unwrap();
+    assert_eq!(cursor.row(), None);
 }
 
 #[tokio::test]
