@@ -206,6 +206,8 @@ pub fn remote(config: &RemoteConfig) -> Result<kube::Client, RemoteError> {
         .pool_timer(TokioTimer::new())
         .http2_keep_alive_interval(Duration::from_millis(PING_INTERVAL_MS))
         .http2_keep_alive_timeout(Duration::from_millis(PING_TIMEOUT_MS))
+        // hyper also takes a connection for idle that carries one watch and is in no pool, as when two were made at the same time.
+        .http2_keep_alive_while_idle(true)
         .http2_adaptive_window(true)
         .build(connector);
     let bearer = match &config.bearer_token {
@@ -338,8 +340,12 @@ impl Failover {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
+    use http_body::Frame;
+    use http_body_util::StreamBody;
+    use hyper_util::rt::TokioIo;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
+    use tricorn_pki::{ClientAuth, Profile, RotatingIdentity, server_config};
 
     /// A server that answers every connection's first request with an empty list of groups.
     async fn answering(listener: TcpListener, code: u16) {
@@ -361,12 +367,12 @@ mod tests {
     }
 
     fn client_of(servers: [std::net::SocketAddr; 2]) -> kube::Client {
-        client(Servers::new(&urls(&servers)).unwrap())
+        client(Servers::new(&urls(&servers)).unwrap(), "")
     }
 
-    fn client(servers: Arc<Servers>) -> kube::Client {
+    fn client(servers: Arc<Servers>, ca_pem: &str) -> kube::Client {
         let config =
-            RemoteConfig { servers, ca_pem: String::new(), identity: None, bearer_token: None, default_namespace: "default".into() };
+            RemoteConfig { servers, ca_pem: ca_pem.into(), identity: None, bearer_token: None, default_namespace: "default".into() };
         remote(&config).unwrap()
     }
 
@@ -401,12 +407,39 @@ mod tests {
         let (old, new) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let all = urls(&[&new, &old].map(|listener| listener.local_addr().unwrap()));
         let servers = Servers::new(&all[1..]).unwrap();
-        let client = client(servers.clone());
+        let client = client(servers.clone(), "");
         let _servers: tokio::task::JoinSet<()> = [answering(old, 503), answering(new, 200)].into_iter().collect();
         let ask = async || tokio::time::timeout(Duration::from_secs(10), client.list_api_groups()).await.unwrap().is_ok();
         assert!(!ask().await);
         servers.replace(&all).unwrap();
         assert_eq!((ask().await, ask().await), (false, true));
+    }
+
+    /// Where two connections to a server are made at once, the pool keeps one and the other carries a single request. To let go of the pool comes to the same.
+    #[tokio::test]
+    async fn a_watch_alone_on_a_connection_that_is_in_no_pool_notices_a_silent_server() {
+        let (now, hour) = (std::time::SystemTime::now(), Duration::from_secs(3600));
+        let authority = tricorn_pki::Authority::create("ca", now, hour).unwrap();
+        let identity = authority.issue(&Profile::server("s1", vec!["kubernetes".into()], hour), now).unwrap();
+        let tls = server_config(RotatingIdentity::new(&identity).unwrap(), &ClientAuth::None, &["h2"]).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let servers = Servers::new(&[format!("https://{}", listener.local_addr().unwrap()).parse().unwrap()]).unwrap();
+        let client = client(servers, authority.certificate_pem());
+        let mut serving = std::pin::pin!(async {
+            let stream = tokio_rustls::TlsAcceptor::from(Arc::new(tls)).accept(listener.accept().await.unwrap().0).await.unwrap();
+            let quiet = || StreamBody::new(futures::stream::pending::<Result<Frame<&[u8]>, BoxError>>());
+            let watch = hyper::service::service_fn(move |_| async move { Ok::<_, BoxError>(Response::new(quiet())) });
+            hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), watch).await
+        });
+        let mut watch = tokio::select! {
+            answer = client.send(Request::new(Body::empty())) => answer.unwrap().into_body(),
+            ended = &mut serving => panic!("{ended:?}"),
+        };
+        drop(client);
+        // Nobody runs the server any more, and its socket stays open.
+        tokio::time::pause();
+        let heard = tokio::time::timeout(Duration::from_millis(2 * (PING_INTERVAL_MS + PING_TIMEOUT_MS)), watch.frame()).await;
+        assert!(matches!(heard, Ok(Some(Err(_)))), "{heard:?}");
     }
 
     #[test]
