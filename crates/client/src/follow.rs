@@ -4,7 +4,8 @@ use std::borrow::Cow;
 use std::fmt::Debug;
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
 use kube::api::ObjectMeta;
 use kube::core::DynamicResourceScope;
 use kube::runtime::watcher::{self, Event, watcher};
@@ -12,6 +13,7 @@ use kube::{Api, Resource};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 use tricorn_meta::excerpt::part;
@@ -22,10 +24,37 @@ use crate::survive;
 const RETRY_FIRST_MS: u64 = 100;
 /// Longest pause between two tries.
 const RETRY_MAX_MS: u64 = 5_000;
+/// A watch that has lasted so long was a success, though it had nothing to tell. To try seven silent servers takes less.
+const LASTED: Duration = Duration::from_secs(30);
 
 /// How long a watch rests after so many failures in a row. Never long: servers refuse watches while they have no leader, and nothing is heard until the next try.
-pub fn retry_pause(failures: u32) -> Duration {
+fn retry_pause(failures: u32) -> Duration {
     Duration::from_millis((RETRY_FIRST_MS << failures.min(10)).min(RETRY_MAX_MS))
+}
+
+/// The `events` of a watcher of `what` without its failures, each of which is logged and followed by a pause. To wait for the next one may be given up and
+/// taken up again.
+pub fn retrying<K: Send + 'static>(what: &str, events: BoxStream<'static, watcher::Result<Event<K>>>) -> BoxStream<'static, Event<K>> {
+    stream::unfold((what.to_owned(), events, 0_u32), |(what, mut events, mut failures)| async move {
+        loop {
+            let begun = Instant::now();
+            let error = match events.next().await? {
+                // Every try at a list begins with this, which is no success yet.
+                Ok(Event::Init) => return Some((Event::Init, (what, events, failures))),
+                Ok(event) => return Some((event, (what, events, 0))),
+                Err(error) => error,
+            };
+            failures = if begun.elapsed() < LASTED { failures.saturating_add(1) } else { 1 };
+            if failures == 3 {
+                warn!(%what, %error, "cannot watch; retrying");
+            } else {
+                debug!(%what, %error, failures, "watch failed; retrying");
+            }
+            tokio::time::sleep(retry_pause(failures)).await;
+        }
+    })
+    .fuse()
+    .boxed()
 }
 
 /// Hands `take` all objects and then their changes, until `shutdown`; and all objects again whenever changes have been missed, as by a panic. It runs on the watching
@@ -52,38 +81,19 @@ async fn hand_on<K>(what: &str, api: &Api<Read<K>>, config: &watcher::Config, ta
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
-    let mut events = watcher(api.clone(), config.clone()).boxed();
-    let mut failures = 0_u32;
-    loop {
-        match events.try_next().await {
-            Ok(None) => return,
-            Ok(Some(event)) => {
-                // Every try at a list begins with `Init`, which is no success yet.
-                if failures > 0 && !matches!(event, Event::Init) {
-                    debug!(%what, failures, "watch recovered");
-                    failures = 0;
-                }
-                match event {
-                    Event::Init => take(Event::Init),
-                    Event::InitDone => take(Event::InitDone),
-                    Event::InitApply(Read::Whole(object)) => take(Event::InitApply(object)),
-                    Event::Apply(Read::Whole(object)) => take(Event::Apply(object)),
-                    Event::Delete(Read::Whole(object)) => take(Event::Delete(object)),
-                    // It may have been readable once, and only a list can tell that it is gone.
-                    Event::Delete(Read::Not(..)) => events = watcher(api.clone(), config.clone()).boxed(),
-                    Event::InitApply(Read::Not(meta, error)) | Event::Apply(Read::Not(meta, error)) => {
-                        warn!(%what, namespace = meta.namespace, name = meta.name, %error, "an object cannot be read, and is left out");
-                    }
-                }
-            }
-            Err(error) => {
-                failures += 1;
-                if failures == 3 {
-                    warn!(%what, %error, "cannot watch; retrying");
-                } else {
-                    debug!(%what, %error, failures, "watch failed; retrying");
-                }
-                tokio::time::sleep(retry_pause(failures)).await;
+    let begin = || retrying(what, watcher(api.clone(), config.clone()).boxed());
+    let mut events = begin();
+    while let Some(event) = events.next().await {
+        match event {
+            Event::Init => take(Event::Init),
+            Event::InitDone => take(Event::InitDone),
+            Event::InitApply(Read::Whole(object)) => take(Event::InitApply(object)),
+            Event::Apply(Read::Whole(object)) => take(Event::Apply(object)),
+            Event::Delete(Read::Whole(object)) => take(Event::Delete(object)),
+            // It may have been readable once, and only a list can tell that it is gone.
+            Event::Delete(Read::Not(..)) => events = begin(),
+            Event::InitApply(Read::Not(meta, error)) | Event::Apply(Read::Not(meta, error)) => {
+                warn!(%what, namespace = meta.namespace, name = meta.name, %error, "an object cannot be read, and is left out");
             }
         }
     }
@@ -187,6 +197,25 @@ mod tests {
         let object = |managers| json!({"data": {"managedFields": "é"}, "metadata": {"managedFields": managers, "name": "a"}}).to_string();
         assert_eq!(without_managers(&object(json!([{"manager": "]"}]))), object(json!(null)));
         assert_eq!(without_managers("{}"), "{}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_grow_only_while_nothing_succeeds() {
+        // A failure (x), the beginning of a list (i), an object (o), a failure after a quiet while (q); and all pauses together.
+        for (script, millis) in [("xxx", 1400), ("ixixix", 1400), ("xxox", 800), ("qqq", 600), ("xxqx", 1200), ("xxxxxxx", 16_200)] {
+            let events = stream::iter(script.chars()).then(async |step| match step {
+                'i' => Ok(Event::Init),
+                'o' => Ok(Event::Apply(())),
+                _ => {
+                    tokio::time::sleep(LASTED * u32::from(step == 'q')).await;
+                    Err(watcher::Error::NoResourceVersion)
+                }
+            });
+            let begun = Instant::now();
+            assert_eq!(retrying("things", events.boxed()).count().await, script.matches(['i', 'o']).count());
+            let quiet: Duration = script.matches('q').map(|_| LASTED).sum();
+            assert_eq!(begun.elapsed(), quiet + Duration::from_millis(millis), "{script}");
+        }
     }
 
     #[tokio::test]

@@ -17,7 +17,7 @@ pub mod streams;
 
 pub use error::{Context, RequestError, is_gone};
 pub use events::{EventKind, Recorder};
-pub use follow::{follow, retry_pause};
+pub use follow::{follow, retrying};
 pub use informers::Informers;
 pub use objects::{Deletion, Kind, Objects};
 pub use panics::{persist, survive};

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::OptionFuture;
-use futures::{FutureExt, StreamExt};
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
@@ -13,7 +12,7 @@ use kube::runtime::watcher;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use tricorn_client::retry_pause;
+use tricorn_client::retrying;
 use tricorn_proto::cri;
 
 use crate::context::Context;
@@ -66,21 +65,12 @@ impl Manager {
         let follower = tokio::spawn(events::follow(self.context.config.containerd_socket(), sender, self.stop.clone()));
         let api: Api<Pod> = Api::all(self.context.client.clone());
         let selector = format!("spec.nodeName={}", self.context.config.node_name);
-        let mut failures = 0;
-        let paced = move |event: watcher::Result<watcher::Event<Pod>>| {
-            // Every try at a list begins with `Init`, which is no success yet.
-            failures = if matches!(event, Err(_) | Ok(watcher::Event::Init)) { failures + u32::from(event.is_err()) } else { 0 };
-            OptionFuture::from(event.is_err().then(|| tokio::time::sleep(retry_pause(failures)))).map(|_| event)
-        };
-        let mut watch = watcher(api, watcher::Config::default().fields(&selector)).then(paced).boxed();
+        let mut watch = retrying("the node's pods", watcher(api, watcher::Config::default().fields(&selector)).boxed());
         let mut relist = tokio::time::interval(RELIST);
         loop {
             tokio::select! {
                 () = self.stop.cancelled() => break,
-                Some(event) = watch.next() => match event {
-                    Ok(event) => self.apply(event).await,
-                    Err(error) => tracing::warn!(%error, "watch pods"),
-                },
+                Some(event) = watch.next() => self.apply(event).await,
                 Some(event) = runtime_events.recv() => match event {
                     RuntimeEvent::Changed(id) => self.changed(&id, Handle::wake).await,
                     RuntimeEvent::Ended(id) => self.changed(&id, |handle| handle.ended(&id)).await,
