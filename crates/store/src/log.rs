@@ -220,32 +220,48 @@ fn load(engine: &dyn Engine) -> io::Result<Inner> {
     let purged: Option<peer::LogId> = decode(get(PURGED)?, "purged")?;
     let purged = purged.map(from_wire);
     let first = purged.map_or(0, |purged| purged.index + 1);
-    let mut inner = Inner {
-        recent: VecDeque::new(),
-        first,
-        bytes: 0,
-        persisted: 0,
-        last: purged,
+    let end = end_of_entries(engine, first)?;
+    // Only the last ones are kept at hand. The engine has checked all of them when it was opened.
+    let (mut recent, mut bytes) = (VecDeque::new(), 0);
+    for index in (first..end).rev() {
+        if bytes >= READ_BYTES {
+            break;
+        }
+        let entry = view.get(Table::LOG, &index.to_be_bytes())?.map(decode_entry).transpose()?;
+        let entry = entry.filter(|entry| entry.log_id.index == index).ok_or_else(|| missing(index))?;
+        bytes += weight(&entry);
+        recent.push_front(entry);
+    }
+    let newest = recent.back().map(|entry| entry.log_id);
+    let last = newest.or(purged);
+    Ok(Inner {
+        first: end - recent.len() as u64,
+        recent,
+        bytes,
+        persisted: newest.map_or(0, |newest| newest.index),
+        last,
         purged,
         vote: vote.map(vote_from_wire),
-        committed: committed.map(from_wire),
-    };
-    let mut cursor = view.scan(Table::LOG, &first.to_be_bytes(), None)?;
-    while let Some((_, row)) = cursor.row() {
-        let entry = decode_entry(Bytes::copy_from_slice(row))?;
-        let (index, next) = (entry.log_id.index, inner.last.map_or(first, |last| last.index + 1));
-        if index != next {
-            let what = format!("Corruption: the log has no entry {next}, and goes on with {index}");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+        // What is remembered as committed may be ahead of a log that lost unsynced rows.
+        committed: committed.map(from_wire).min(last),
+    })
+}
+
+/// The index behind the last entry of a log that begins with `first`. A gap is an error.
+fn end_of_entries(engine: &dyn Engine, first: u64) -> io::Result<u64> {
+    let mut next = first;
+    engine.keys(Table::LOG, &first.to_be_bytes(), &mut |key| {
+        if key != next.to_be_bytes() {
+            return Err(missing(next));
         }
-        inner.persisted = index;
-        inner.push(entry);
-        inner.evict();
-        cursor.advance()?;
-    }
-    // What is remembered as committed may be ahead of a log that lost unsynced rows.
-    inner.committed = inner.committed.min(inner.last);
-    Ok(inner)
+        next += 1;
+        Ok(())
+    })?;
+    Ok(next)
+}
+
+fn missing(index: u64) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("Corruption: the log has no entry {index}, and goes on behind it"))
 }
 
 /// Makes an empty log that begins behind `last`, as if everything up to there had been written and purged.
@@ -521,3 +537,6 @@ impl RaftLogStorage<Types> for Log {
         self.send(Job::Purge { upto: log_id }).await
     }
 }
+
+#[cfg(test)]
+mod tests;

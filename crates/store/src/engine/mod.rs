@@ -28,6 +28,17 @@ pub trait Engine: Send + Sync + 'static {
         Ok(self.view()?.get(table, key)?)
     }
 
+    /// Hands `each` the keys of a table from `start` on, in their order, until it fails. An engine that can leaves their values unread.
+    fn keys(&self, table: Table, start: &[u8], each: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        let view = self.view()?;
+        let mut cursor = view.scan(table, start, None)?;
+        while let Some((key, _)) = cursor.row() {
+            each(key)?;
+            cursor.advance()?;
+        }
+        Ok(())
+    }
+
     /// Writes all of `changes` or, if the process dies, none. With `sync` it survives a crash once this returns; without,
     /// once [`Engine::flush`] has.
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()>;

@@ -1,6 +1,7 @@
 //! One contract for every disk.
 
 use bytes::Bytes;
+use std::io::Write;
 use std::sync::Arc;
 use tricorn_store::mvcc::{Change, Table, View};
 use tricorn_store::{Disk, Engine, MemoryDisk, Purpose, RocksDisk, RocksOptions};
@@ -38,6 +39,10 @@ fn contract(disk: &dyn Disk) {
         assert_eq!(after.get(table, b"b").unwrap(), None);
         assert_eq!(after.get(table, b"e").unwrap().unwrap(), "", "empty is not absent");
         drop((before, after));
+        let mut named = Vec::new();
+        engine.keys(table, b"c", &mut |key| named.write_all(key)).unwrap();
+        assert_eq!(named, b"cde");
+        assert!(engine.keys(table, b"", &mut |_| Err(std::io::Error::other("enough"))).is_err());
         engine.delete_range(table, b"c", b"e").unwrap();
         assert_eq!(keys(engine.view().unwrap().as_ref(), table, "", None), ["a", "e"]);
         engine.flush().unwrap();

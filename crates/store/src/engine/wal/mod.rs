@@ -197,6 +197,10 @@ impl Engine for Wal {
         Ok(Box::new(Seen { rows: self.rows() }))
     }
 
+    fn keys(&self, table: Table, start: &[u8], each: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        self.rows().table(table.0)?.range::<[u8], _>((Bound::Included(start), Bound::Unbounded)).try_for_each(|(key, _)| each(key))
+    }
+
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
         let mut batch = Batch::new();
         batch.reserve(changes.iter().map(|change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len)));

@@ -1,0 +1,42 @@
+//! What a start makes of the log's files.
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use crate::engine::{Disk, Purpose, RocksDisk, RocksOptions};
+use crate::types::{Proposal, log_id};
+use std::path::Path;
+
+/// A log that is purged up to entry 9 and has these entries, each of a third of what is kept at hand.
+fn written(dir: &Path, indices: impl IntoIterator<Item = u64>) -> Arc<dyn Engine> {
+    let engine = RocksDisk::new(dir, RocksOptions::default()).open("raft", Purpose::Log).unwrap();
+    seed(engine.as_ref(), log_id(1, 9), 1).unwrap();
+    let row = |index| {
+        let payload = openraft::EntryPayload::Normal(Proposal { bytes: vec![7; READ_BYTES / 3].into(), commands: 0 });
+        change(Table::LOG, row_key(index), Some(entry_to_wire(&EntryOf { log_id: log_id(1, index), payload }).encode_to_vec()))
+    };
+    engine.write(indices.into_iter().map(row).collect(), true).unwrap();
+    engine
+}
+
+#[tokio::test]
+async fn only_the_last_entries_are_read_at_a_start_and_all_are_there() {
+    // Rows that were purged may still be there.
+    for (rows, at_hand) in [(8..10, 0), (8..12, 2), (10..20, 3)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, worker) = Log::open(written(dir.path(), rows.clone()), Arc::default(), Failure::default()).await.unwrap();
+        assert_eq!(log.last_index(), rows.end - 1);
+        assert_eq!(log.inner.lock().recent.len(), at_hand);
+        let entries = log.entries(10, u64::MAX, usize::MAX).await.unwrap();
+        assert!(entries.iter().map(|entry| entry.log_id.index).eq(10..rows.end), "{rows:?}");
+        worker.finish().await;
+    }
+}
+
+#[test]
+fn a_gap_is_refused_wherever_it_is() {
+    for gone in [10, 12, 18] {
+        let dir = tempfile::tempdir().unwrap();
+        let refusal = load(written(dir.path(), (10..20).filter(|index| *index != gone)).as_ref()).err().unwrap().to_string();
+        assert!(refusal.starts_with(&format!("Corruption: the log has no entry {gone},")), "{refusal}");
+    }
+}
