@@ -172,6 +172,13 @@ async fn without_root_there_are_three_servers() {
     assert_eq!(left, Vec::<String>::new());
 }
 
+/// The compiler is told less than this, and the linker the rest (decision 26).
+#[tokio::test]
+async fn the_program_lies_anywhere_in_memory_and_its_addresses_cannot_be_overwritten() {
+    let said = run("readelf", &["--wide", "--segments", "--dynamic", binary().to_str().unwrap()], &[]).await.ok();
+    assert!(["GNU_RELRO", "BIND_NOW", " PIE"].iter().all(|word| said.contains(word)), "{said}");
+}
+
 #[tokio::test]
 async fn wrong_usage_gets_an_answer_that_helps() {
     let _turn = together().await;
