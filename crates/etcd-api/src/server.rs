@@ -340,7 +340,7 @@ impl Door {
         });
         let connection = builder.serve_connection(TokioIo::new(stream), service).into_owned();
         if let Err(error) = postman.serve(watcher.watch(connection)).await {
-            tracing::trace!(%error, "an etcd client's connection ended");
+            tracing::debug!(%error, "an etcd client's connection ended");
         }
     }
 

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-/// The variable that says what is logged, in the syntax of `tracing`'s filters: `info`, `tricorn_store=debug`, ...
+/// The variable that says what is logged, in the syntax of `tracing`'s filters: `info`, `tricorn_store=debug`, ... There is no `trace`.
 const VARIABLE: &str = "TRICORN_LOG";
 /// The variable that says how: `json`, or anything else for people.
 const FORMAT: &str = "TRICORN_LOG_FORMAT";
