@@ -44,7 +44,8 @@ pub fn retrying<K: Send + 'static>(what: &str, events: BoxStream<'static, watche
                 Ok(event) => return Some((event, (what, events, 0))),
                 Err(error) => error,
             };
-            failures = if begun.elapsed() < LASTED { failures.saturating_add(1) } else { 1 };
+            let has_lasted = begun.elapsed() >= LASTED && !matches!(error, watcher::Error::InitialListFailed(_));
+            failures = if has_lasted { 1 } else { failures.saturating_add(1) };
             if failures == 3 {
                 warn!(%what, %error, "cannot watch; retrying");
             } else {
@@ -201,11 +202,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pauses_grow_only_while_nothing_succeeds() {
-        // A failure (x), the beginning of a list (i), an object (o), a failure after a quiet while (q); and all pauses together.
-        for (script, millis) in [("xxx", 1400), ("ixixix", 1400), ("xxox", 800), ("qqq", 600), ("xxqx", 1200), ("xxxxxxx", 16_200)] {
+        // A failure (x), the beginning of a list (i), an object (o), a failure after a quiet while (q), a list that takes as long to fail (s); and all pauses together.
+        let scripts = [("xxx", 1400), ("ixixix", 1400), ("xxox", 800), ("qqq", 600), ("xxqx", 1200), ("isisis", 1400), ("xxxxxxx", 16_200)];
+        for (script, millis) in scripts {
             let events = stream::iter(script.chars()).then(async |step| match step {
                 'i' => Ok(Event::Init),
                 'o' => Ok(Event::Apply(())),
+                's' => {
+                    tokio::time::sleep(LASTED).await;
+                    Err(watcher::Error::InitialListFailed(kube::Error::LinesCodecMaxLineLengthExceeded))
+                }
                 _ => {
                     tokio::time::sleep(LASTED * u32::from(step == 'q')).await;
                     Err(watcher::Error::NoResourceVersion)
@@ -213,7 +219,7 @@ mod tests {
             });
             let begun = Instant::now();
             assert_eq!(retrying("things", events.boxed()).count().await, script.matches(['i', 'o']).count());
-            let quiet: Duration = script.matches('q').map(|_| LASTED).sum();
+            let quiet: Duration = script.matches(['q', 's']).map(|_| LASTED).sum();
             assert_eq!(begun.elapsed(), quiet + Duration::from_millis(millis), "{script}");
         }
     }
