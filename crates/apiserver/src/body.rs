@@ -92,12 +92,11 @@ fn of_type(content_type: &str, bytes: &[u8]) -> Result<Document, Status> {
 }
 
 pub(crate) fn json(bytes: &[u8]) -> Result<Document, Status> {
-    Document::json(bytes).map_err(|error| Status::bad_request(format!("the body of the request is not valid JSON: {error}")))
+    Document::json(bytes).map_err(|error| not_valid("JSON", &error))
 }
 
 pub(crate) fn yaml(bytes: &[u8]) -> Result<Document, Status> {
-    let document =
-        Document::yaml(bytes).map_err(|error| Status::bad_request(format!("the body of the request is not valid YAML: {error}")))?;
+    let document = Document::yaml(bytes).map_err(|error| not_valid("YAML", &error))?;
     if nests_deeper(&document.value, MAX_DEPTH) {
         return Err(Status::bad_request("the body of the request nests too deeply"));
     }
@@ -105,13 +104,17 @@ pub(crate) fn yaml(bytes: &[u8]) -> Result<Document, Status> {
 }
 
 fn protobuf(bytes: &[u8]) -> Result<Document, Status> {
-    let value = tricorn_schema::protobuf::decode(bytes);
-    value.map(Document::of).map_err(|error| Status::bad_request(format!("the body of the request is not valid protobuf: {error}")))
+    let value = tricorn_schema::protobuf::decode(bytes).map_err(|error| not_valid("protobuf", &error))?;
+    Document::of(value).map_err(|error| not_valid("protobuf", &error))
 }
 
 pub(crate) fn cbor(bytes: &[u8]) -> Result<Document, Status> {
-    let value = cbor::decode(bytes);
-    value.map(Document::of).map_err(|error| Status::bad_request(format!("the body of the request is not valid CBOR: {error}")))
+    let value = cbor::decode(bytes).map_err(|error| not_valid("CBOR", &error))?;
+    Document::of(value).map_err(|error| not_valid("CBOR", &error))
+}
+
+fn not_valid(form: &str, error: &dyn std::fmt::Display) -> Status {
+    Status::bad_request(format!("the body of the request is not valid {form}: {error}"))
 }
 
 #[cfg(test)]

@@ -21,7 +21,12 @@ const MAX_DIRECTIVE_BYTES: usize = 256;
 /// It reads a number again for each alias, and does not tell how long it was: only time shows that.
 const YAML_PATIENCE: Duration = Duration::from_secs(5);
 /// Maps in lists. `{}` is all that one takes, and it is given defaults, and errors.
-const MAX_ITEMS: usize = 200_000;
+pub(super) const MAX_ITEMS: usize = 200_000;
+
+/// See [`MAX_ITEMS`].
+#[derive(Debug, thiserror::Error)]
+#[error("the lists of a document may hold {MAX_ITEMS} objects at most")]
+pub(super) struct TooManyItems;
 
 /// A document, and what it says twice. The last one counts.
 pub(crate) struct Document {
@@ -52,8 +57,8 @@ impl Twice {
 
 impl Document {
     /// Of a form in which nothing can be said twice.
-    pub(super) fn of(value: Value) -> Self {
-        Self { value, twice: Twice::default() }
+    pub(super) fn of(value: Value) -> Result<Self, TooManyItems> {
+        if count_items(&value) > MAX_ITEMS { Err(TooManyItems) } else { Ok(Self { value, twice: Twice::default() }) }
     }
 
     pub(super) fn json(bytes: &[u8]) -> Result<Self, serde_json::Error> {
@@ -89,6 +94,15 @@ impl Document {
             }
         };
         Ok(Self { value, twice: Twice { fields: Vec::new(), lines: paths.iter().map(complaint).collect() } })
+    }
+}
+
+/// The maps in all lists of a value.
+fn count_items(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => items.iter().map(|item| usize::from(item.is_object()) + count_items(item)).sum(),
+        Value::Object(fields) => fields.values().map(count_items).sum(),
+        _ => 0,
     }
 }
 
@@ -261,8 +275,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
             let item = items.next_element_seed(Reader { twice: &mut *self.twice, left: &mut *self.left, yaml: self.yaml })?;
             let Some(item) = item else { return Ok(Value::Array(list)) };
             let items = self.left.items.checked_sub(item.is_object().into());
-            self.left.items =
-                items.ok_or_else(|| Error::custom(format_args!("the lists of a document may hold {MAX_ITEMS} objects at most")))?;
+            self.left.items = items.ok_or_else(|| Error::custom(TooManyItems))?;
             if self.twice.len() > before {
                 self.prefix(before, &format!("[{}]", list.len()));
             }

@@ -34,6 +34,21 @@ fn the_content_type_says_how_a_body_is_read() {
     }
 }
 
+#[test]
+fn lists_hold_as_many_objects_in_one_form_as_in_another() {
+    for (count, is_taken) in [(document::MAX_ITEMS, true), (document::MAX_ITEMS + 1, false)] {
+        // The container is one of them.
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": [{"env": vec![json!({}); count - 1]}]}});
+        let protobuf = tricorn_schema::protobuf::encode(&pod).unwrap();
+        for (media, body) in [(JSON, pod.to_string().into_bytes()), (PROTOBUF, protobuf), (CBOR, cbor::encode_item(&pod))] {
+            match read_object(media, &body) {
+                Ok(_) => assert!(is_taken, "{media}"),
+                Err(refusal) => assert!(!is_taken && refusal.message().contains("200000 objects at most"), "{media}: {refusal}"),
+            }
+        }
+    }
+}
+
 /// A pod with fields of most forms.
 fn pod() -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "labels": {"a": "b"}, "creationTimestamp": "2026-01-02T03:04:05Z"},
