@@ -13,6 +13,18 @@ async fn bench(kubeconfig: &Path, line: &str) -> Ran {
     run_within(SOON, binary(), &line.split(' ').collect::<Vec<_>>(), &[("KUBECONFIG", kubeconfig)]).await
 }
 
+#[tokio::test]
+async fn a_bench_that_is_interrupted_leaves_no_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut bench =
+        tokio::process::Command::new(binary()).args(["bench", "calm"]).env("TMPDIR", dir.path()).kill_on_drop(true).spawn().unwrap();
+    let is_empty = || dir.path().read_dir().unwrap().next().is_none();
+    until("it has begun", SOON, async || if is_empty() { Err("it has no directory") } else { Ok(()) }).await;
+    run_within(SOON, "sh", &["-c", &format!("kill {}", bench.id().unwrap())], &[]).await.ok();
+    assert_eq!(tokio::time::timeout(SOON, bench.wait()).await.unwrap().unwrap().code(), Some(1));
+    assert!(is_empty());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_load_on_the_api_does_what_it_says() {
     let server = LoneServer::start().await;

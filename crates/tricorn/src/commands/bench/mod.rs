@@ -44,9 +44,13 @@ enum Verb {
 }
 
 impl Args {
-    /// Runs the loads and prints.
-    #[allow(clippy::print_stdout)]
+    /// Runs the loads and prints. A signal ends them; the servers that were started for them go too, with their gigabytes.
     pub async fn run(self) -> Result<()> {
+        crate::signals::shutdown()?.run_until_cancelled(self.measure()).await.context("interrupted before all was measured")?
+    }
+
+    #[allow(clippy::print_stdout)]
+    async fn measure(self) -> Result<()> {
         let progress = ProgressBar::new_spinner();
         progress.enable_steady_tick(std::time::Duration::from_millis(100));
         let scratch = || tempfile::Builder::new().prefix("tricorn-bench-").tempdir().context("make a directory for the servers");
