@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tricorn_e2e::{LoneServer, Ran, binary, run_within, until};
+use tricorn_e2e::{LoneServer, Ran, binary, run, run_within, until};
 
 const SOON: Duration = Duration::from_secs(300);
 
@@ -20,7 +20,7 @@ async fn a_bench_that_is_interrupted_leaves_no_data() {
         tokio::process::Command::new(binary()).args(["bench", "calm"]).env("TMPDIR", dir.path()).kill_on_drop(true).spawn().unwrap();
     let is_empty = || dir.path().read_dir().unwrap().next().is_none();
     until("it has begun", SOON, async || if is_empty() { Err("it has no directory") } else { Ok(()) }).await;
-    run_within(SOON, "sh", &["-c", &format!("kill {}", bench.id().unwrap())], &[]).await.ok();
+    run("kill", &[bench.id().unwrap().to_string()], &[]).await.ok();
     assert_eq!(tokio::time::timeout(SOON, bench.wait()).await.unwrap().unwrap().code(), Some(1));
     assert!(is_empty());
 }
