@@ -111,6 +111,16 @@ pub fn nests_deeper(value: &Value, levels: usize) -> bool {
     }
 }
 
+/// How many maps all lists of a value hold, at any depth.
+#[must_use]
+pub fn items_in(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => items.iter().map(|item| usize::from(item.is_object()) + items_in(item)).sum(),
+        Value::Object(fields) => fields.values().map(items_in).sum(),
+        _ => 0,
+    }
+}
+
 /// To serde_json, a structure with this key stands for the JSON in the key's text, and levels are counted anew there: a few hundred kilobytes
 /// overflow any stack.
 const RAW_VALUE: &str = "$serde_json::private::RawValue";

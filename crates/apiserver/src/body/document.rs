@@ -58,7 +58,7 @@ impl Twice {
 impl Document {
     /// Of a form in which nothing can be said twice.
     pub(super) fn of(value: Value) -> Result<Self, TooManyItems> {
-        if count_items(&value) > MAX_ITEMS { Err(TooManyItems) } else { Ok(Self { value, twice: Twice::default() }) }
+        if tricorn_meta::json::items_in(&value) > MAX_ITEMS { Err(TooManyItems) } else { Ok(Self { value, twice: Twice::default() }) }
     }
 
     pub(super) fn json(bytes: &[u8]) -> Result<Self, serde_json::Error> {
@@ -94,15 +94,6 @@ impl Document {
             }
         };
         Ok(Self { value, twice: Twice { fields: Vec::new(), lines: paths.iter().map(complaint).collect() } })
-    }
-}
-
-/// The maps in all lists of a value.
-fn count_items(value: &Value) -> usize {
-    match value {
-        Value::Array(items) => items.iter().map(|item| usize::from(item.is_object()) + count_items(item)).sum(),
-        Value::Object(fields) => fields.values().map(count_items).sum(),
-        _ => 0,
     }
 }
 

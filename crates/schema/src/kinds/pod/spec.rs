@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use serde_json::Value;
 use tricorn_meta::names;
 
 use super::container::{self, Ports};
@@ -25,17 +24,9 @@ pub(super) struct Around<'a> {
 /// Containers, ports, variables and all else in the lists of a pod. Each is `{}` at least, and up to a kilobyte to controllers, in each replica.
 const ITEMS_MAX: usize = 10_000;
 
-fn items_in(value: &Value) -> usize {
-    match value {
-        Value::Array(items) => items.iter().map(|item| usize::from(item.is_object()) + items_in(item)).sum(),
-        Value::Object(fields) => fields.values().map(items_in).sum(),
-        _ => 0,
-    }
-}
-
 /// The rules for a pod spec; `pod` is the name of the Pod that it is of, `None` for a template.
 pub(super) fn whole(spec: &At<'_>, pod: Option<&str>, errors: &mut Errors) {
-    if items_in(spec.value) > ITEMS_MAX {
+    if tricorn_meta::json::items_in(spec.value) > ITEMS_MAX {
         spec.forbidden(&format!("may not have more than {ITEMS_MAX} objects in all its lists together"), errors);
     }
     let grace = spec.get("terminationGracePeriodSeconds");
