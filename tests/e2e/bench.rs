@@ -29,8 +29,9 @@ async fn a_bench_that_is_interrupted_leaves_no_data() {
 async fn every_load_on_the_api_does_what_it_says() {
     let server = LoneServer::start().await;
     let line = format!("--lists 3 --watchers 5 --watched-writes 20 --pids {}", server.pid());
-    let found = bench(&server.kubeconfig(), &line).await.ok();
-    let found: Value = serde_json::from_str(&found).unwrap();
+    let ran = bench(&server.kubeconfig(), &line).await;
+    let steps = ran.err.clone();
+    let found: Value = serde_json::from_str(&ran.ok()).unwrap();
     let singles = 1100;
     let mut seen = Vec::new();
     for load in found["measurements"].as_array().unwrap() {
@@ -54,6 +55,7 @@ async fn every_load_on_the_api_does_what_it_says() {
         ("delete", singles),
     ];
     assert_eq!(seen, wanted);
+    assert_eq!(steps.lines().collect::<Vec<_>>(), wanted.map(|(name, _)| name), "without a terminal, a line a step");
 
     let found: Value = serde_json::from_str(&bench(&server.kubeconfig(), "--workloads pods").await.ok()).unwrap();
     let pods = &found["measurements"][0];

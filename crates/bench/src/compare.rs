@@ -4,9 +4,9 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use indicatif::ProgressBar;
 use serde::Serialize;
 
+use crate::Steps;
 use crate::api::{self, ApiArgs};
 use crate::connect::Target;
 use crate::etcd::EtcdCluster;
@@ -67,20 +67,20 @@ impl Comparison {
 }
 
 /// Starts etcd, runs the loads in turns, ends etcd. Both clusters run all the time, and idle while the other is measured.
-pub async fn run(args: &CompareArgs, progress: &ProgressBar) -> Result<Comparison> {
+pub async fn run(args: &CompareArgs, progress: Steps<'_>) -> Result<Comparison> {
     std::fs::create_dir_all(&args.etcd_dir).with_context(|| format!("make {}", args.etcd_dir.display()))?;
-    progress.set_message("starting etcd");
+    progress("starting etcd");
     let etcd = EtcdCluster::start(&args.etcd, &[], &args.etcd_dir, args.etcd_members.max(1)).await?;
     between(&args.load, &args.target, &etcd.target(), args.rounds, progress).await
 }
 
 /// Runs the loads against both, in turns.
-pub async fn between(load: &Load, ours: &Target, etcd: &Target, rounds: usize, progress: &ProgressBar) -> Result<Comparison> {
+pub async fn between(load: &Load, ours: &Target, etcd: &Target, rounds: usize, progress: Steps<'_>) -> Result<Comparison> {
     let rounds = rounds.max(1);
     let [ours, etcd] = [ours, etcd].map(from_each_member);
     let mut pairs = Vec::new();
     for workload in &load.workloads {
-        progress.set_message(load.title(*workload));
+        progress(&load.title(*workload));
         pairs.extend(in_turns([&ours, &etcd], rounds, async |target| Ok(vec![load.run(*workload, target).await?])).await?);
     }
     Ok(Comparison { peer: "etcd", pairs, rounds })
@@ -97,7 +97,7 @@ fn from_each_member(target: &Target) -> Vec<Target> {
 }
 
 /// Runs the loads on two Kubernetes APIs, in turns. Each of our servers takes them in one round.
-pub async fn between_apis(ours: &[ApiArgs], upstream: &ApiArgs, rounds: usize, progress: &ProgressBar) -> Result<Comparison> {
+pub async fn between_apis(ours: &[ApiArgs], upstream: &ApiArgs, rounds: usize, progress: Steps<'_>) -> Result<Comparison> {
     let rounds = rounds.max(1);
     let pairs =
         in_turns([ours, std::slice::from_ref(upstream)], rounds, async |args| Ok(api::run(args, progress).await?.measurements)).await?;

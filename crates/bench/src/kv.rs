@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use indicatif::ProgressBar;
 use serde::Serialize;
 
 use crate::connect::Target;
 use crate::measure::Measurement;
 use crate::workload::{self, Shape, Until, Workload};
-use crate::{report, watch};
+use crate::{Steps, report, watch};
 
 /// How large the loads are.
 #[derive(Clone, Debug, clap::Args)]
@@ -102,10 +101,10 @@ impl KvReport {
 }
 
 /// Runs the loads one after the other. It writes keys under `bench`, and leaves them there.
-pub async fn run(args: &KvArgs, progress: &ProgressBar) -> Result<KvReport> {
+pub async fn run(args: &KvArgs, progress: Steps<'_>) -> Result<KvReport> {
     let mut measurements = Vec::new();
     for workload in &args.load.workloads {
-        progress.set_message(workload.name());
+        progress(workload.name());
         measurements.push(args.load.run(*workload, &args.target).await?);
     }
     Ok(KvReport { measurements })

@@ -25,3 +25,6 @@ pub use port::Port;
 pub use process::peak_bytes;
 pub use upstream::KubeApiserver;
 pub use workload::Workload;
+
+/// Is told the name of each step of a measurement as that begins.
+pub type Steps<'a> = &'a (dyn Fn(&str) + Sync);

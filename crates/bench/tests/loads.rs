@@ -6,7 +6,6 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use indicatif::ProgressBar;
 use tricorn_bench::compare::{CompareArgs, run};
 use tricorn_bench::kv::Load;
 use tricorn_bench::{EtcdCluster, Workload, failover};
@@ -47,7 +46,7 @@ async fn every_load_runs_and_counts_what_it_did() {
     };
     let args =
         CompareArgs { target: ours.target(), load, etcd: program.into(), etcd_members: 1, etcd_dir: dir.path().join("theirs"), rounds: 1 };
-    let found = tokio::time::timeout(Duration::from_secs(60), run(&args, &ProgressBar::hidden())).await.unwrap().unwrap();
+    let found = tokio::time::timeout(Duration::from_secs(60), run(&args, &|_| ())).await.unwrap().unwrap();
     assert_eq!(found.pairs.len(), Workload::ALL.len());
     for pair in &found.pairs {
         for side in [&pair.ours, &pair.peer] {

@@ -12,6 +12,7 @@ mod https;
 mod lock;
 mod logging;
 mod open_files;
+mod progress;
 mod protocol;
 mod server;
 mod signals;

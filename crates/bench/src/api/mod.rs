@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use indicatif::ProgressBar;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 use serde::Serialize;
@@ -20,6 +19,7 @@ use tokio::task::JoinSet;
 
 pub use self::load::ApiLoad;
 use self::objects::{Numbers, Objects};
+use crate::Steps;
 use crate::measure::{Measurement, Run, Tally};
 use crate::report;
 
@@ -81,7 +81,7 @@ const REQUEST: Duration = Duration::from_secs(30);
 const LISTS_AT_ONCE: usize = 4;
 
 /// Runs the chosen loads on `total` ConfigMaps, which are made first and deleted last, measured or not; then that on pods.
-pub async fn run(args: &ApiArgs, progress: &ProgressBar) -> Result<ApiReport> {
+pub async fn run(args: &ApiArgs, progress: Steps<'_>) -> Result<ApiReport> {
     let clients = connect(args).await?;
     let mut measurements = Vec::new();
     let needs_config_maps = args.workloads.iter().any(|load| ApiLoad::ON_CONFIG_MAPS.contains(load));
@@ -90,7 +90,7 @@ pub async fn run(args: &ApiArgs, progress: &ProgressBar) -> Result<ApiReport> {
         if !chosen && !matches!(load, ApiLoad::Create | ApiLoad::Delete) {
             continue;
         }
-        progress.set_message(load.name());
+        progress(load.name());
         let measured = measure(load, &clients, args).await?;
         // All other loads need what is made first.
         if let Some(error) = measured.first_error.as_ref().filter(|_| !chosen || load == ApiLoad::Create) {
@@ -101,7 +101,7 @@ pub async fn run(args: &ApiArgs, progress: &ProgressBar) -> Result<ApiReport> {
         }
     }
     if let Some(pods) = clients.first().map(Objects::pods).filter(|_| args.workloads.contains(&ApiLoad::Pods)) {
-        progress.set_message(ApiLoad::Pods.name());
+        progress(ApiLoad::Pods.name());
         pods.begin().await?;
         let measured = measure(ApiLoad::Pods, &clients, args).await;
         pods.end().await?;

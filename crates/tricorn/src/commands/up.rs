@@ -1,17 +1,16 @@
 //! `tricorn up`.
 
-use std::io::{BufRead, IsTerminal, Write};
+use std::io::{BufRead, Write};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 use tricorn_testbed::{Cluster, ClusterConfig, Mode, Progress, StateFile, clean, is_root};
 
+use crate::progress::{Shown, shown};
 use crate::{logging, signals};
 
 /// Where the cluster of `up` is kept.
@@ -126,7 +125,7 @@ impl Args {
         let config = self.config()?;
         let shutdown = signals::shutdown()?;
         let started = tokio::select! {
-            started = Box::pin(Cluster::start(config, progress.steps())) => Some(started),
+            started = Box::pin(Cluster::start(config, progress)) => Some(started),
             () = shutdown.cancelled() => None,
         };
         let Some(started) = started else {
@@ -150,7 +149,7 @@ impl Args {
             // `down` could not find this process any more. A cluster that is dropped is cleared away.
             bail!("{} was deleted: the cluster is down", cluster.dir().display());
         }
-        progress.steps().step("Taking the cluster down");
+        progress.step("Taking the cluster down");
         cluster.down().await?;
         progress.finish();
         Ok(())
@@ -177,8 +176,8 @@ impl Args {
         let reports = child.stdout.take().context("listen to the supervising process")?;
         for line in std::io::BufReader::new(reports).lines() {
             match serde_json::from_str(&line.context("listen to the supervising process")?) {
-                Ok(Report::Step(what)) => progress.steps().step(&what),
-                Ok(Report::Note(what)) => progress.steps().note(&what),
+                Ok(Report::Step(what)) => progress.step(&what),
+                Ok(Report::Note(what)) => progress.note(&what),
                 Ok(Report::Ready) => return Ok(()),
                 Ok(Report::Failed(error)) => {
                     progress.abandon();
@@ -192,103 +191,6 @@ impl Args {
         let status = child.wait().context("wait for the supervising process")?;
         bail!("the supervising process ended ({status}) before the cluster was up: see {}", log_path.display())
     }
-}
-
-/// Progress that can be brought to an end.
-trait Shown: Send + Sync {
-    fn steps(&self) -> &dyn Progress;
-    /// The last step is done.
-    fn finish(&self);
-    /// The last step was not.
-    fn abandon(&self);
-}
-
-fn shown() -> Box<dyn Shown> {
-    if std::io::stderr().is_terminal() { Box::new(Spinner::new()) } else { Box::new(Lines) }
-}
-
-/// One line that turns while a step lasts, and stays with its time when it is done.
-struct Spinner {
-    bar: ProgressBar,
-    current: Mutex<Option<(String, Instant)>>,
-}
-
-impl Spinner {
-    fn new() -> Self {
-        let bar = ProgressBar::new_spinner();
-        if let Ok(style) = ProgressStyle::with_template("{spinner:.cyan} {msg} {elapsed:.dim}") {
-            bar.set_style(style);
-        }
-        bar.enable_steady_tick(Duration::from_millis(100));
-        Self { bar, current: Mutex::new(None) }
-    }
-
-    fn end(&self, mark: &str) {
-        let ended = self.current.lock().ok().and_then(|mut current| current.take());
-        if let Some((what, since)) = ended {
-            self.bar.println(format!("{mark} {what} ({:.1} s)", since.elapsed().as_secs_f32()));
-        }
-    }
-}
-
-impl Progress for Spinner {
-    fn step(&self, what: &str) {
-        self.end("✓");
-        self.bar.reset_elapsed();
-        self.bar.set_message(what.to_owned());
-        if let Ok(mut current) = self.current.lock() {
-            *current = Some((what.to_owned(), Instant::now()));
-        }
-    }
-
-    fn note(&self, what: &str) {
-        self.bar.println(format!("  {what}"));
-    }
-}
-
-impl Shown for Spinner {
-    fn steps(&self) -> &dyn Progress {
-        self
-    }
-
-    fn finish(&self) {
-        self.end("✓");
-        self.bar.finish_and_clear();
-    }
-
-    fn abandon(&self) {
-        self.end("✗");
-        self.bar.finish_and_clear();
-    }
-}
-
-impl Drop for Spinner {
-    fn drop(&mut self) {
-        self.abandon();
-    }
-}
-
-/// One plain line a step.
-struct Lines;
-
-impl Progress for Lines {
-    fn step(&self, what: &str) {
-        eprintln!("{what}");
-    }
-
-    fn note(&self, what: &str) {
-        eprintln!("{what}");
-    }
-}
-
-impl Shown for Lines {
-    fn steps(&self) -> &dyn Progress {
-        self
-    }
-
-    fn finish(&self) {}
-
-    fn abandon(&self) {}
 }
 
 /// JSON lines on standard output.
@@ -314,15 +216,7 @@ impl Progress for Reporter {
     }
 }
 
-impl Shown for Reporter {
-    fn steps(&self) -> &dyn Progress {
-        self
-    }
-
-    fn finish(&self) {}
-
-    fn abandon(&self) {}
-}
+impl Shown for Reporter {}
 
 /// What was started, and what to type next.
 #[allow(clippy::print_stdout)]

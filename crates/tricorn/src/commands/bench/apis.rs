@@ -4,11 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use indicatif::ProgressBar;
 use serde::Serialize;
 use tricorn_bench::api::{self, ApiArgs, ApiLoad, ApiReport};
 use tricorn_bench::compare::{self, Comparison};
-use tricorn_bench::{EtcdCluster, KubeApiserver, peak_bytes};
+use tricorn_bench::{EtcdCluster, KubeApiserver, Steps, peak_bytes};
 use tricorn_testbed::{Cluster, ClusterConfig, Mode, Silent, status};
 
 use super::own_file;
@@ -30,8 +29,8 @@ pub enum Apis {
 }
 
 /// Measures ours, and upstream's if it is named.
-pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Apis> {
-    progress.set_message("starting the API servers");
+pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Apis> {
+    progress("starting the API servers");
     let config = ClusterConfig { mode: Mode::Loopback, workers: 0, api_port: 0, ..ClusterConfig::new(dir.join("api"), own_file()?) };
     let cluster = Cluster::start(config, &Silent).await?;
     let measured = measure(args, &cluster, dir, progress).await;
@@ -39,7 +38,7 @@ pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Apis
     measured
 }
 
-async fn measure(args: &Args, cluster: &Cluster, dir: &Path, progress: &ProgressBar) -> Result<Apis> {
+async fn measure(args: &Args, cluster: &Cluster, dir: &Path, progress: Steps<'_>) -> Result<Apis> {
     let hosts = status(cluster.file()).await?.hosts;
     let pids: Vec<u32> = hosts.iter().filter_map(|host| u32::try_from(host.pid?).ok()).collect();
     let at =

@@ -4,9 +4,9 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use indicatif::ProgressBar;
 use serde::Serialize;
 use tricorn_bench::EtcdCluster;
+use tricorn_bench::Steps;
 use tricorn_bench::calm::{self, Calm, EvenLoad};
 
 use super::stores::MEMBERS;
@@ -37,13 +37,13 @@ struct Run {
 }
 
 /// Measures them.
-pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Runs> {
+pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Runs> {
     let binary = super::own_file()?;
     let sides = [Some(("ours", &binary, &["etcd"][..])), args.etcd.as_ref().map(|etcd| ("etcd", etcd, &[][..]))];
     let mut runs = Vec::new();
     for round in 1..=args.rounds {
         for (side, program, verb) in sides.into_iter().flatten() {
-            progress.set_message(format!("{side}: keeping house, {round} of {}", args.rounds));
+            progress(&format!("{side}: keeping house, {round} of {}", args.rounds));
             let data = tempfile::tempdir_in(dir).context("make a directory for the members")?;
             let mut cluster = EtcdCluster::start(program, verb, data.path(), MEMBERS).await.context(side)?;
             runs.push(Run { side, calm: calm::run(&mut cluster, EVEN).await.context(side)? });

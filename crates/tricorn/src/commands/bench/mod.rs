@@ -7,7 +7,6 @@ mod stores;
 
 use anyhow::{Context, Result};
 use clap::Subcommand;
-use indicatif::ProgressBar;
 use serde::Serialize;
 use tricorn_bench::{api, compare, kv};
 
@@ -51,8 +50,8 @@ impl Args {
 
     #[allow(clippy::print_stdout)]
     async fn measure(self) -> Result<()> {
-        let progress = ProgressBar::new_spinner();
-        progress.enable_steady_tick(std::time::Duration::from_millis(100));
+        let shown = crate::progress::shown();
+        let progress = |what: &str| shown.step(what);
         let scratch = || tempfile::Builder::new().prefix("tricorn-bench-").tempdir().context("make a directory for the servers");
         let (json, text) = match self.verb {
             Verb::Kv(args) => forms(&kv::run(&args, &progress).await?, kv::KvReport::to_text),
@@ -63,7 +62,7 @@ impl Args {
             Verb::Apis(args) => forms(&Box::pin(apis::run(&args, scratch()?.path(), &progress)).await?, apis::Apis::to_text),
             Verb::Report(args) => forms(&Box::pin(report::run(&args, scratch()?.path(), &progress)).await?, report::Report::to_text),
         }?;
-        progress.finish_and_clear();
+        shown.finish();
         print!("{}", if self.output.is_some() { json } else { text });
         Ok(())
     }

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use indicatif::ProgressBar;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, PostParams};
 use serde::Serialize;
+use tricorn_bench::Steps;
 use tricorn_bench::failover::first_write;
 use tricorn_testbed::{Cluster, ClusterConfig, Role, Silent, is_root, kill, start, status};
 
@@ -85,7 +85,7 @@ impl Report {
 }
 
 /// Measures everything.
-pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Report> {
+pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Report> {
     if !is_root() {
         bail!("the report needs root, because its hosts are network namespaces: run it with sudo");
     }
@@ -94,7 +94,7 @@ pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Repo
     }
     let stores = stores::run(args, dir, progress).await?;
     let api = apis::run(args, dir, progress).await?;
-    progress.set_message("three servers, fresh");
+    progress("three servers, fresh");
     let binary = super::own_file()?;
     let mut config = ClusterConfig::new(dir.join("c"), binary);
     config.api_port = 0;
@@ -104,7 +104,7 @@ pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Repo
     let fresh_seconds = begun.elapsed().as_secs_f64();
     servers.down().await?;
     config.workers = 2;
-    progress.set_message("three servers, restarted, and two workers");
+    progress("three servers, restarted, and two workers");
     let cluster = Cluster::start(config, &Silent).await?;
     let measured = measure(args, &cluster, progress).await;
     cluster.down().await?;
@@ -114,18 +114,18 @@ pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Repo
 
 type Measured = (f64, Vec<u64>, Vec<u64>, Vec<f64>);
 
-async fn measure(args: &Args, cluster: &Cluster, progress: &ProgressBar) -> Result<Measured> {
-    progress.set_message("idle");
+async fn measure(args: &Args, cluster: &Cluster, progress: Steps<'_>) -> Result<Measured> {
+    progress("idle");
     tokio::time::sleep(IDLE).await;
     let seen = status(cluster.file()).await?;
     let resident = |role: Role| seen.hosts.iter().filter(|host| host.role == role).filter_map(|host| host.rss_bytes).collect::<Vec<_>>();
     let (server_rss, worker_rss) = (resident(Role::Server), resident(Role::Worker));
     let mut failovers = Vec::new();
     for round in 0..args.kills {
-        progress.set_message(format!("killing the leader, {} of {}", round + 1, args.kills));
+        progress(&format!("killing the leader, {} of {}", round + 1, args.kills));
         failovers.push(failover(cluster).await?);
     }
-    progress.set_message("three servers, restarted");
+    progress("three servers, restarted");
     let names: Vec<String> = cluster.file().read()?.servers().map(|server| server.name.clone()).collect();
     for name in &names {
         kill(cluster.file(), name).await?;

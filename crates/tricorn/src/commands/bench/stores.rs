@@ -4,13 +4,12 @@ use std::fmt::Write;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use indicatif::ProgressBar;
 use serde::Serialize;
 use tricorn_bench::calm::{self, Calm};
 use tricorn_bench::compare::{self, Comparison};
 use tricorn_bench::failover::{self, Loss};
 use tricorn_bench::kv::Load;
-use tricorn_bench::{EtcdCluster, Workload, at_share};
+use tricorn_bench::{EtcdCluster, Steps, Workload, at_share};
 
 use super::calm::EVEN;
 use super::report::Args;
@@ -36,20 +35,20 @@ pub struct Stores {
 }
 
 /// Measures both.
-pub async fn run(args: &Args, dir: &Path, progress: &ProgressBar) -> Result<Stores> {
+pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Stores> {
     let binary = super::own_file()?;
     let sides = [("ours", binary.as_path(), ["etcd"].as_slice()), ("etcd", &args.etcd, &[])];
     let start = async |(name, program, verb): (&'static str, &Path, &[&str]), purpose: &str| {
-        progress.set_message(format!("{name}: starting"));
+        progress(&format!("{name}: starting"));
         EtcdCluster::start(program, verb, &dir.join(format!("{name}-{purpose}")), MEMBERS).await.with_context(|| name)
     };
     // Each alone and new: after the loads the faster one would have more history, and the other's work would be felt.
     let (mut calms, mut first_write_ms, mut first_write_after_silence_ms) = (Vec::new(), [vec![], vec![]], [vec![], vec![]]);
     for (number, side @ (name, ..)) in sides.into_iter().enumerate() {
         let mut cluster = start(side, "calm").await?;
-        progress.set_message(format!("{name}: keeping house under an even load"));
+        progress(&format!("{name}: keeping house under an even load"));
         calms.push(calm::run(&mut cluster, EVEN).await.with_context(|| name)?);
-        progress.set_message(format!("{name}: killing the leader {0} times, and stopping it {0} times", args.store_kills));
+        progress(&format!("{name}: killing the leader {0} times, and stopping it {0} times", args.store_kills));
         for (loss, times) in [(Loss::Process, &mut first_write_ms), (Loss::Silence, &mut first_write_after_silence_ms)] {
             times[number] = failover::first_writes(&mut cluster, loss, args.store_kills).await.with_context(|| name)?;
         }
