@@ -38,8 +38,9 @@ const READ_BYTES: usize = 1 << 20;
 const QUEUE: usize = 4096;
 /// Bytes of one write.
 const BATCH_BYTES: usize = 8 << 20;
-/// How long what is known to be committed waits to be written down.
+/// How long what is known to be committed waits for entries to be written down with; and the rest after each such wait.
 const COMMITTED_LATER: Duration = Duration::from_millis(20);
+const COMMITTED_REST: Duration = Duration::from_millis(200);
 
 struct Inner {
     /// Entries from index `first` on, without a gap, up to the last one.
@@ -52,6 +53,8 @@ struct Inner {
     purged: Option<LogId>,
     vote: Option<VoteOf>,
     committed: Option<LogId>,
+    /// The same, until it is handed to the writer.
+    unwritten: Option<LogId>,
 }
 
 fn weight(entry: &EntryOf) -> usize {
@@ -66,6 +69,11 @@ impl Inner {
         self.bytes += weight(&entry);
         self.last = Some(entry.log_id);
         self.recent.push_back(entry);
+    }
+
+    /// The row that says how much is committed, if that is news.
+    fn take_committed(&mut self) -> Option<Change> {
+        self.unwritten.take().map(|committed| meta(COMMITTED, to_wire(committed).encode_to_vec()))
     }
 
     fn evict(&mut self) {
@@ -132,16 +140,16 @@ impl Log {
         result.await.map_err(|_| io::Error::other("the log's writer has stopped"))?
     }
 
-    /// Writes down how much is committed, some times a second, as long as the log is written at all. It only saves a restarted member from
-    /// going back in time until it hears from its leader: that is not worth a write for each entry, nor a sync.
+    /// Writes down how much is committed where no entries have come to take that along. It only saves a restarted member from
+    /// going back in time until it hears from its leader: that is not worth a write of its own for each entry, nor a sync.
     pub async fn keep_committed(self, stop: CancellationToken) {
         while stop.run_until_cancelled(self.commits.notified()).await.is_some() {
             tokio::time::sleep(COMMITTED_LATER).await;
-            let Some(committed) = self.inner.lock().committed else { continue };
-            let changes = vec![meta(COMMITTED, to_wire(committed).encode_to_vec())];
-            if self.send(Job::Write { changes, sync: false, done: None }).await.is_err() {
+            let changes = Vec::from_iter(self.inner.lock().take_committed());
+            if !changes.is_empty() && self.send(Job::Write { changes, sync: false, done: None }).await.is_err() {
                 return;
             }
+            tokio::time::sleep(COMMITTED_REST).await;
         }
     }
 
@@ -244,6 +252,7 @@ fn load(engine: &dyn Engine) -> io::Result<Inner> {
         vote: vote.map(vote_from_wire),
         // What is remembered as committed may be ahead of a log that lost unsynced rows.
         committed: committed.map(from_wire).min(last),
+        unwritten: None,
     })
 }
 
@@ -469,7 +478,8 @@ impl RaftLogStorage<Types> for Log {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let Some(committed) = committed else { return Ok(()) };
-        self.inner.lock().committed = Some(committed);
+        let mut inner = self.inner.lock();
+        (inner.committed, inner.unwritten) = (Some(committed), Some(committed));
         self.commits.notify_one();
         Ok(())
     }
@@ -495,6 +505,7 @@ impl RaftLogStorage<Types> for Log {
                 }
                 inner.push(entry);
             }
+            changes.extend(inner.take_committed());
             inner.last.map_or(0, |last| last.index)
         };
         self.send(Job::Append { changes, bytes, last, flushed: callback }).await
