@@ -13,6 +13,7 @@ use crate::options::WriteParameters;
 use crate::server::Server;
 use crate::stamp;
 use crate::warnings::{AFTER_ADMISSION, single_owners};
+use futures::future::BoxFuture;
 use serde_json::Value;
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -203,45 +204,47 @@ impl Server {
         under_a_free_name(&base, &value, |named| self.create_named(write, named)).await
     }
 
-    async fn create_named(&self, write: Write<'_>, mut value: Value) -> Result<Arc<Object>, Status> {
-        let endpoint = write.target.endpoint;
-        // Some of what is filled in is made of the name.
-        endpoint.default(&mut value);
-        endpoint.warn_early(write.context, &value);
-        if !write.context.is_patch() {
-            single_owners(write.context, &mut value, "");
-        }
-        self.prepare(write, None, &mut value);
-        endpoint.date(&mut value, &Value::Null, "", stamp::now());
-        if endpoint.is("certificates.k8s.io", "certificatesigningrequests") {
-            stamp::requester(&mut value, &write.context.user);
-        }
-        let name = stamp::text(&value, "name").to_owned();
-        let is_generated = !stamp::text(&value, "generateName").is_empty();
-        let write = Write { target: Target { name: &name, ..write.target }, ..write };
-        let mut held = Held::default();
-        let created = async {
-            let finished = self.finish_create(write, value, &mut held).await;
-            let mut request = self.give_up_unless(finished, &mut held).await?;
-            let mut write = write;
-            loop {
-                match self.store_new(write, &request).await {
-                    Err(refusal) if write.may_forget_owners(&refusal) => {
-                        write.owners = Owners::Forget;
-                        request.object.iter_mut().for_each(forget_owners);
+    fn create_named<'a>(&'a self, write: Write<'a>, mut value: Value) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
+        Box::pin(async move {
+            let endpoint = write.target.endpoint;
+            // Some of what is filled in is made of the name.
+            endpoint.default(&mut value);
+            endpoint.warn_early(write.context, &value);
+            if !write.context.is_patch() {
+                single_owners(write.context, &mut value, "");
+            }
+            self.prepare(write, None, &mut value);
+            endpoint.date(&mut value, &Value::Null, "", stamp::now());
+            if endpoint.is("certificates.k8s.io", "certificatesigningrequests") {
+                stamp::requester(&mut value, &write.context.user);
+            }
+            let name = stamp::text(&value, "name").to_owned();
+            let is_generated = !stamp::text(&value, "generateName").is_empty();
+            let write = Write { target: Target { name: &name, ..write.target }, ..write };
+            let mut held = Held::default();
+            let created = async {
+                let finished = self.finish_create(write, value, &mut held).await;
+                let mut request = self.give_up_unless(finished, &mut held).await?;
+                let mut write = write;
+                loop {
+                    match self.store_new(write, &request).await {
+                        Err(refusal) if write.may_forget_owners(&refusal) => {
+                            write.owners = Owners::Forget;
+                            request.object.iter_mut().for_each(forget_owners);
+                        }
+                        made => return made,
                     }
-                    made => return made,
                 }
             }
-        }
-        .await;
-        match created {
-            Err(refusal) => {
-                self.release(&held, &refusal).await;
-                Err(self.explained(write.target, is_generated, refusal).await)
+            .await;
+            match created {
+                Err(refusal) => {
+                    self.release(&held, &refusal).await;
+                    Err(self.explained(write.target, is_generated, refusal).await)
+                }
+                made => made,
             }
-            made => made,
-        }
+        })
     }
 
     /// Writes a new object down, with what depends on it, if all that it was made of is still so.
@@ -369,51 +372,59 @@ impl Server {
     }
 
     /// What is to be done to turn `old` into `new`: the second half of every update and patch.
-    async fn finish_update(&self, write: Write<'_>, old: &Arc<Object>, mut new: Value, attempt: &mut Attempt) -> Result<Step, Status> {
-        let Write { context, target, parameters, .. } = write;
-        let endpoint = target.endpoint;
-        check_identity(write, old, &new)?;
-        stamp::update(&mut new, old.value());
-        endpoint.default(&mut new);
-        if !context.is_patch() {
-            single_owners(context, &mut new, "");
-        }
-        let before = endpoint.as_read(old.value());
-        self.prepare(write, Some(&before), &mut new);
-        // What the server writes down itself is nobody's.
-        endpoint.date(&mut new, old.value(), target.subresource, stamp::now());
-        let mut request = self.admission_request(context, target, Operation::Update, parameters.dry_run);
-        request.object = Some(new);
-        request.old_object = Some(old.shared());
-        self.admission.mutate(&mut request, &self.admission_objects()).await?;
-        let mut new = request.object.take().unwrap_or_default();
-        endpoint.settle_admitted(&mut new, Some(old.value()), target.subresource);
-        single_owners(context, &mut new, AFTER_ADMISSION);
-        self.check_rules(context, target, Some(old.value()), &new).await?;
-        self.allocate(write, Some(old.value()), &mut new, &mut attempt.held).await?;
-        endpoint.normalize(&mut new);
-        let mut errors = endpoint.validate_update(&new, &before, target.subresource);
-        errors.extend(self.out_of_place(target, Some(old.value()), &new).await?);
-        if !errors.is_empty() {
-            return Err(invalid(target, errors));
-        }
-        endpoint.warn(context, target.subresource, &new, Some(old.value()));
-        request.object = Some(new);
-        self.validate_admission(context, &mut request).await?;
-        request.object.iter_mut().for_each(|new| endpoint.prune_for_storage(new));
-        let new = request.new_object();
-        if stamp::is_terminating(old.value()) && stamp::may_vanish(new) {
-            let step = self.end(target, old).await?;
-            if matches!(step, Step::Delete) {
-                attempt.last = request.object.take().map(|last| stamp::versioned(last, old.revision()));
+    fn finish_update<'a>(
+        &'a self,
+        write: Write<'a>,
+        old: &'a Arc<Object>,
+        mut new: Value,
+        attempt: &'a mut Attempt,
+    ) -> BoxFuture<'a, Result<Step, Status>> {
+        Box::pin(async move {
+            let Write { context, target, parameters, .. } = write;
+            let endpoint = target.endpoint;
+            check_identity(write, old, &new)?;
+            stamp::update(&mut new, old.value());
+            endpoint.default(&mut new);
+            if !context.is_patch() {
+                single_owners(context, &mut new, "");
             }
-            return Ok(step);
-        }
-        if same(old.value(), new) {
-            return Ok(Step::Keep);
-        }
-        let charged = self.charge(&request).await?;
-        Ok(Step::PutBeside(request.object.take().unwrap_or_default(), charged))
+            let before = endpoint.as_read(old.value());
+            self.prepare(write, Some(&before), &mut new);
+            // What the server writes down itself is nobody's.
+            endpoint.date(&mut new, old.value(), target.subresource, stamp::now());
+            let mut request = self.admission_request(context, target, Operation::Update, parameters.dry_run);
+            request.object = Some(new);
+            request.old_object = Some(old.shared());
+            self.admission.mutate(&mut request, &self.admission_objects()).await?;
+            let mut new = request.object.take().unwrap_or_default();
+            endpoint.settle_admitted(&mut new, Some(old.value()), target.subresource);
+            single_owners(context, &mut new, AFTER_ADMISSION);
+            self.check_rules(context, target, Some(old.value()), &new).await?;
+            self.allocate(write, Some(old.value()), &mut new, &mut attempt.held).await?;
+            endpoint.normalize(&mut new);
+            let mut errors = endpoint.validate_update(&new, &before, target.subresource);
+            errors.extend(self.out_of_place(target, Some(old.value()), &new).await?);
+            if !errors.is_empty() {
+                return Err(invalid(target, errors));
+            }
+            endpoint.warn(context, target.subresource, &new, Some(old.value()));
+            request.object = Some(new);
+            self.validate_admission(context, &mut request).await?;
+            request.object.iter_mut().for_each(|new| endpoint.prune_for_storage(new));
+            let new = request.new_object();
+            if stamp::is_terminating(old.value()) && stamp::may_vanish(new) {
+                let step = self.end(target, old).await?;
+                if matches!(step, Step::Delete) {
+                    attempt.last = request.object.take().map(|last| stamp::versioned(last, old.revision()));
+                }
+                return Ok(step);
+            }
+            if same(old.value(), new) {
+                return Ok(Step::Keep);
+            }
+            let charged = self.charge(&request).await?;
+            Ok(Step::PutBeside(request.object.take().unwrap_or_default(), charged))
+        })
     }
 
     /// Asks the validating plugins, and passes on what all plugins have to say to the client and to the audit log.

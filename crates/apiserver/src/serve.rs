@@ -203,8 +203,7 @@ where
     let all = requests.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let (request, unread) = unread::lend(request);
-        // Unboxed, its kilobytes would stay in the task for as long as a watch lasts.
-        let (under_way, answer) = (all.begin(), Box::pin(answer(request)));
+        let (under_way, answer) = (all.begin(), answer(request));
         async move {
             let mut answer = answer.await;
             if let Some(unread) = unread {

@@ -9,6 +9,7 @@ use crate::list::{CONTINUATION_EXPIRED, ListQuery, Page, Paged, Predicate, Versi
 use crate::object::Object;
 use crate::watch::Watch;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -148,8 +149,13 @@ impl Registry {
     }
 
     /// One object, as of now or later.
-    pub async fn read(&self, resource: &StoredResource, namespace: &str, name: &str) -> Result<Arc<Object>, Status> {
-        self.get(resource, namespace, name, Version::Latest).await
+    pub fn read<'a>(
+        &'a self,
+        resource: &'a StoredResource,
+        namespace: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
+        Box::pin(self.get(resource, namespace, name, Version::Latest))
     }
 
     /// One object, as fresh as `version` asks for.
@@ -159,49 +165,53 @@ impl Registry {
     }
 
     /// One key straight from the store.
-    pub(crate) async fn read_key(&self, key: &str) -> Result<Option<KeyValue>, Status> {
-        let request = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..RangeRequest::default() };
-        let answer = self.inner.store.range(request).await.map_err(|error| store_error("read", key, &error))?;
-        Ok(answer.kvs.into_iter().next())
+    pub(crate) fn read_key<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<KeyValue>, Status>> {
+        Box::pin(async move {
+            let request = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..RangeRequest::default() };
+            let answer = self.inner.store.range(request).await.map_err(|error| store_error("read", key, &error))?;
+            Ok(answer.kvs.into_iter().next())
+        })
     }
 
     /// A list, or a page of one.
-    pub async fn list(&self, resource: &StoredResource, query: &ListQuery) -> Result<Paged, Status> {
-        let continued = query.continuation.as_ref();
-        let version = match continued {
-            Some(at) => at.revision.map_or(Version::Latest, Version::Exact),
-            None => query.version,
-        };
-        let cache = self.cache_at(resource, version).await?;
-        let scope = resource.scope(query.namespace.as_deref());
-        let start = start_key(&cache, query);
-        let page = {
-            let state = cache.state.read();
-            let revision = if let Version::Exact(revision) = version { revision } else { state.revision() };
-            let page = Page { prefix: &resource.prefix, query, revision };
-            state.snapshot(&scope, &start, revision).map(|objects| page.cut(objects))
-        };
-        if let Some(page) = page {
-            return Ok(Paged::Page(page));
-        }
-        let Version::Exact(revision) = version else {
-            return Err(Status::internal(format!("list {}: the cache has lost its present", resource.prefix)));
-        };
-        match self.list_past(resource, start.max(scope.clone()), revision, query).await {
-            Ok((objects, behind)) => {
-                let mut page = Page { prefix: &resource.prefix, query, revision }.cut(objects.iter());
-                page.remaining = page.remaining.map(|read| read + behind);
-                Ok(Paged::Page(page))
+    pub fn list<'a>(&'a self, resource: &'a StoredResource, query: &'a ListQuery) -> BoxFuture<'a, Result<Paged, Status>> {
+        Box::pin(async move {
+            let continued = query.continuation.as_ref();
+            let version = match continued {
+                Some(at) => at.revision.map_or(Version::Latest, Version::Exact),
+                None => query.version,
+            };
+            let cache = self.cache_at(resource, version).await?;
+            let scope = resource.scope(query.namespace.as_deref());
+            let start = start_key(&cache, query);
+            let page = {
+                let state = cache.state.read();
+                let revision = if let Version::Exact(revision) = version { revision } else { state.revision() };
+                let page = Page { prefix: &resource.prefix, query, revision };
+                state.snapshot(&scope, &start, revision).map(|objects| page.cut(objects))
+            };
+            if let Some(page) = page {
+                return Ok(Paged::Page(page));
             }
-            Err(refusal) if refusal.code() == 410 => match continued {
-                Some(at) => {
-                    let token = crate::Continuation { revision: None, start: at.start.clone() }.encode();
-                    Ok(Paged::Expired { message: CONTINUATION_EXPIRED, token })
+            let Version::Exact(revision) = version else {
+                return Err(Status::internal(format!("list {}: the cache has lost its present", resource.prefix)));
+            };
+            match self.list_past(resource, start.max(scope.clone()), revision, query).await {
+                Ok((objects, behind)) => {
+                    let mut page = Page { prefix: &resource.prefix, query, revision }.cut(objects.iter());
+                    page.remaining = page.remaining.map(|read| read + behind);
+                    Ok(Paged::Page(page))
                 }
-                None => Err(refusal),
-            },
-            Err(refusal) => Err(refusal),
-        }
+                Err(refusal) if refusal.code() == 410 => match continued {
+                    Some(at) => {
+                        let token = crate::Continuation { revision: None, start: at.start.clone() }.encode();
+                        Ok(Paged::Expired { message: CONTINUATION_EXPIRED, token })
+                    }
+                    None => Err(refusal),
+                },
+                Err(refusal) => Err(refusal),
+            }
+        })
     }
 
     /// The objects from `start` on that are wanted, as the store's history has them: no more than a page takes, and one by which to see

@@ -8,6 +8,7 @@ use crate::keys::StoredResource;
 use crate::object::Object;
 use crate::registry::Registry;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use serde_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -212,54 +213,58 @@ impl Registry {
     }
 
     /// Puts or (`None`) deletes the key if it is still as `revision` left it; 0: if it is not there. What is beside it is written with it.
-    async fn write(
-        &self,
-        resource: &StoredResource,
-        key: &str,
+    fn write<'a>(
+        &'a self,
+        resource: &'a StoredResource,
+        key: &'a str,
         revision: i64,
         put: Option<(Bytes, i64)>,
-        beside: &Beside,
+        beside: &'a Beside,
         options: WriteOptions,
-    ) -> Result<Attempt, Status> {
-        let key_bytes = Bytes::copy_from_slice(key.as_bytes());
-        let leased = put.as_ref().is_some_and(|(_, lease)| *lease != 0);
-        let operation = match put {
-            Some((value, lease)) => self.sealed(resource, PutRequest { key: key_bytes.clone(), value, lease, ..PutRequest::default() })?,
-            None => Request::RequestDeleteRange(DeleteRangeRequest { key: key_bytes.clone(), ..DeleteRangeRequest::default() }),
-        };
-        let look = Request::RequestRange(RangeRequest { key: key_bytes.clone(), ..RangeRequest::default() });
-        let mut request = TxnRequest {
-            compare: vec![unchanged(key_bytes, revision)],
-            success: vec![RequestOp { request: Some(operation) }],
-            failure: vec![RequestOp { request: Some(look) }],
-        };
-        request.compare.extend(beside.conditions().iter().map(|(_, condition)| condition.clone()));
-        // A quota that is made once more is charged to itself. That it is there already is the answer, not that one key is put twice.
-        for (resource, put) in beside.puts().iter().filter(|(_, put)| put.key != key.as_bytes()) {
-            request.success.push(RequestOp { request: Some(self.sealed(resource, put.clone())?) });
-        }
-        let answer = self.store().txn(request, options.fence).await;
-        if leased && answer.is_err() {
-            self.leases().forget().await;
-        }
-        let answer = answer.map_err(|error| write_error(key, &error))?;
-        let at = answer.header.as_ref().map_or(0, |header| header.revision);
-        if answer.succeeded {
-            // A cache that starts later begins with all that has been written.
-            if let Some(cache) = self.started_cache(resource) {
-                cache.written.fetch_max(at, Ordering::Relaxed);
+    ) -> BoxFuture<'a, Result<Attempt, Status>> {
+        Box::pin(async move {
+            let key_bytes = Bytes::copy_from_slice(key.as_bytes());
+            let leased = put.as_ref().is_some_and(|(_, lease)| *lease != 0);
+            let operation = match put {
+                Some((value, lease)) => {
+                    self.sealed(resource, PutRequest { key: key_bytes.clone(), value, lease, ..PutRequest::default() })?
+                }
+                None => Request::RequestDeleteRange(DeleteRangeRequest { key: key_bytes.clone(), ..DeleteRangeRequest::default() }),
+            };
+            let look = Request::RequestRange(RangeRequest { key: key_bytes.clone(), ..RangeRequest::default() });
+            let mut request = TxnRequest {
+                compare: vec![unchanged(key_bytes, revision)],
+                success: vec![RequestOp { request: Some(operation) }],
+                failure: vec![RequestOp { request: Some(look) }],
+            };
+            request.compare.extend(beside.conditions().iter().map(|(_, condition)| condition.clone()));
+            // A quota that is made once more is charged to itself. That it is there already is the answer, not that one key is put twice.
+            for (resource, put) in beside.puts().iter().filter(|(_, put)| put.key != key.as_bytes()) {
+                request.success.push(RequestOp { request: Some(self.sealed(resource, put.clone())?) });
             }
-            // Whoever is next changes the same, and should not have to try twice.
-            let _seen = self.see(beside.puts().iter().map(|(resource, _)| resource), at).await;
-            return Ok(Attempt::Done(at));
-        }
-        let now = found(answer);
-        if now.as_ref().map_or(0, |kv| kv.mod_revision) != revision {
-            return Ok(Attempt::Lost(now));
-        }
-        // Whoever looks again must not see what has just been refused.
-        self.see(beside.conditions().iter().map(|(resource, _)| resource), at).await?;
-        Ok(Attempt::LostBeside)
+            let answer = self.store().txn(request, options.fence).await;
+            if leased && answer.is_err() {
+                self.leases().forget().await;
+            }
+            let answer = answer.map_err(|error| write_error(key, &error))?;
+            let at = answer.header.as_ref().map_or(0, |header| header.revision);
+            if answer.succeeded {
+                // A cache that starts later begins with all that has been written.
+                if let Some(cache) = self.started_cache(resource) {
+                    cache.written.fetch_max(at, Ordering::Relaxed);
+                }
+                // Whoever is next changes the same, and should not have to try twice.
+                let _seen = self.see(beside.puts().iter().map(|(resource, _)| resource), at).await;
+                return Ok(Attempt::Done(at));
+            }
+            let now = found(answer);
+            if now.as_ref().map_or(0, |kv| kv.mod_revision) != revision {
+                return Ok(Attempt::Lost(now));
+            }
+            // Whoever looks again must not see what has just been refused.
+            self.see(beside.conditions().iter().map(|(resource, _)| resource), at).await?;
+            Ok(Attempt::LostBeside)
+        })
     }
 
     fn sealed(&self, resource: &StoredResource, put: PutRequest) -> Result<Request, Status> {

@@ -5,6 +5,7 @@ use crate::host;
 use crate::store::{Store, unexpected};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use futures::future::BoxFuture;
 use rand::Rng;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -106,19 +107,21 @@ impl Store {
     }
 
     /// Whose token this is; to show it renews it. Waits for this member to come as far as the token was issued.
-    async fn token_caller(&self, token: &str) -> Result<Caller> {
-        let node = self.node();
-        let known = || shown(|| node.state.auth().revision, || node.state.tokens.user(token));
-        if let Some(caller) = known() {
-            return Ok(caller);
-        }
-        let unknown = || Error::from(tricorn_mvcc::Error::InvalidAuthToken);
-        let index: u64 = token.rsplit_once('.').and_then(|(_, index)| index.parse().ok()).ok_or_else(unknown)?;
-        let mut applied = node.state.applied.subscribe();
-        // Anybody can make up a number that is far ahead, so the wait is short; a client logs in again.
-        let come = tokio::time::timeout(node.election_timeout * 2, applied.wait_for(|at| at.index >= index)).await;
-        come.map_err(|_| unknown())?.map_err(|_| Error::Stopped)?;
-        known().ok_or_else(unknown)
+    fn token_caller<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Caller>> {
+        Box::pin(async move {
+            let node = self.node();
+            let known = || shown(|| node.state.auth().revision, || node.state.tokens.user(token));
+            if let Some(caller) = known() {
+                return Ok(caller);
+            }
+            let unknown = || Error::from(tricorn_mvcc::Error::InvalidAuthToken);
+            let index: u64 = token.rsplit_once('.').and_then(|(_, index)| index.parse().ok()).ok_or_else(unknown)?;
+            let mut applied = node.state.applied.subscribe();
+            // Anybody can make up a number that is far ahead, so the wait is short; a client logs in again.
+            let come = tokio::time::timeout(node.election_timeout * 2, applied.wait_for(|at| at.index >= index)).await;
+            come.map_err(|_| unknown())?.map_err(|_| Error::Stopped)?;
+            known().ok_or_else(unknown)
+        })
     }
 
     /// Holds a password against what is kept of it; the auth revision at which it was right.

@@ -9,6 +9,7 @@ use crate::link::Lane;
 use crate::mutation::{Mutation, active};
 use crate::node::{Attempt, Node, queued, replaced};
 use crate::types::{Types, vote_from_wire, vote_to_wire};
+use futures::future::BoxFuture;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{RaftState, ReadPolicy};
 use std::collections::BTreeSet;
@@ -96,10 +97,12 @@ impl Node {
     }
 
     /// The same for what must be done without a leader, too: it is tried for a moment, if there is one.
-    pub async fn catch_up(&self) {
-        if self.leadership.borrow().leader.is_some() {
-            let _maybe_behind = tokio::time::timeout(self.election_timeout * 2, self.read_barrier()).await;
-        }
+    pub fn catch_up(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.leadership.borrow().leader.is_some() {
+                let _maybe_behind = tokio::time::timeout(self.election_timeout * 2, self.read_barrier()).await;
+            }
+        })
     }
 
     /// Returns once this member has been as far as its group, at any time since it was started.

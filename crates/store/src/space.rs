@@ -5,6 +5,7 @@ use crate::host;
 use crate::leases::command;
 use crate::node::Node;
 use crate::state::Room;
+use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::timeout;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -62,15 +63,17 @@ impl Node {
     }
 
     /// Tells all members what is wrong with one of them. Nothing where the alarm is on in `room` already.
-    pub async fn raise(&self, room: &Room, kind: AlarmType, member_id: u64, reason: &str) {
-        let alarm = AlarmMember { member_id, alarm: kind.into() };
-        if room.alarms.contains(&alarm) {
-            return;
-        }
-        tracing::warn!(member = member_id, alarm = kind.as_str_name(), "{reason}");
-        let request = AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm: alarm.alarm };
-        if let Err(error) = self.propose(&command(Op::Alarm(request), None)).await {
-            tracing::warn!(%error, "the alarm could not be raised: it will be when the same is found again");
-        }
+    pub fn raise<'a>(&'a self, room: &'a Room, kind: AlarmType, member_id: u64, reason: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let alarm = AlarmMember { member_id, alarm: kind.into() };
+            if room.alarms.contains(&alarm) {
+                return;
+            }
+            tracing::warn!(member = member_id, alarm = kind.as_str_name(), "{reason}");
+            let request = AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm: alarm.alarm };
+            if let Err(error) = self.propose(&command(Op::Alarm(request), None)).await {
+                tracing::warn!(%error, "the alarm could not be raised: it will be when the same is found again");
+            }
+        })
     }
 }

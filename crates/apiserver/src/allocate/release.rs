@@ -4,6 +4,7 @@ use super::{Allocation, Held, OWNER, ip_address, is_service, ports, wants};
 use crate::pipeline::Target;
 use crate::server::Server;
 use crate::stamp;
+use futures::future::BoxFuture;
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -34,23 +35,28 @@ fn services() -> StoredResource {
     StoredResource::builtin("", "services", true)
 }
 
+/// Whether an allocation, as it is now, is the one to give back.
+type IsMeant<'a> = &'a (dyn Fn(&Object) -> bool + Sync);
+
 impl Server {
     /// Gives an allocation back, if it is still the one that is meant.
-    async fn drop_allocation(&self, allocation: &Allocation, is_meant: impl Fn(&Object) -> bool + Send + Sync) {
-        let (Allocation { resource, name }, is_meant) = (allocation, &is_meant);
-        let change = |current: Arc<Object>| async move { Ok(if is_meant(&current) { Step::Delete } else { Step::Keep }) };
-        match self.registry.update(resource, "", name, WriteOptions::default(), change).await {
-            Err(refusal) if !refusal.is_not_found() => {
-                tracing::warn!(resource = %resource.plural, name, error = %refusal, "an allocation could not be given back; the repair will try again");
+    fn drop_allocation<'a>(&'a self, allocation: &'a Allocation, is_meant: IsMeant<'a>) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let Allocation { resource, name } = allocation;
+            let change = |current: Arc<Object>| async move { Ok(if is_meant(&current) { Step::Delete } else { Step::Keep }) };
+            match self.registry.update(resource, "", name, WriteOptions::default(), change).await {
+                Err(refusal) if !refusal.is_not_found() => {
+                    tracing::warn!(resource = %resource.plural, name, error = %refusal, "an allocation could not be given back; the repair will try again");
+                }
+                _ => {}
             }
-            _ => {}
-        }
+        })
     }
 
     /// Gives back what the Service with this uid has of these.
     async fn drop_all(&self, allocations: &[Allocation], uid: &str) {
         for one in allocations {
-            self.drop_allocation(one, |current| owner(current.value()) == uid).await;
+            self.drop_allocation(one, &|current| owner(current.value()) == uid).await;
         }
     }
 
@@ -173,7 +179,7 @@ pub(super) async fn repair_once(server: &Server, now: Timestamp) -> Result<(), S
             let used = in_use.get(owner(one.value())).is_some_and(|used| used.contains(&allocation));
             if is_orphan(one.value(), used, now) {
                 // The Service may have given it back since, and taken it anew.
-                server.drop_allocation(&allocation, |current| current.revision() == one.revision()).await;
+                server.drop_allocation(&allocation, &|current| current.revision() == one.revision()).await;
             }
         }
         let taken: HashSet<&str> = allocations.iter().map(|one| one.name()).collect();

@@ -59,22 +59,28 @@ const MAX_WARNING_BYTES: usize = 512;
 /// Requests below this path are answered by the routes that the server was given.
 pub(crate) const OWN_ROUTES: &str = "/tricorn/";
 
-/// Answers one request.
-pub(crate) async fn handle(server: Arc<Server>, request: Request<Body>, caller: Caller) -> Response<Body> {
-    let origin = cors::origin(&server.config.cors_allowed_origins, request.headers());
-    let id =
-        request.headers().get(&AUDIT_ID).cloned().or_else(|| crate::stamp::uid().try_into().ok()).unwrap_or(HeaderValue::from_static(""));
-    // A browser asks whether it may ask, and without credentials.
-    let mut response = match origin.is_some() && request.method() == Method::OPTIONS {
-        true => respond::empty(StatusCode::NO_CONTENT),
-        false => counted(server, request, caller, id.clone()).await,
-    };
-    let headers = response.headers_mut();
-    headers.insert(AUDIT_ID, id);
-    // Whatever does not say how long it lasts is nobody else's, and may be different the next time.
-    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
-    origin.into_iter().for_each(|origin| cors::allow(origin, headers));
-    response
+/// Answers one request. Unboxed, its kilobytes would stay in the caller's task for as long as a watch lasts, and every caller would compile the whole server again.
+pub(crate) fn handle(server: Arc<Server>, request: Request<Body>, caller: Caller) -> BoxFuture<'static, Response<Body>> {
+    Box::pin(async move {
+        let origin = cors::origin(&server.config.cors_allowed_origins, request.headers());
+        let id = request
+            .headers()
+            .get(&AUDIT_ID)
+            .cloned()
+            .or_else(|| crate::stamp::uid().try_into().ok())
+            .unwrap_or(HeaderValue::from_static(""));
+        // A browser asks whether it may ask, and without credentials.
+        let mut response = match origin.is_some() && request.method() == Method::OPTIONS {
+            true => respond::empty(StatusCode::NO_CONTENT),
+            false => counted(server, request, caller, id.clone()).await,
+        };
+        let headers = response.headers_mut();
+        headers.insert(AUDIT_ID, id);
+        // Whatever does not say how long it lasts is nobody else's, and may be different the next time.
+        headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
+        origin.into_iter().for_each(|origin| cors::allow(origin, headers));
+        response
+    })
 }
 
 /// From what the request is about on; a panic ends here.

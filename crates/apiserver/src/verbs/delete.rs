@@ -11,6 +11,7 @@ use crate::pipeline::Target;
 use crate::respond;
 use crate::server::Server;
 use crate::stamp;
+use futures::future::BoxFuture;
 use http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -49,40 +50,42 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
 }
 
 /// Deletes one object, or marks it for deletion; answers its last form.
-pub(crate) async fn delete_object(
-    server: &Server,
-    context: &Context,
-    target: Target<'_>,
-    parameters: &DeleteParameters,
-) -> Result<Arc<Object>, Status> {
-    let endpoint = target.endpoint;
-    let last = &Mutex::new(None::<Arc<Object>>);
-    let change = |old: Arc<Object>| async move {
-        check_preconditions(target, &old, parameters)?;
-        let mut request = server.admission_request(context, target, Operation::Delete, parameters.dry_run);
-        request.old_object = Some(old.shared());
-        server.admission.mutate(&mut request, &server.admission_objects()).await?;
-        server.validate_admission(context, &mut request).await?;
-        let step = match plan(endpoint, &endpoint.as_read(old.value()), parameters) {
-            Step::Delete => server.end(target, &old).await?,
-            step => step,
+pub(crate) fn delete_object<'a>(
+    server: &'a Server,
+    context: &'a Context,
+    target: Target<'a>,
+    parameters: &'a DeleteParameters,
+) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
+    Box::pin(async move {
+        let endpoint = target.endpoint;
+        let last = &Mutex::new(None::<Arc<Object>>);
+        let change = |old: Arc<Object>| async move {
+            check_preconditions(target, &old, parameters)?;
+            let mut request = server.admission_request(context, target, Operation::Delete, parameters.dry_run);
+            request.old_object = Some(old.shared());
+            server.admission.mutate(&mut request, &server.admission_objects()).await?;
+            server.validate_admission(context, &mut request).await?;
+            let step = match plan(endpoint, &endpoint.as_read(old.value()), parameters) {
+                Step::Delete => server.end(target, &old).await?,
+                step => step,
+            };
+            *last.lock() = Some(old);
+            Ok(step)
         };
-        *last.lock() = Some(old);
-        Ok(step)
-    };
-    let options = context.write_options(parameters.dry_run);
-    let mut object = server.registry.update(&endpoint.stored, target.namespace, target.name, options, change).await?;
-    // Another may have come into its place. Who deleted it is told of what was there.
-    if let Some(last) = last.lock().take().filter(|last| last.uid() != object.uid()) {
-        object = last;
-    }
-    if is_pod(endpoint) && !parameters.dry_run && stamp::may_vanish(&object.excerpt(stamp::ENDING)) {
-        object = let_go(server, context, target, object).await?;
-    }
-    if !parameters.dry_run {
-        server.settle(target, &object, &Held::default()).await;
-    }
-    Ok(object)
+        let options = context.write_options(parameters.dry_run);
+        let mut object = server.registry.update(&endpoint.stored, target.namespace, target.name, options, change).await?;
+        // Another may have come into its place. Who deleted it is told of what was there.
+        if let Some(last) = last.lock().take().filter(|last| last.uid() != object.uid()) {
+            object = last;
+        }
+        if is_pod(endpoint) && !parameters.dry_run && stamp::may_vanish(&object.excerpt(stamp::ENDING)) {
+            object = let_go(server, context, target, object).await?;
+        }
+        if !parameters.dry_run {
+            server.settle(target, &object, &Held::default()).await;
+        }
+        Ok(object)
+    })
 }
 
 /// Takes away a pod that has been told to go at once, unless somebody holds it by now. Answers its last form.

@@ -139,7 +139,8 @@ impl Cache {
             return Ok(());
         }
         let mut reached = self.reached.subscribe();
-        let waited = tokio::time::timeout(limit, async {
+        // Boxed: most readers wait for nothing, and need no room for timers.
+        let waited = Box::pin(tokio::time::timeout(limit, async {
             loop {
                 self.progress_wanted.notify_one();
                 let has_come = tokio::time::timeout(PROGRESS_INTERVAL, reached.wait_for(|reached| *reached >= revision)).await.is_ok();
@@ -148,7 +149,7 @@ impl Cache {
                 }
                 self.check()?;
             }
-        });
+        }));
         waited.await.unwrap_or_else(|_| Err(late(self.revision())))
     }
 

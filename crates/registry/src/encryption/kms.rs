@@ -3,6 +3,7 @@
 
 use super::cipher::{self, Cipher, SEED_BYTES};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prost::Message;
 use std::collections::HashMap;
@@ -130,10 +131,12 @@ impl Kms {
         Ok(EncryptedObject { encrypted_data, ..seed.envelope.clone() }.encode_to_vec())
     }
 
-    pub(super) async fn open(&self, place: &[u8], sealed: Bytes) -> Result<Vec<u8>, String> {
-        let object = EncryptedObject::decode(sealed).map_err(|error| error.to_string())?;
-        let cipher = self.cipher_of(&object).await?;
-        Ok(cipher.open(place, &object.encrypted_data).ok_or(super::WRONG_KEY)?)
+    pub(super) fn open<'a>(&'a self, place: &'a [u8], sealed: Bytes) -> BoxFuture<'a, Result<Vec<u8>, String>> {
+        Box::pin(async move {
+            let object = EncryptedObject::decode(sealed).map_err(|error| error.to_string())?;
+            let cipher = self.cipher_of(&object).await?;
+            Ok(cipher.open(place, &object.encrypted_data).ok_or(super::WRONG_KEY)?)
+        })
     }
 
     /// Whether a value is under the key that the service uses now.

@@ -152,7 +152,7 @@ impl Encryption {
         let opened = match found {
             Some((plain, Provider::Identity)) => return Ok(plain),
             Some((sealed, Provider::Key { cipher, .. })) => cipher.open(key, &sealed).ok_or_else(|| WRONG_KEY.to_owned()),
-            Some((sealed, Provider::Kms { kms, .. })) => Box::pin(kms.open(key, sealed)).await,
+            Some((sealed, Provider::Kms { kms, .. })) => kms.open(key, sealed).await,
             None => Err(missing(stored)),
         };
         // AES-CBC takes one wrong key of some hundred for the right one.
