@@ -169,12 +169,18 @@ impl Watch {
     /// What has happened behind the watcher's place, of which the cache says that it has `reached` a revision.
     fn told(&self, reached: i64) -> Result<Told, Status> {
         match &self.audience {
-            // Who has seen nothing yet may know some of what others are told, and who is alone has nobody to share with.
-            Some(audience) if self.seen > self.from && Arc::strong_count(audience) > 1 => {
+            // Who is alone has nobody to share with.
+            Some(audience) if Arc::strong_count(audience) > 1 && self.is_all_news() => {
                 audience.tell(self.position, || self.pacing.next_tick(self.mates()), || self.gather(reached))
             }
             _ => self.gather(reached),
         }
+    }
+
+    /// Whether the watcher knows nothing of what lies behind its place. One that came from ahead of the cache does.
+    fn is_all_news(&self) -> bool {
+        let next = || Some(self.cache.state.read().all_from(self.position)?.next()?.revision);
+        self.seen > self.from || next().is_some_and(|next| next > self.from)
     }
 
     fn gather(&self, reached: i64) -> Result<Told, Status> {
@@ -304,7 +310,7 @@ mod tests {
             }
         }
         let held = || told.iter().map(Weak::strong_count).collect::<Vec<_>>();
-        assert_eq!(held(), [0, 0, 1, 1]);
+        assert_eq!(held(), [1; 4]);
         assert!(tokio::time::timeout(Duration::from_secs(1), watches[0].next()).await.is_err());
         assert_eq!(held(), [0, 0, 0, 0]);
     }

@@ -3,12 +3,14 @@
 use super::Cache;
 use super::change::{Change, ChangeKind};
 use super::news::News;
+use super::state::RING_FLOOR;
 use crate::encryption::Encryption;
 use crate::error::store_error;
 use crate::keys::{StoredResource, prefix_end};
 use crate::object::Object;
 use bytes::Bytes;
 use futures::FutureExt;
+use std::iter;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +28,9 @@ const TROUBLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// A cache that is forgotten is fed for so long: its watches tell of the last deletions, and requests that are under way end.
 const LINGER: Duration = Duration::from_secs(5);
+
+/// No further revision is taken together with so many events. The ring always has room for them, and for as many more.
+const TOGETHER: usize = RING_FLOOR / 2;
 
 /// Feeds the cache until it is forgotten, or the task is dropped.
 pub(crate) async fn run(store: Store, encryption: Encryption, cache: Arc<Cache>) {
@@ -93,39 +98,49 @@ async fn follow(store: &Store, reader: Reader<'_>, cache: &Cache) -> Result<(), 
                 continue;
             }
         };
-        match message {
-            Some(WatchMessage::Events { revision, events }) => {
-                take(reader, cache, &mut news, revision, &events).await.inspect_err(|refusal| cache.set_trouble(Some(refusal)))?;
-            }
-            Some(WatchMessage::Progress { revision }) => cache.change(|state| state.advance(revision)),
-            Some(WatchMessage::Canceled { reason, .. }) => return Err(Status::internal(reason)),
-            None => return Err(Status::internal("the watch ended")),
-        }
+        let first = message.ok_or_else(|| Status::internal("the watch ended"))?;
+        take(reader, cache, &mut news, iter::once(first).chain(iter::from_fn(|| watcher.at_hand()))).await?;
     }
 }
 
-async fn take(reader: Reader<'_>, cache: &Cache, news: &mut News, revision: i64, events: &[Event]) -> Result<(), Status> {
+/// Takes some of the messages as one change of the cache: watchers are woken once for what was applied together, and all are told the same.
+async fn take(reader: Reader<'_>, cache: &Cache, news: &mut News, mut messages: impl Iterator<Item = WatchMessage>) -> Result<(), Status> {
     // Parsing is done before the lock is taken.
-    let mut parsed = Vec::with_capacity(events.len());
-    for event in events {
-        let Some(kv) = &event.kv else { continue };
-        // What has become no object is gone, as it is for a server that starts now.
-        let written = if event.r#type() == EventType::Put { reader.one(kv).await? } else { None };
-        parsed.push((str::from_utf8(&kv.key).ok(), written));
+    let (mut parsed, mut reached) = (Vec::new(), 0);
+    while parsed.len() < TOGETHER
+        && let Some(message) = messages.next()
+    {
+        match message {
+            WatchMessage::Events { revision, events } => {
+                for event in events.iter() {
+                    let Some(kv) = &event.kv else { continue };
+                    // What has become no object is gone, as it is for a server that starts now.
+                    let written = if event.r#type() == EventType::Put { reader.one(kv).await } else { Ok(None) };
+                    parsed.push((revision, kv.key.clone(), written.inspect_err(|refusal| cache.set_trouble(Some(refusal)))?));
+                }
+                reached = revision;
+            }
+            WatchMessage::Progress { revision } => {
+                reached = revision;
+                // Somebody waits for it.
+                break;
+            }
+            WatchMessage::Canceled { reason, .. } => return Err(Status::internal(reason)),
+        }
     }
-    for object in parsed.iter().filter_map(|(_, written)| written.as_ref()) {
+    for object in parsed.iter().filter_map(|(.., written)| written.as_ref()) {
         news.add(object);
         cache.bells.look_ahead(object);
     }
     cache.change(|state| {
-        for (key, written) in parsed {
+        for (revision, key, written) in parsed {
             if let Some(object) = written {
                 state.put(object);
-            } else if let Some(last) = key.and_then(|key| state.delete(key, revision)) {
+            } else if let Some(last) = str::from_utf8(&key).ok().and_then(|key| state.delete(key, revision)) {
                 news.add(&last);
             }
         }
-        state.advance(revision);
+        state.advance(reached);
     });
     Ok(())
 }
@@ -173,5 +188,31 @@ impl Reader<'_> {
             None => (ChangeKind::Deleted, previous.as_ref().and_then(|last| last.at(kv.mod_revision).ok()).map(Arc::new)),
         };
         Ok(object.map(|object| Change::new(kv.mod_revision, kind, object, previous)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[tokio::test]
+    async fn revisions_that_are_taken_together_keep_their_numbers_and_none_is_lost_behind_them() {
+        let (cache, encryption) = (Cache::new(StoredResource::builtin("", "configmaps", true)), Encryption::default());
+        let reader = Reader { encryption: &encryption, resource: cache.resource() };
+        // One object comes and goes.
+        let message = |revision| {
+            let key = cache.resource().key("n", "a").into();
+            let kv = Some(KeyValue { key, value: r#"{"metadata":{}}"#.into(), mod_revision: revision, ..KeyValue::default() });
+            let kind = if revision % 2 == 1 { EventType::Put } else { EventType::Delete };
+            WatchMessage::Events { revision, events: vec![Event { r#type: kind.into(), kv, prev_kv: None }].into() }
+        };
+        let mut messages = (1..=40).map(message).chain([WatchMessage::Progress { revision: 50 }, message(51)]);
+        for reached in [32, 50, 51] {
+            take(reader, &cache, &mut News::new(), &mut messages).await.unwrap();
+            assert_eq!(cache.revision(), reached);
+        }
+        let told: Vec<i64> = cache.state.read().all_from(0).unwrap().map(|change| change.object.revision()).collect();
+        assert_eq!(told, Vec::from_iter((1..=40).chain([51])));
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 const RING_CHANGES: usize = 4096;
 /// The ring keeps at most about this many bytes of serialized objects, in all encodings, but never fewer changes than `RING_FLOOR`.
 const RING_BYTES: usize = 32 << 20;
-const RING_FLOOR: usize = 64;
+pub(super) const RING_FLOOR: usize = 64;
 /// A watcher takes no further change at once when those before it have this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
 
