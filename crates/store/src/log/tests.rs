@@ -4,6 +4,7 @@
 use super::*;
 use crate::engine::{Disk, Purpose, RocksDisk, RocksOptions};
 use crate::types::{Proposal, log_id};
+use openraft::storage::RaftLogStorageExt;
 use std::path::Path;
 
 /// A log that is purged up to entry 9 and has these entries, each of a third of what is kept at hand.
@@ -39,4 +40,29 @@ fn a_gap_is_refused_wherever_it_is() {
         let refusal = load(written(dir.path(), (10..20).filter(|index| *index != gone)).as_ref()).err().unwrap().to_string();
         assert!(refusal.starts_with(&format!("Corruption: the log has no entry {gone},")), "{refusal}");
     }
+}
+
+#[tokio::test]
+async fn how_much_is_committed_goes_with_the_next_entries_or_else_by_itself() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = written(dir.path(), 10..12);
+    let (mut log, worker) = Log::open(engine.clone(), Arc::default(), Failure::default()).await.unwrap();
+    let at_a_start = || load(engine.as_ref()).unwrap().committed;
+    log.save_committed(Some(log_id(1, 10))).await.unwrap();
+    log.blocking_append([EntryOf { log_id: log_id(1, 12), payload: openraft::EntryPayload::Blank }]).await.unwrap();
+    assert_eq!(at_a_start(), Some(log_id(1, 10)));
+
+    let keeping = tokio::spawn(log.clone().keep_committed(CancellationToken::new()));
+    // The second comes in the rest after the first.
+    for committed in [11, 12].map(|index| Some(log_id(1, index))) {
+        log.save_committed(committed).await.unwrap();
+        let written = async {
+            while at_a_start() != committed {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), written).await.unwrap();
+    }
+    keeping.abort();
+    worker.finish().await;
 }

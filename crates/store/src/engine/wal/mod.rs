@@ -15,7 +15,7 @@ use bytes::Bytes;
 use files::{BEGIN, Ready, Supply};
 use parking_lot::Mutex;
 use record::{Batch, Operation};
-use rows::{Place, Rows};
+use rows::{Key, Place, Rows};
 use std::collections::btree_map;
 use std::fs::File;
 use std::io;
@@ -29,6 +29,8 @@ use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
 pub(super) struct Wal {
     writer: Mutex<Writer>,
     rows: Mutex<Arc<Rows>>,
+    /// Is used again for each write.
+    batch: Mutex<Batch>,
     _lock: File,
 }
 
@@ -50,19 +52,19 @@ impl Wal {
         super::private_dir(dir)?;
         let lock = files::lock(dir)?;
         let (rows, writer) = recover(dir, trash)?;
-        Ok(Self { writer: Mutex::new(writer), rows: Mutex::new(Arc::new(rows)), _lock: lock })
+        Ok(Self { writer: Mutex::new(writer), rows: Mutex::new(Arc::new(rows)), batch: Mutex::new(Batch::new()), _lock: lock })
     }
 
     fn rows(&self) -> Arc<Rows> {
         self.rows.lock().clone()
     }
 
-    fn append(&self, mut batch: Batch, sync: bool) -> io::Result<()> {
+    fn append(&self, batch: &mut Batch, sync: bool) -> io::Result<()> {
         let mut writer = self.writer.lock();
         if writer.at + batch.size() > writer.current.size as usize {
             self.turn(&mut writer, batch.size())?;
         }
-        self.put(&mut writer, &mut batch)?;
+        self.put(&mut writer, batch)?;
         if sync { writer.sync() } else { Ok(()) }
     }
 
@@ -202,21 +204,21 @@ impl Engine for Wal {
     }
 
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
-        let mut batch = Batch::new();
-        batch.reserve(changes.iter().map(|change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len)));
+        let mut batch = self.batch.lock();
+        batch.begin(changes.iter().map(|change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len)));
         for change in &changes {
             match &change.value {
                 Some(value) => batch.put(change.table.0, &change.key, value)?,
                 None => batch.delete(change.table.0, &change.key)?,
             }
         }
-        self.append(batch, sync)
+        self.append(&mut batch, sync)
     }
 
     fn delete_range(&self, table: Table, start: &[u8], end: &[u8]) -> io::Result<()> {
         let mut batch = Batch::new();
         batch.delete_range(table.0, start, end)?;
-        self.append(batch, false)
+        self.append(&mut batch, false)
     }
 
     fn flush(&self) -> io::Result<()> {
@@ -260,7 +262,7 @@ impl View for Seen {
 
 struct Walk<'a> {
     rows: &'a Rows,
-    rest: Option<btree_map::Range<'a, Bytes, Place>>,
+    rest: Option<btree_map::Range<'a, Key, Place>>,
     row: Option<(&'a [u8], Vec<u8>)>,
 }
 

@@ -17,6 +17,8 @@ pub(super) const HEADER: usize = 16;
 const ALIGNED: usize = 8;
 /// Bytes of an operation beside its key and value.
 const OPERATION: usize = 8;
+/// Room that a batch keeps for the next one, though that needs less.
+const KEPT_BYTES: usize = 256 << 10;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -54,9 +56,13 @@ impl Batch {
         Self { bytes: vec![0; HEADER], operations: Vec::new() }
     }
 
-    /// Makes room for operations whose keys and values have so many bytes each.
-    pub fn reserve(&mut self, operations: impl Iterator<Item = usize>) {
-        self.bytes.reserve(operations.map(|bytes| OPERATION + bytes).sum::<usize>() + ALIGNED);
+    /// Empties it, with room for operations whose keys and values have so many bytes each.
+    pub fn begin(&mut self, operations: impl Iterator<Item = usize>) {
+        let room = operations.map(|bytes| OPERATION + bytes).sum::<usize>() + ALIGNED;
+        self.operations.clear();
+        self.bytes.truncate(HEADER);
+        self.bytes.shrink_to(KEPT_BYTES.max(HEADER + room));
+        self.bytes.reserve_exact(room);
     }
 
     /// What it does, with places in the bytes of [`Self::finish`].

@@ -2,7 +2,7 @@
 
 use super::files::offset;
 use super::record::Operation;
-use bytes::Bytes;
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
@@ -10,6 +10,9 @@ use std::ops::Bound;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use tricorn_mvcc::Table;
+
+/// Lies in the tree itself: each new entry is compared with dozens of old ones, which would each be fetched from memory.
+pub(super) type Key = SmallVec<[u8; 16]>;
 
 /// A row's value in a file.
 #[derive(Debug, Clone, Copy)]
@@ -30,7 +33,7 @@ struct Holder {
 /// The rows at one moment. Cheap to share, copied when it is changed while somebody looks at it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Rows {
-    tables: [BTreeMap<Bytes, Place>; Table::ALL.len()],
+    tables: [BTreeMap<Key, Place>; Table::ALL.len()],
     files: BTreeMap<u32, Holder>,
     bytes: u64,
 }
@@ -45,7 +48,7 @@ impl Rows {
         self.bytes
     }
 
-    pub fn table(&self, number: u8) -> io::Result<&BTreeMap<Bytes, Place>> {
+    pub fn table(&self, number: u8) -> io::Result<&BTreeMap<Key, Place>> {
         self.tables.get(usize::from(number)).ok_or_else(|| no_table(number))
     }
 
@@ -61,7 +64,7 @@ impl Rows {
                 Operation::Put { table, key, value } => {
                     let (offset, length) = (offset(base + value.start)?, offset(value.len())?);
                     let place = Place { number, offset, length, sum: crc32c::crc32c(&bytes[value.clone()]) };
-                    self.put(*table, Bytes::copy_from_slice(&bytes[key.clone()]), place)?;
+                    self.put(*table, Key::from_slice(&bytes[key.clone()]), place)?;
                 }
                 Operation::Delete { table, key } => {
                     let old = self.table_mut(*table)?.remove(&bytes[key.clone()]);
@@ -74,7 +77,7 @@ impl Rows {
                     }
                     let rows = self.table_mut(*table)?;
                     let bounds = (Bound::Included(start), Bound::Excluded(end));
-                    let keys: Vec<Bytes> = rows.range::<[u8], _>(bounds).map(|(key, _)| key.clone()).collect();
+                    let keys: Vec<Key> = rows.range::<[u8], _>(bounds).map(|(key, _)| key.clone()).collect();
                     for key in keys {
                         let old = self.table_mut(*table)?.remove(&key);
                         self.left(old);
@@ -85,11 +88,11 @@ impl Rows {
         Ok(())
     }
 
-    fn table_mut(&mut self, number: u8) -> io::Result<&mut BTreeMap<Bytes, Place>> {
+    fn table_mut(&mut self, number: u8) -> io::Result<&mut BTreeMap<Key, Place>> {
         self.tables.get_mut(usize::from(number)).ok_or_else(|| no_table(number))
     }
 
-    fn put(&mut self, table: u8, key: Bytes, place: Place) -> io::Result<()> {
+    fn put(&mut self, table: u8, key: Key, place: Place) -> io::Result<()> {
         let old = self.table_mut(table)?.insert(key, place);
         self.bytes += u64::from(place.length);
         if let Some(holder) = self.files.get_mut(&place.number) {
