@@ -41,7 +41,7 @@ pub use history::{History, HistoryLimits};
 pub use import::{Import, bump};
 pub use lease::Lease;
 pub use machine::{Applied, LeaseChange, Machine, Place, takes_space};
-pub use pending::{Change, Pending};
+pub use pending::{APART_BYTES, Change, Pending};
 pub use read::Reader;
 pub use span::Span;
 pub use table::{Cursor, Table, View};

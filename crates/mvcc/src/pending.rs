@@ -28,7 +28,7 @@ const PART_BYTES: usize = 4 << 20;
 const COPIED_BYTES: usize = 256 << 20;
 /// Values from this size on lie apart from their records: they are written once, and stay where they are when those are superseded. One more
 /// read for each is the price, which smaller ones would pay in ranges. Members need not agree on it.
-const APART_BYTES: usize = 4 << 10;
+pub const APART_BYTES: usize = 4 << 10;
 
 /// Rows of a run that make way for one more, at most.
 const MOVED_ROWS: usize = 32;

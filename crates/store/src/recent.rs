@@ -10,7 +10,7 @@ use tricorn_mvcc::{Change, Cursor, Result, Table, View};
 /// Bytes of rows in one generation; there are two.
 const GENERATION_BYTES: usize = 4 << 20;
 /// The same over a thrifty engine.
-const THRIFTY_BYTES: usize = 512 << 10;
+const THRIFTY_BYTES: usize = 1 << 20;
 /// What a row takes beside its bytes.
 const ROW_BYTES: usize = 128;
 

@@ -411,7 +411,8 @@ impl Applier {
         let recent = std::mem::take(&mut self.recent);
         recent.borrow_mut().is_thrifty = engine.is_thrifty();
         let rows = Remembered { base: view.as_ref(), recent: &recent };
-        let mut pending = Pending::new(&rows).recalling(self.state.hub.recalling.load(Ordering::Relaxed) > 0);
+        let recalls = self.state.hub.recalling.load(Ordering::Relaxed) > 0;
+        let mut pending = Pending::new(&rows).apart_from(engine.apart_from()).recalling(recalls);
         let mut effects = Effects::default();
         let mut answers = Vec::new();
         while pending.bytes() < BATCH_BYTES {
@@ -627,6 +628,11 @@ mod tests {
         (Arc::new(State::open(disk, Arc::default(), Arc::default(), Tokens::new(Duration::from_secs(1)), remover).unwrap()), to_remove)
     }
 
+    fn batch_of(index: u64, op: Op) -> Batch {
+        let payload = EntryPayload::Normal(Proposal { bytes: crate::leases::command(op, None).encode_to_vec().into(), commands: 1 });
+        vec![(EntryOf { log_id: log_id(1, index), payload }, None)]
+    }
+
     /// One that has nobody to remove things for it.
     fn open(disk: &Doubtful) -> Arc<State> {
         open_on(Arc::new(disk.clone())).0
@@ -724,9 +730,23 @@ mod tests {
         let compact = Op::Compact(CompactionRequest { revision: 1000, physical: false });
         let ops = std::iter::repeat_with(put).take(1000).chain([compact]).chain(std::iter::repeat_with(put).take(SWEEP_LAG + 1000));
         for (index, op) in (0..).zip(ops) {
-            let payload = EntryPayload::Normal(Proposal { bytes: crate::leases::command(op, None).encode_to_vec().into(), commands: 1 });
-            applier.apply(vec![(EntryOf { log_id: log_id(1, index), payload }, None)]).unwrap();
+            applier.apply(batch_of(index, op)).unwrap();
         }
         assert_eq!(*state.swept.borrow(), 1000);
+    }
+
+    #[test]
+    fn under_a_cache_smaller_values_lie_apart_and_are_read_all_the_same() {
+        use crate::engine::{RocksDisk, RocksOptions};
+        use tricorn_proto::etcdserverpb::PutRequest;
+        for (is_thrifty, bytes, is_apart) in [(true, 1023, false), (true, 1024, true), (false, 1024, false), (false, 4096, true)] {
+            let dir = tempfile::tempdir().unwrap();
+            let (state, _) = open_on(Arc::new(RocksDisk::new(dir.path(), RocksOptions { is_thrifty, ..RocksOptions::default() })));
+            let put = Op::Put(PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..PutRequest::default() });
+            Applier::new(state.clone()).unwrap().apply(batch_of(0, put)).unwrap();
+            let record = state.engine().get(Table::CURRENT, b"k").unwrap().unwrap();
+            let found = state.read(|reader| reader.range(&RangeRequest { key: "k".into(), ..RangeRequest::default() })).unwrap();
+            assert_eq!((record.len() < bytes, found.kvs[0].value.len()), (is_apart, bytes), "{is_thrifty}");
+        }
     }
 }

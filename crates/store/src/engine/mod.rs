@@ -60,6 +60,11 @@ pub trait Engine: Send + Sync + 'static {
         false
     }
 
+    /// Values of so many bytes and more are best kept apart from their records.
+    fn apart_from(&self) -> usize {
+        tricorn_mvcc::APART_BYTES
+    }
+
     /// Gives up what goes on in the background, [`Engine::reclaim`] too. Nothing is written after it.
     fn cease(&self) {}
 }

@@ -21,7 +21,7 @@ pub struct RocksOptions {
     pub cache_bytes: usize,
     /// Bytes written before the state goes to disk by itself, give or take an eighth.
     pub write_buffer_bytes: usize,
-    /// Takes less of both while the state is small and seldom read.
+    /// For a store under a cache: takes less of both while the state is small and seldom read, and favours writes over ranges.
     pub is_thrifty: bool,
 }
 

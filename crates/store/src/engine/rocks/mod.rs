@@ -263,6 +263,10 @@ impl Engine for RocksEngine {
         self.thrift.lasts()
     }
 
+    fn apart_from(&self) -> usize {
+        self.thrift.apart_from()
+    }
+
     fn cease(&self) {
         self.mover.cease();
     }

@@ -8,6 +8,8 @@ use tricorn_mvcc::Table;
 
 /// Bytes of blocks to begin with.
 const FIRST_CACHE_BYTES: usize = 4 << 20;
+/// What is seldom read by ranges need not lie in its record, where each write would read it back and copy it into history (decision 27).
+const APART_BYTES: usize = 1 << 10;
 /// A state of more bytes is large.
 pub(super) const SMALL_BYTES: u64 = 64 << 20;
 /// Who has read so many rows is likely to go on.
@@ -22,7 +24,7 @@ impl RocksOptions {
 
     /// The write buffer of one table. Two take most of what is written, the living keys and what they were, unless values are large.
     pub(super) fn table_buffer_bytes(self, table: Table) -> usize {
-        if table == Table::VALUE { self.write_buffer_bytes } else { self.write_buffer_bytes / 2 }
+        if table == Table::VALUE && !self.is_thrifty { self.write_buffer_bytes } else { self.write_buffer_bytes / 2 }
     }
 }
 
@@ -43,6 +45,11 @@ impl Thrift {
         self.lasts.load(Ordering::Relaxed)
     }
 
+    /// It does not change as the state grows: members would do that at different moments, and their rows would differ.
+    pub fn apart_from(&self) -> usize {
+        if self.most.is_thrifty { APART_BYTES } else { tricorn_mvcc::APART_BYTES }
+    }
+
     /// Hears that a reader has gone through so many rows.
     pub fn read(&self, rows: u64) {
         if self.lasts() && (MANY_ROWS.saturating_sub(rows)..MANY_ROWS).contains(&self.read.fetch_add(rows, Ordering::Relaxed)) {
@@ -55,7 +62,7 @@ impl Thrift {
         (self.lasts() && size() > SMALL_BYTES).then(|| {
             self.lasts.store(false, Ordering::Relaxed);
             self.widen_cache();
-            self.most
+            RocksOptions { is_thrifty: false, ..self.most }
         })
     }
 
