@@ -100,8 +100,10 @@ proptest! {
                             if new["metadata"].get("managedFields").is_some() {
                                 prop_assert_eq!(&again, &new);
                             }
-                            if let Some(replicas) = spec.get("replicas") {
-                                prop_assert_eq!(&new["spec"]["replicas"], replicas);
+                            prop_assert_eq!(&again["spec"], &new["spec"]);
+                            let there = leaves(&new["spec"]);
+                            for (path, value) in leaves(&spec) {
+                                prop_assert_eq!(there.get(&path), Some(&value), "{}", path);
                             }
                             live = new;
                         }
