@@ -18,7 +18,7 @@ const GATES: &str = "CBORServingAndStorage ContainerRestartRules DRAConsumableCa
 #[tokio::test]
 async fn our_api_answers_as_kube_apiserver_does() {
     let Some(program) = upstream("kube-apiserver").await else { return };
-    let python = python("yaml", &["pyyaml"]).await;
+    let python = python("websocket", &["pyyaml", "websocket-client"]).await;
     let questions = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/upstream");
     let policy = format!("--audit-policy-file={}", questions.join("audit.yaml").display());
     let both = [

@@ -1,6 +1,7 @@
 //! Who is asking: client certificates, service account tokens, further tokens, or nobody.
 
 use crate::server::Server;
+use crate::socket;
 use crate::stamp;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
@@ -54,11 +55,17 @@ pub(crate) fn certificate_user(der: &[u8]) -> Result<Certified, Status> {
 }
 
 /// The user of a request over the network.
-pub(crate) async fn authenticate(server: &Server, certificate: Option<Certified>, headers: &HeaderMap) -> Result<Arc<UserInfo>, Status> {
+pub(crate) async fn authenticate(
+    server: &Server,
+    certificate: Option<Certified>,
+    headers: &mut HeaderMap,
+) -> Result<Arc<UserInfo>, Status> {
+    let among_protocols = socket::take_token(headers);
     if let Some(certified) = certificate {
         return if certified.has_expired() { Err(Status::unauthorized("")) } else { Ok(certified.user) };
     }
-    if let Some(token) = bearer(headers) {
+    let among_protocols = among_protocols?;
+    if let Some(token) = bearer(headers).or(among_protocols.as_deref()) {
         return match token_user(server, token, std::slice::from_ref(&server.config.issuer)).await {
             Ok((user, _)) => Ok(Arc::new(user)),
             // Who has not logged in is not told what there is.

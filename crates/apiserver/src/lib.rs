@@ -38,6 +38,7 @@ mod runtime_config;
 mod selectors;
 mod serve;
 mod server;
+mod socket;
 mod stamp;
 mod subresources;
 mod table;

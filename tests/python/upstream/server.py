@@ -34,7 +34,7 @@ class Server:
             config = yaml.safe_load(file)
         self.kubeconfig = pathlib.Path(kubeconfig)
         cluster, user = config["clusters"][0]["cluster"], {"token": token} if token else config["users"][0]["user"]
-        tls = ssl.create_default_context(cadata=base64.b64decode(cluster["certificate-authority-data"]).decode())
+        self.tls = ssl.create_default_context(cadata=base64.b64decode(cluster["certificate-authority-data"]).decode())
         self.headers = {"User-Agent": "beside", "Accept": JSON}
         if "token" in user:
             self.headers["Authorization"] = f"Bearer {user['token']}"
@@ -42,8 +42,8 @@ class Server:
             with tempfile.NamedTemporaryFile() as file:
                 file.write(base64.b64decode(user["client-certificate-data"]) + base64.b64decode(user["client-key-data"]))
                 file.flush()
-                tls.load_cert_chain(file.name)
-        self.connection = http.client.HTTPSConnection(urllib.parse.urlsplit(cluster["server"]).netloc, context=tls, timeout=60)
+                self.tls.load_cert_chain(file.name)
+        self.connection = http.client.HTTPSConnection(urllib.parse.urlsplit(cluster["server"]).netloc, context=self.tls, timeout=60)
 
     def stranger(self, token):
         """The same server, for who has only this token."""

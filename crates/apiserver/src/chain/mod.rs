@@ -16,6 +16,7 @@ use crate::limits::Place;
 use crate::metrics::Asked;
 use crate::respond;
 use crate::server::Server;
+use crate::socket;
 use axum::body::{Body, HttpBody};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -74,6 +75,7 @@ pub(crate) fn handle(server: Arc<Server>, request: Request<Body>, caller: Caller
             true => respond::empty(StatusCode::NO_CONTENT),
             false => counted(server, request, caller, id.clone()).await,
         };
+        socket::hand_over(&mut response);
         let headers = response.headers_mut();
         headers.insert(AUDIT_ID, id);
         // Whatever does not say how long it lasts is nobody else's, and may be different the next time.
@@ -145,14 +147,14 @@ fn late() -> Status {
 /// From its user on, and what is written down of it.
 async fn identified(
     server: Arc<Server>,
-    request: Request<Body>,
+    mut request: Request<Body>,
     heading: Heading,
     timeout: Result<Option<Duration>, Status>,
 ) -> Response<Body> {
     let (Heading { caller, info, query, id }, received) = (heading, SystemTime::now());
     let (user, peer, fence) = match caller {
         Caller::Local { user, fence } => (Ok(user), None, fence),
-        Caller::Remote { peer, certificate } => (authn::authenticate(&server, certificate, request.headers()).await, Some(peer), None),
+        Caller::Remote { peer, certificate } => (authn::authenticate(&server, certificate, request.headers_mut()).await, Some(peer), None),
     };
     let (user, timeout) = match timeout {
         Ok(timeout) => (user, timeout),

@@ -8,8 +8,13 @@ use crate::context::Context;
 use crate::endpoint::Endpoint;
 use crate::pipeline::Target;
 use crate::server::Server;
+use crate::socket;
 use axum::body::Body;
+use axum::extract::ws::Message;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
 use form_urlencoded::Serializer;
+use futures::StreamExt;
 use http::header::CONTENT_TYPE;
 use http::{Request, StatusCode};
 use serde_json::{Map, Value, json};
@@ -86,12 +91,35 @@ pub(super) async fn log(server: &Server, context: &Context, endpoint: &Endpoint,
     let metadata = &pod["metadata"];
     let (namespace, name) = (metadata["namespace"].as_str().unwrap_or_default(), metadata["name"].as_str().unwrap_or_default());
     let path = format!("/containerLogs/{namespace}/{name}/{container}?{}", log_query(context));
-    let answer = ask_kubelet(server, kubelet_of(server, &node).await?, &path, request).await?;
+    let answer = ask_kubelet(server, kubelet_of(server, &node).await?, &path, Request::default()).await?;
     if !answer.status().is_success() {
         return Err(refusal(answer.status(), answer.into_body()).await);
     }
+    if socket::is_wanted(&context.headers) {
+        return log_in_messages(server, request, answer.into_body()).await;
+    }
     // Text, whatever the node says that it is.
     http::Response::builder().header(CONTENT_TYPE, "text/plain").body(answer.into_body()).map_err(Status::internal)
+}
+
+/// The same through a WebSocket: as bytes, or for browsers as text in base64.
+async fn log_in_messages(server: &Server, request: Request<Body>, log: Body) -> Answer {
+    const BINARY: &str = "binary.k8s.io";
+    const BASE64: &str = "base64.binary.k8s.io";
+    let protocol = socket::offered(request.headers()).find_map(|offered| [BINARY, BASE64].into_iter().find(|known| *known == offered));
+    if protocol.is_none() && socket::offered(request.headers()).next().is_some() {
+        return Err(Status::custom(
+            403,
+            Reason::Forbidden,
+            format!("a log is sent by the protocols {BINARY} and {BASE64}: offer one of them, or none"),
+            None,
+        ));
+    }
+    let upgrade = socket::accept(request, socket::LISTENER_BYTES).await?.protocols(protocol);
+    let message = if protocol == Some(BASE64) { |piece| Message::text(BASE64_STANDARD.encode(piece)) } else { Message::Binary };
+    // Clients wait for a first message, however empty.
+    let pieces = futures::stream::iter([Ok(Bytes::new())]).chain(log.into_data_stream());
+    Ok(socket::answer(server, upgrade, Body::from_stream(pieces), message))
 }
 
 /// A node is trusted less than who asks: a client that followed its redirect would hand it a token.

@@ -4,12 +4,12 @@ use super::proxy::{HEAD_DEADLINE, Upstream, ask, until};
 use super::spdy::{self, Frame};
 use crate::Answer;
 use crate::server::Server;
+use crate::socket::{accept, closing, gone, offered};
 use axum::body::Body;
-use axum::extract::FromRequestParts;
-use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
+use axum::extract::ws::{Message, WebSocket};
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
-use http::header::{CONNECTION, HeaderMap, HeaderName, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
+use http::header::{CONNECTION, HeaderMap, HeaderName, UPGRADE};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
@@ -73,12 +73,6 @@ impl Streams {
     }
 }
 
-/// The protocols that a client offers in its WebSocket handshake.
-fn offered(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let lists = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
-    lists.flat_map(|list| list.split(',')).map(str::trim)
-}
-
 /// Whether the client wants channels that can end one by one.
 pub(super) fn wants_channels(headers: &HeaderMap) -> bool {
     offered(headers).any(|protocol| protocol == CHANNELS)
@@ -88,13 +82,6 @@ pub(super) fn wants_channels(headers: &HeaderMap) -> bool {
 pub(super) fn tunnelled(headers: &HeaderMap) -> Vec<String> {
     let inner = offered(headers).filter_map(|protocol| protocol.strip_prefix(TUNNELLED));
     inner.filter(|protocol| protocol.ends_with(".k8s.io")).map(str::to_owned).collect()
-}
-
-async fn accept(request: Request<Body>) -> Result<WebSocketUpgrade, Status> {
-    let (mut parts, _) = request.into_parts();
-    let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await;
-    let upgrade = upgrade.map_err(|error| Status::bad_request(format!("unable to upgrade: {}", error.body_text())))?;
-    Ok(upgrade.max_message_size(MESSAGE_BYTES).max_frame_size(MESSAGE_BYTES))
 }
 
 /// Asks a kubelet for a connection that speaks SPDY.
@@ -109,7 +96,7 @@ async fn dial(server: &Server, upstream: &Upstream, path: &str, protocols: &[imp
 
 /// Ports of a pod, for a client that speaks SPDY inside of its WebSocket: what is inside passes unchanged.
 pub(super) async fn tunnel(server: &Server, upstream: Upstream, path: &str, protocols: Vec<String>, request: Request<Body>) -> Answer {
-    let upgrade = accept(request).await?;
+    let upgrade = accept(request, MESSAGE_BYTES).await?;
     let mut answer = dial(server, &upstream, path, &protocols).await?;
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(refused(answer).await);
@@ -159,12 +146,8 @@ async fn carry(socket: WebSocket, kubelet: Upgraded) -> io::Result<()> {
         ended = outward => ended,
     };
     // To drop a connection on which something still comes in would take back what was sent last.
-    let _ = tokio::time::timeout(CLOSE_DEADLINE, async { while let Some(Ok(_)) = messages.next().await {} }).await;
+    let _ = tokio::time::timeout(CLOSE_DEADLINE, gone(&mut messages)).await;
     ended
-}
-
-fn closing() -> Message {
-    Message::Close(Some(CloseFrame { code: close_code::NORMAL, reason: "".into() }))
 }
 
 /// What a kubelet says instead of speaking SPDY.
@@ -175,7 +158,7 @@ async fn refused(answer: Response<Incoming>) -> Status {
 
 /// A command in a container, for a client whose channels can end one by one. Whatever goes wrong from here on is said on the channel for errors.
 pub(super) async fn command(server: &Arc<Server>, upstream: Upstream, path: String, wanted: Streams, request: Request<Body>) -> Answer {
-    let upgrade = accept(request).await?.protocols([CHANNELS]);
+    let upgrade = accept(request, MESSAGE_BYTES).await?.protocols([CHANNELS]);
     let server = server.clone();
     Ok(upgrade.on_upgrade(move |socket| async move {
         let stop = server.stop.child_token();
@@ -213,7 +196,7 @@ async fn translate(server: &Server, upstream: &Upstream, path: &str, wanted: Str
     client.send(on_channel(ERROR, &verdict)).await?;
     client.send(closing()).await?;
     // To drop a connection on which something still comes in would take back what was sent last.
-    let _ = tokio::time::timeout(CLOSE_DEADLINE, async { while let Some(Ok(_)) = messages.next().await {} }).await;
+    let _ = tokio::time::timeout(CLOSE_DEADLINE, gone(&mut messages)).await;
     Ok(())
 }
 

@@ -55,7 +55,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
     match verb {
         "get" => get::serve(server, context, endpoint).await,
         "list" => list::serve(server, context, endpoint).await,
-        "watch" => watch::serve(server, context, endpoint).await,
+        "watch" => watch::serve(server, context, endpoint, request).await,
         // Boxed, or every read would carry the room that they need.
         _ => {
             let bytes = body::read(request).await?;

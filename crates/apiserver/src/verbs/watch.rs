@@ -5,17 +5,20 @@ mod events;
 use crate::Answer;
 use crate::context::Context;
 use crate::endpoint::Endpoint;
+use crate::media::{Encoding, Form};
 use crate::options::ListParameters;
 use crate::respond;
 use crate::selectors;
 use crate::server::Server;
+use crate::socket;
 use axum::body::Body;
+use axum::extract::ws::Message;
 use bytes::Bytes;
 use events::Events;
 use futures::future::OptionFuture;
 use futures::stream;
-use http::Response;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use http::{Request, Response};
 use rand::Rng;
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -25,7 +28,7 @@ use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tricorn_meta::Status;
-use tricorn_registry::{Batch, Object, Watch};
+use tricorn_registry::{Batch, Object, Watch, WatchEvent};
 
 /// A watch without a timeout of its own ends after this long, or up to twice as long: so that watches do not all end at once.
 const MIN_WATCH: Duration = Duration::from_secs(1800);
@@ -50,10 +53,33 @@ pub(crate) async fn end_watches_when_cut_off(server: Arc<Server>) {
     }
 }
 
-pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<Endpoint>) -> Answer {
+pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<Endpoint>, request: Request<Body>) -> Answer {
     let parameters = ListParameters::parse(&context.query, true)?;
     let form = respond::watch_form(context, endpoint)?;
-    let media = form.encoding.stream_media().unwrap_or_default();
+    let body = body(server, context, endpoint, &parameters, form).await?;
+    if !socket::is_wanted(&context.headers) {
+        return Ok(streamed(form.encoding.stream_media().unwrap_or_default(), body));
+    }
+    // A protocol means nothing here, but who has named one wants to hear it again.
+    let protocol = socket::offered(&context.headers).next().map(str::to_owned);
+    let upgrade = socket::accept(request, socket::LISTENER_BYTES).await?.protocols(protocol);
+    let message: fn(Bytes) -> Message = match form.encoding {
+        Encoding::Json | Encoding::Yaml => |event| Message::text(&*String::from_utf8_lossy(&event)),
+        // Without its length: a message has its own.
+        Encoding::Protobuf => |event| Message::Binary(event.slice(size_of::<u32>().min(event.len())..)),
+        Encoding::Cbor => Message::Binary,
+    };
+    Ok(socket::answer(server, upgrade, body, message))
+}
+
+/// Begins the watch. For a WebSocket, each piece of the body is one event.
+async fn body(
+    server: &Server,
+    context: &Context,
+    endpoint: &Arc<Endpoint>,
+    parameters: &ListParameters,
+    form: Form,
+) -> Result<Body, Status> {
     let events = Events::new(endpoint.clone(), form);
     let predicate = selectors::predicate(context, endpoint)?;
     let stop = server.watching.load().child_token();
@@ -73,7 +99,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
             Err(refusal) if refusal.code() == 410 => {
                 let mut out = Vec::new();
                 events.error(&refusal, &mut out);
-                return Ok(streamed(media, Body::from(out)));
+                return Ok(Body::from(out));
             }
             watch => watch?,
         };
@@ -86,6 +112,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
         watch,
         events,
         initial: initial.into(),
+        one_by_one: socket::is_wanted(&context.headers).then(VecDeque::new),
         end_of_initial: ends.then_some(revision),
         bookmarks: parameters.bookmarks,
         marked: revision,
@@ -99,7 +126,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
         let bytes = running.next().await?;
         Some((Ok::<Bytes, Infallible>(bytes), running))
     });
-    Ok(streamed(media, Body::from_stream(parts)))
+    Ok(Body::from_stream(parts))
 }
 
 fn streamed(media: &'static str, events: Body) -> Response<Body> {
@@ -115,6 +142,8 @@ enum News {
     Present(Vec<Arc<Object>>),
     /// What has happened since.
     Events(Arc<Batch>),
+    /// One of those.
+    Event(WatchEvent),
     /// How far the store has come.
     Bookmark { revision: i64, initial_end: bool },
     /// Why nothing follows.
@@ -126,6 +155,8 @@ struct Running {
     watch: Watch,
     events: Events,
     initial: VecDeque<Arc<Object>>,
+    /// Where events are told one at a time: what is left of the last batch.
+    one_by_one: Option<VecDeque<WatchEvent>>,
     end_of_initial: Option<i64>,
     bookmarks: bool,
     /// The revision that the client was told last.
@@ -155,6 +186,7 @@ impl Running {
         let written = match news {
             News::Present(objects) => objects.iter().try_for_each(|object| self.events.added(object, &mut out)),
             News::Events(batch) => batch.events.iter().try_for_each(|event| self.events.event(event, &mut out)),
+            News::Event(event) => self.events.event(&event, &mut out),
             News::Bookmark { revision, initial_end } => self.events.bookmark(revision, initial_end, &mut out),
             News::Refusal(refusal) => Err(refusal),
         };
@@ -169,13 +201,16 @@ impl Running {
     /// Waits for something to tell; `None`: there is no more.
     async fn news(&mut self) -> Option<News> {
         if !self.initial.is_empty() {
-            let take = self.initial.len().min(INITIAL_CHUNK);
+            let take = if self.one_by_one.is_some() { 1 } else { self.initial.len().min(INITIAL_CHUNK) };
             return Some(News::Present(self.initial.drain(..take).collect()));
         }
         if let Some(revision) = self.end_of_initial.take() {
             return Some(News::Bookmark { revision, initial_end: true });
         }
         loop {
+            if let Some(event) = self.one_by_one.as_mut().and_then(VecDeque::pop_front) {
+                return Some(News::Event(event));
+            }
             if let Some(last) = self.last_revision()
                 && (self.watch.await_cache(last).await.is_err() || self.watch.seen() >= last)
             {
@@ -192,7 +227,8 @@ impl Running {
                         if let Some(last) = batch.events.last() {
                             // The store may have come further than the event says.
                             self.marked = last.object.revision();
-                            return Some(News::Events(batch));
+                            let Some(left) = &mut self.one_by_one else { return Some(News::Events(batch)) };
+                            left.extend(batch.events.iter().cloned());
                         }
                     }
                     Err(refusal) => return Some(News::Refusal(refusal)),

@@ -174,6 +174,7 @@ async fn a_bookmark_says_how_much_further_than_the_last_event_the_store_has_come
     let watch =
         world.server.registry.watch(&endpoint.stored, Some("default"), tricorn_registry::Version::Any, Predicate::all()).await.unwrap();
     let mut running = Running {
+        one_by_one: None,
         watch,
         events: Events::new(endpoint, Form::JSON),
         initial: VecDeque::new(),

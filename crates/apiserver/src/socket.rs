@@ -1,0 +1,149 @@
+//! WebSockets: their handshake, and answers that go out as messages. Browsers and the Java client of fabric8 watch that way.
+//!
+//! Such an answer goes up the chain with its body like any other, and so keeps its place, is counted and is audited for as long as it lasts. At the top
+//! the body is [handed over](hand_over).
+
+use crate::server::Server;
+use axum::body::Body;
+use axum::extract::FromRequestParts;
+use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use bytes::Bytes;
+use futures::{FutureExt, Sink, SinkExt, Stream, StreamExt};
+use http::header::{HeaderMap, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
+use http::{Request, Response};
+use std::pin::pin;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tricorn_client::streams::CLOSE_DEADLINE;
+use tricorn_meta::Status;
+
+/// Before a token that stands among the protocols: a page cannot set any other header.
+const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
+/// A message of a client that has nothing to say.
+pub(crate) const LISTENER_BYTES: usize = 4 << 10;
+/// A client takes a message within this time.
+const SEND_DEADLINE: Duration = Duration::from_secs(60);
+
+/// Whether a request asks for one.
+pub(crate) fn is_wanted(headers: &HeaderMap) -> bool {
+    headers.get(UPGRADE).is_some_and(|wanted| wanted.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
+
+/// The protocols that a client offers in its handshake.
+pub(crate) fn offered(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let lists = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
+    lists.flat_map(|list| list.split(',')).map(str::trim)
+}
+
+/// Takes tokens out of the protocols, which are passed on to kubelets and pods. Refuses all but one readable token with a protocol beside it.
+pub(crate) fn take_token(headers: &mut HeaderMap) -> Result<Option<String>, Status> {
+    let (tokens, others): (Vec<_>, Vec<_>) = offered(headers).partition(|protocol| protocol.starts_with(BEARER));
+    let token = match tokens[..] {
+        [] => return Ok(None),
+        [token] if !others.is_empty() && is_wanted(headers) => BASE64_URL_SAFE_NO_PAD.decode(&token[BEARER.len()..]).ok(),
+        _ => None,
+    };
+    match others.join(",").try_into() {
+        Ok(rest) if !others.is_empty() => headers.insert(SEC_WEBSOCKET_PROTOCOL, rest),
+        _ => headers.remove(SEC_WEBSOCKET_PROTOCOL),
+    };
+    token.and_then(|token| String::from_utf8(token).ok()).map(Some).ok_or_else(|| Status::unauthorized(""))
+}
+
+/// Checks the handshake of a client whose messages may have so many bytes.
+pub(crate) async fn accept(request: Request<Body>, message_bytes: usize) -> Result<WebSocketUpgrade, Status> {
+    let (mut parts, _) = request.into_parts();
+    let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await;
+    let upgrade = upgrade.map_err(|error| Status::bad_request(format!("unable to upgrade: {}", error.body_text())))?;
+    Ok(upgrade.max_message_size(message_bytes).max_frame_size(message_bytes))
+}
+
+/// The last message, where all went well.
+pub(crate) fn closing() -> Message {
+    Message::Close(Some(CloseFrame { code: close_code::NORMAL, reason: "".into() }))
+}
+
+/// Waits until the client has gone, whatever it says.
+pub(crate) async fn gone(messages: &mut (impl Stream<Item = Result<Message, axum::Error>> + Unpin)) {
+    while let Some(Ok(_)) = messages.next().await {}
+}
+
+/// Where the body of an answer is waited for.
+#[derive(Clone)]
+struct Carrier(mpsc::Sender<Body>);
+
+/// An answer that sends each piece of `body` as a `message`.
+pub(crate) fn answer(server: &Server, upgrade: WebSocketUpgrade, body: Body, message: fn(Bytes) -> Message) -> Response<Body> {
+    let ((carrier, mut handed), stop) = (mpsc::channel::<Body>(1), server.stop.child_token());
+    let mut answer = upgrade.read_buffer_size(LISTENER_BYTES).on_upgrade(async move |socket: WebSocket| {
+        let Some(body) = handed.recv().await else { return };
+        let (client, mut heard) = socket.split();
+        let messages = body.into_data_stream().map(|piece| piece.map(message)).take_until(stop.cancelled());
+        tokio::select! {
+            () = gone(&mut heard) => {}
+            sent = send(messages, client) => match sent {
+                // To drop a connection on which something still comes in would take back what was sent last.
+                Ok(()) => drop(timeout(CLOSE_DEADLINE, gone(&mut heard)).await),
+                Err(error) => tracing::debug!(%error, "an answer through a WebSocket broke off"),
+            }
+        }
+    });
+    answer.extensions_mut().insert(Carrier(carrier));
+    answer.map(|_| body)
+}
+
+/// Gives the body of such an answer to its socket, and leaves other answers alone.
+pub(crate) fn hand_over(answer: &mut Response<Body>) {
+    if let Some(Carrier(carrier)) = answer.extensions_mut().remove() {
+        let _client_has_gone = carrier.try_send(std::mem::take(answer.body_mut()));
+    }
+}
+
+/// Sends all messages, and those together that are there together.
+async fn send(
+    messages: impl Stream<Item = Result<Message, axum::Error>>,
+    mut client: impl Sink<Message, Error = axum::Error> + Unpin,
+) -> Result<(), axum::BoxError> {
+    let mut messages = pin!(messages.peekable());
+    while let Some(message) = messages.next().await {
+        timeout(SEND_DEADLINE, client.feed(message?)).await??;
+        if !matches!(messages.as_mut().peek().now_or_never(), Some(Some(Ok(_)))) {
+            timeout(SEND_DEADLINE, client.flush()).await??;
+        }
+    }
+    Ok(timeout(SEND_DEADLINE, client.send(closing())).await??)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use futures::{sink, stream};
+
+    #[test]
+    fn no_token_stays_among_the_protocols() {
+        for (protocols, token, left) in [
+            ("a, b", Ok(None), "ab"),
+            ("a, TOKEN.Pz8-Pw, b", Ok(Some("??>?")), "ab"),
+            ("TOKEN.YQ", Err(401), ""),
+            ("TOKEN.YQ, TOKEN.YQ, a", Err(401), "a"),
+            ("TOKEN.!, a", Err(401), "a"),
+            ("TOKEN._w, a", Err(401), "a"),
+        ] {
+            let headers = [(UPGRADE, "WebSocket".into()), (SEC_WEBSOCKET_PROTOCOL, protocols.replace("TOKEN.", BEARER))];
+            let mut headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, value.parse().unwrap())));
+            let taken = take_token(&mut headers);
+            assert_eq!(taken.as_ref().map(Option::as_deref).map_err(Status::code), token, "{protocols}");
+            assert_eq!(offered(&headers).collect::<String>(), left);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_takes_nothing_is_not_waited_for_without_end() {
+        let deaf = pin!(sink::unfold((), |(), _: Message| std::future::pending()));
+        let sending = send(stream::repeat(Message::text("a")).map(Ok), deaf);
+        assert!(timeout(SEND_DEADLINE * 2, sending).await.unwrap().is_err());
+    }
+}
