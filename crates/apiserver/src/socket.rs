@@ -23,6 +23,8 @@ use tricorn_meta::Status;
 const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 /// A message of a client that has nothing to say.
 pub(crate) const LISTENER_BYTES: usize = 4 << 10;
+/// What may wait to be sent: more than any event. A client that pings and never reads would else have answers pile up without end.
+pub(crate) const UNSENT_BYTES: usize = 8 << 20;
 /// A client takes a message within this time.
 const SEND_DEADLINE: Duration = Duration::from_secs(60);
 
@@ -57,7 +59,7 @@ pub(crate) async fn accept(request: Request<Body>, message_bytes: usize) -> Resu
     let (mut parts, _) = request.into_parts();
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await;
     let upgrade = upgrade.map_err(|error| Status::bad_request(format!("unable to upgrade: {}", error.body_text())))?;
-    Ok(upgrade.max_message_size(message_bytes).max_frame_size(message_bytes))
+    Ok(upgrade.max_message_size(message_bytes).max_frame_size(message_bytes).max_write_buffer_size(UNSENT_BYTES))
 }
 
 /// The last message, where all went well.

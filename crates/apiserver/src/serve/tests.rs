@@ -173,3 +173,19 @@ async fn a_connection_is_of_no_use_beyond_its_certificate() {
     assert!(answer.starts_with("HTTP/1.1 401"), "{answer}");
     world.stop().await;
 }
+
+#[tokio::test]
+async fn answers_to_pings_do_not_pile_up_for_a_client_that_reads_none() {
+    use crate::socket::UNSENT_BYTES;
+    let (world, (mut client, ours)) = (crate::testing::World::start().await, duplex(64 << 10));
+    let user = Some(admin(SystemTime::now() + IDLE_DEADLINE));
+    let handshake = "GET /api/v1/secrets?watch=1 HTTP/1.1\r\nconnection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: a\r\n\r\n";
+    client.write_all(handshake.as_bytes()).await.unwrap();
+    within(converse(world.server.clone(), ours, ([127, 0, 0, 1], 1).into(), user, CancellationToken::new())).await;
+    // RFC 6455, 5.2: the longest ping, and the end, both under a mask of zeros.
+    let (ping, close) = ([&[0x89, 0x80 | 125][..], &[0; 4 + 125]].concat(), [0x88, 0x80, 0, 0, 0, 0]);
+    within(client.write_all(&[&ping.repeat(3 * UNSENT_BYTES / ping.len())[..], &close].concat())).await.unwrap();
+    let kept = within(client.read_to_end(&mut Vec::new())).await.unwrap();
+    assert!((UNSENT_BYTES / 2..2 * UNSENT_BYTES).contains(&kept), "{kept}");
+    world.stop().await;
+}
