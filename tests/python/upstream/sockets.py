@@ -1,4 +1,4 @@
-"""Watches and logs through WebSockets, and tokens among their protocols."""
+"""Watches and logs through WebSockets, tokens among their protocols, and what kubelets are asked."""
 
 import base64
 import http.server
@@ -6,6 +6,7 @@ import json
 import re
 import ssl
 import threading
+import urllib.parse
 
 import websocket
 from admission import pod
@@ -82,11 +83,24 @@ def as_a_page(server, protocols):
 class Kubelet(http.server.BaseHTTPRequestHandler):
     """Every container has written what it was asked for, and a byte that is no text."""
 
+    last = None
+
     def do_GET(self):
+        url = urllib.parse.urlsplit(self.path)
+        Kubelet.last = {"path": url.path, "query": urllib.parse.parse_qs(url.query)}
         log = f"{self.path} {self.headers['Upgrade']}".encode() + b"\xff\n"
         self.wfile.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n" % (len(log), log))
         # In a record of its own: upstream drops what it reads together with the end.
         self.wfile.write(b"0\r\n\r\n")
+
+
+def passed_on(server, path):
+    """What the kubelet is asked, or the code of the refusal."""
+    Kubelet.last = None
+    upgrade = {"connection": "Upgrade", "upgrade": "SPDY/3.1"} if re.search("exec|attach", path) else {}
+    answer = server.ask("GET", path, **upgrade)
+    server.connection.close()
+    return {"code": 200, "body": Kubelet.last or answer["code"]}
 
 
 def node(ours):
@@ -120,6 +134,11 @@ def questions(servers):
     for protocols in ["TOKEN a", "a TOKEN", "TOKEN", "TOKEN TOKEN a", "TOKENYWFh a"]:
         yield f"socket of a page, timeoutSeconds=1, {protocols}", lambda server, protocols=protocols: as_a_page(server, protocols)
     yield "socket that lasts", lasting
+    parts = ["log?follow=True&previous=False&timestamps=1", "log?follow&tailLines=0", "log?sinceTime=2020-01-02T03:04:05Z", "log?sinceTime=then"]
+    streams = ["", "stdout=True", "stdin=true", "stdout=0&stderr=1", "stdin=True&stdout=True&stderr=False&tty=True"]
+    parts += [action + wanted for action in ["exec?command=a&command=b&", "attach?"] for wanted in streams]
+    for part in parts:
+        yield f"passed on {part}", lambda server, part=part: passed_on(server, f"{HERE}/pods/a/{part}")
     for server in servers:
         server.send("DELETE", f"{HERE}/pods?gracePeriodSeconds=0")
         server.send("DELETE", "/api/v1/nodes/sockets")

@@ -20,7 +20,7 @@ use http::{Request, StatusCode};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use tricorn_admission::Operation;
-use tricorn_meta::{FieldError, Reason, Status};
+use tricorn_meta::{FieldError, Reason, Status, Timestamp};
 
 /// The kubelet's port where a node does not say another.
 const KUBELET_PORT: u16 = 10250;
@@ -79,7 +79,8 @@ fn container(context: &Context, pod_name: &str, pod: &Value) -> Result<String, S
     }
 }
 
-const LOG_OPTIONS: [&str; 8] = ["follow", "previous", "sinceSeconds", "sinceTime", "timestamps", "tailLines", "limitBytes", "stream"];
+const LOG_FLAGS: [&str; 3] = ["follow", "previous", "timestamps"];
+const LOG_OPTIONS: [&str; 5] = ["sinceSeconds", "sinceTime", "tailLines", "limitBytes", "stream"];
 
 pub(super) async fn log(server: &Server, context: &Context, endpoint: &Endpoint, request: Request<Body>) -> Answer {
     check_log_options(context)?;
@@ -135,6 +136,9 @@ fn check_log_options(context: &Context) -> Result<(), Status> {
             errors.push(FieldError::invalid(&name.into(), number, format!("must be greater than {words}")));
         }
     }
+    if let Some(time) = query.get("sinceTime").filter(|time| Timestamp::parse(time).is_none()) {
+        return Err(Status::bad_request(format!("parsing time {time:?}: sinceTime must be a time of RFC 3339")));
+    }
     if query.get("sinceSeconds").is_some() && query.get("sinceTime").is_some() {
         errors.push(FieldError::forbidden(&"[]".into(), "at most one of `sinceTime` or `sinceSeconds` may be specified"));
     }
@@ -157,6 +161,9 @@ async fn refusal(code: StatusCode, body: Body) -> Status {
 
 fn log_query(context: &Context) -> String {
     let mut query = Serializer::new(String::new());
+    for name in LOG_FLAGS.into_iter().filter(|name| context.query.flag(name)) {
+        query.append_pair(name, "true");
+    }
     for name in LOG_OPTIONS {
         if let Some(value) = context.query.get(name) {
             query.append_pair(name, value);
@@ -218,10 +225,10 @@ fn check_ports(context: &Context) -> Result<(), Status> {
     Err(Status::bad_request(format!("cannot convert to []int32: strconv.ParseUint: parsing {port:?}: {why}")))
 }
 
-/// Outputs are on unless the client says otherwise, as upstream defaults them.
+/// None is on unless it is asked for: client-go leaves out those that it does not want.
 fn streams(context: &Context) -> Streams {
-    let on = |name: &str, default: bool| context.query.get(name).map_or(default, |value| matches!(value, "true" | "1"));
-    Streams { stdin: on("stdin", false), stdout: on("stdout", true), stderr: on("stderr", true), tty: on("tty", false) }
+    let on = |name| context.query.flag(name);
+    Streams { stdin: on("stdin"), stdout: on("stdout"), stderr: on("stderr"), tty: on("tty") }
 }
 
 /// The kubelet's names for the streams that are wanted, and the command.
@@ -254,7 +261,7 @@ fn options(context: &Context, action: &str, container: &str) -> Value {
     } else {
         options.insert("container".to_owned(), json!(container));
         for flag in ["stdin", "stdout", "stderr", "tty"] {
-            options.insert(flag.to_owned(), json!(context.query.get(flag).is_some_and(|value| matches!(value, "true" | "1"))));
+            options.insert(flag.to_owned(), json!(context.query.flag(flag)));
         }
     }
     if action == "exec" {
