@@ -45,7 +45,7 @@ pub(crate) fn posted(context: &Context, bytes: &[u8], (group, version, kind): (&
 
 /// The options of a deletion; null if there are none. One that cannot be read, a dry run or a precondition perhaps, is not passed over.
 pub(crate) fn delete_options(context: &Context, bytes: &[u8]) -> Result<Value, Status> {
-    if bytes.is_empty() {
+    if bytes.is_empty() || bytes.trim_ascii() == b"null" {
         return Ok(Value::Null);
     }
     let options = read_object(content_type(&context.headers), bytes)?;
@@ -78,7 +78,7 @@ pub fn read_object(content_type: &str, bytes: &[u8]) -> Result<Value, Status> {
 }
 
 fn of_type(content_type: &str, bytes: &[u8]) -> Result<Document, Status> {
-    let document = match content_type {
+    let document = match content_type.to_ascii_lowercase().as_str() {
         "" | JSON => json(bytes)?,
         YAML => yaml(bytes)?,
         PROTOBUF => protobuf(bytes)?,
@@ -96,10 +96,13 @@ pub(crate) fn json(bytes: &[u8]) -> Result<Document, Status> {
 }
 
 pub(crate) fn yaml(bytes: &[u8]) -> Result<Document, Status> {
-    let document = Document::yaml(bytes).map_err(|error| not_valid("YAML", &error))?;
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    let mut document = Document::yaml(bytes).map_err(|error| not_valid("YAML", &error))?;
     if nests_deeper(&document.value, MAX_DEPTH) {
         return Err(Status::bad_request("the body of the request nests too deeply"));
     }
+    // Upstream makes JSON of it first, in which `2.0` comes out as `2`.
+    tricorn_schema::normalize_custom(&mut document.value);
     Ok(document)
 }
 

@@ -241,15 +241,17 @@ pub(crate) struct DeleteParameters {
 }
 
 impl DeleteParameters {
-    /// From the body if there is one, else from the query.
+    /// Each from the body if that speaks of it, else from the query. Upstream passes over the query of a request with a body, be it a dry run.
     pub(crate) fn parse(query: &Query, body: &Value) -> Result<Self, Status> {
-        let text = |name: &str| body.get(name).and_then(Value::as_str).or_else(|| query.get(name));
         let grace_seconds = match body.get("gracePeriodSeconds").and_then(Value::as_i64) {
             None => number(query, "gracePeriodSeconds")?,
             said => said,
         };
-        let orphan = body.get("orphanDependents").and_then(Value::as_bool).or_else(|| query.boolean("orphanDependents"));
-        let (policy, path) = (text("propagationPolicy"), FieldPath::new("propagationPolicy"));
+        let (policy, orphan) = match (body["propagationPolicy"].as_str(), body["orphanDependents"].as_bool()) {
+            (None, None) => (query.get("propagationPolicy"), query.boolean("orphanDependents")),
+            said => said,
+        };
+        let path = FieldPath::new("propagationPolicy");
         let mut errors = Vec::new();
         if let (Some(policy), Some(_)) = (policy, orphan) {
             errors.push(FieldError::invalid(&path, policy, "orphanDependents and deletionPropagation cannot be both set"));

@@ -115,6 +115,11 @@ pub(crate) fn settle(target: Target<'_>, value: &mut Value) -> Result<(), Status
     let endpoint = target.endpoint;
     if !endpoint.is_builtin() {
         tricorn_schema::normalize_custom(value);
+        // Its metadata have the type of everybody's, in which `name:` in YAML is an empty text.
+        for path in ["/metadata/labels", "/metadata/annotations"] {
+            let texts = value.pointer_mut(path).and_then(Value::as_object_mut).into_iter().flat_map(|map| map.values_mut());
+            texts.filter(|text| text.is_null()).for_each(|text| *text = "".into());
+        }
     }
     let sent = GroupVersionKind::of(value);
     let expected = endpoint.gvk();

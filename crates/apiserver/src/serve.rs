@@ -37,6 +37,8 @@ const MAX_STREAMS: u32 = 1000;
 /// All headers of a request together.
 const MAX_HEADER_BYTES: u32 = 1 << 20;
 const HTTP1_BUFFER_BYTES: usize = 1 << 20;
+/// A proxy that impersonates sends one for each group of its user.
+const HTTP1_HEADERS: usize = 1000;
 /// What is encrypted before it is handed to the socket. rustls' own 64 KiB become a few bytes more than the kernel puts into one packet.
 const TLS_BUFFER_BYTES: usize = 256 << 10;
 /// An HTTP/2 peer that says nothing for so long is asked whether it is there.
@@ -214,7 +216,7 @@ where
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     // To hyper, who asks for nothing is only slow with the head of the next request.
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_DEADLINE).max_buf_size(HTTP1_BUFFER_BYTES);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_DEADLINE).max_buf_size(HTTP1_BUFFER_BYTES).max_headers(HTTP1_HEADERS);
     builder
         .http2()
         .timer(TokioTimer::new())

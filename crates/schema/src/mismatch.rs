@@ -2,12 +2,11 @@
 
 use std::ops::ControlFlow;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
-use tricorn_meta::{Quantity, Timestamp};
+use tricorn_meta::Timestamp;
 
 use crate::node::{Kind, Node};
+use crate::normal::{bytes_of, quantity_of};
 use crate::trail::Trail;
 
 /// How deep objects may nest.
@@ -180,9 +179,8 @@ fn not_of_format(format: &str, text: &str) -> Option<String> {
     match format {
         "byte" => {
             let plain = |b: u8| b.is_ascii_alphanumeric() || b"+/=".contains(&b);
-            let bare: String = text.chars().filter(|c| !matches!(c, '\n' | '\r')).collect();
             let at = text.bytes().position(|b| !plain(b) && !b"\n\r".contains(&b)).unwrap_or(text.len());
-            STANDARD.decode(bare).is_err().then(|| format!("illegal base64 data at input byte {at}"))
+            bytes_of(text).is_none().then(|| format!("illegal base64 data at input byte {at}"))
         }
         "date-time" => match Timestamp::parse(text) {
             None => Some(not_a_time(text)),
@@ -221,7 +219,7 @@ fn not_a_time(text: &str) -> String {
 /// Why a value is no amount.
 fn not_a_quantity(value: &Value) -> Option<String> {
     const FORM: &str = "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
-    if Quantity::from_json(value).is_some() {
+    if quantity_of(value).is_some() {
         return None;
     }
     let text = value.as_str().unwrap_or_default();

@@ -2,6 +2,8 @@
 //! leaving the field out says the same, and zeros where the field cannot be left out ([`Written`]). Without it, equal objects would differ: a
 //! write would look like a change, and one of what is immutable be refused.
 
+use base64::Engine;
+use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 use serde_json::{Map, Value};
 use tricorn_meta::{GroupVersionKind, Quantity, Timestamp};
 
@@ -18,12 +20,16 @@ pub fn normalize(node: Node<'_>, value: &mut Value) {
             }
         }
         Value::String(_) | Value::Number(_) if node.kind() == Kind::Quantity => {
-            if let Some(quantity) = Quantity::from_json(value) {
+            if let Some(quantity) = quantity_of(value) {
                 *value = quantity.to_string().into();
             }
         }
-        // As `base64` writes it. Go reads that, and clients in Rust do not.
-        Value::String(text) if node.format() == Some("byte") && text.contains(['\n', '\r']) => text.retain(|c| !matches!(c, '\n' | '\r')),
+        // Clients in Rust read less than Go does.
+        Value::String(text) if node.format() == Some("byte") && !is_plain_base64(text) => {
+            if let Some(bytes) = bytes_of(text) {
+                *text = STANDARD.encode(bytes);
+            }
+        }
         // One that Go cannot read would spoil every list that it is in.
         Value::String(text) if node.format() == Some("date-time") => {
             let is_micro = node.type_name().is_some_and(|name| name.ends_with(".MicroTime"));
@@ -68,6 +74,22 @@ pub fn normalize_metadata(object: &mut Value) {
     if let (Some(of), Some(managers)) = (node.field("managedFields"), metadata.get_mut("managedFields")) {
         normalize(of, managers);
     }
+}
+
+/// An amount as Go reads it, which may have spaces around it.
+pub(crate) fn quantity_of(value: &Value) -> Option<Quantity> {
+    Quantity::from_json(value).or_else(|| value.as_str()?.trim_matches(' ').parse().ok())
+}
+
+/// Base64 as Go reads it: in lines, as the program `base64` writes it, and whatever the spare bits at its end are.
+pub(crate) fn bytes_of(text: &str) -> Option<Vec<u8>> {
+    const LENIENT: GeneralPurpose = GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+    LENIENT.decode(text.replace(['\n', '\r'], "")).ok()
+}
+
+/// Whether it has neither.
+fn is_plain_base64(text: &str) -> bool {
+    !text.contains(['\n', '\r']) && STANDARD.decode(&text.as_bytes()[text.len().saturating_sub(4)..]).is_ok()
 }
 
 /// An item of a list or a value of a map, which cannot be nothing.

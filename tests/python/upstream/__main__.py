@@ -18,6 +18,7 @@ import courses
 import definitions
 import discovery
 import fields
+import habits
 import itself
 import running
 import sockets
@@ -43,7 +44,7 @@ def compared(name, ask):
 
 
 counts, met = collections.Counter(), set()
-areas = (itself, discovery, chain, verbs, definitions, stories, courses, admission, trust, running, sockets, fields, chance)
+areas = (itself, discovery, chain, verbs, definitions, stories, courses, admission, trust, running, sockets, habits, fields, chance)
 chosen = os.environ.get("AREAS", "").split()
 for area in (area for area in areas if area.__name__ in chosen or not chosen):
     for name, ask in area.questions(servers):

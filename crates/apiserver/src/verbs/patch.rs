@@ -56,7 +56,11 @@ impl Patch {
         let unreadable = |refusal: Status| Status::bad_request(format!("error decoding patch: {}", refusal.message()));
         let Document { value, twice } = document.map_err(unreadable)?;
         context.note(|record| record.sent(&value));
-        let patch = sort(value);
+        let mut patch = sort(value);
+        // Upstream merges it without types, and `2.0` will do for an integer then.
+        if let Self::Strategic(value) = &mut patch {
+            tricorn_schema::normalize_custom(value);
+        }
         patch.check(context, parameters)?;
         let complaints = match &patch {
             Self::Json(steps) => {
