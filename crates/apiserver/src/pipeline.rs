@@ -116,8 +116,9 @@ pub(crate) fn settle(target: Target<'_>, value: &mut Value) -> Result<(), Status
     if !endpoint.is_builtin() {
         tricorn_schema::normalize_custom(value);
         // Its metadata have the type of everybody's, in which `name:` in YAML is an empty text.
-        for path in ["/metadata/labels", "/metadata/annotations"] {
-            let texts = value.pointer_mut(path).and_then(Value::as_object_mut).into_iter().flat_map(|map| map.values_mut());
+        for field in ["labels", "annotations"] {
+            let map = value.get_mut("metadata").and_then(|metadata| metadata.get_mut(field)?.as_object_mut());
+            let texts = map.into_iter().flat_map(|map| map.values_mut());
             texts.filter(|text| text.is_null()).for_each(|text| *text = "".into());
         }
     }

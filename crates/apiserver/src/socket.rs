@@ -3,6 +3,7 @@
 //! Such an answer goes up the chain with its body like any other, and so keeps its place, is counted and is audited for as long as it lasts. At the top
 //! the body is [handed over](hand_over).
 
+use crate::Answer;
 use crate::server::Server;
 use axum::body::Body;
 use axum::extract::FromRequestParts;
@@ -22,7 +23,7 @@ use tricorn_meta::Status;
 /// Before a token that stands among the protocols: a page cannot set any other header.
 const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 /// A message of a client that has nothing to say.
-pub(crate) const LISTENER_BYTES: usize = 4 << 10;
+const LISTENER_BYTES: usize = 4 << 10;
 /// What may wait to be sent: more than any event. A client that pings and never reads would else have answers pile up without end.
 pub(crate) const UNSENT_BYTES: usize = 8 << 20;
 /// A client takes a message within this time.
@@ -68,16 +69,28 @@ pub(crate) fn closing() -> Message {
 }
 
 /// Waits until the client has gone, whatever it says.
-pub(crate) async fn gone(messages: &mut (impl Stream<Item = Result<Message, axum::Error>> + Unpin)) {
+async fn gone(messages: &mut (impl Stream<Item = Result<Message, axum::Error>> + Unpin)) {
     while let Some(Ok(_)) = messages.next().await {}
+}
+
+/// The same for a short while, after the last message: to drop a connection on which something still comes in would take back what was sent last.
+pub(crate) async fn linger(messages: &mut (impl Stream<Item = Result<Message, axum::Error>> + Unpin)) {
+    let _still_there = timeout(CLOSE_DEADLINE, gone(messages)).await;
 }
 
 /// Where the body of an answer is waited for.
 #[derive(Clone)]
 struct Carrier(mpsc::Sender<Body>);
 
-/// An answer that sends each piece of `body` as a `message`.
-pub(crate) fn answer(server: &Server, upgrade: WebSocketUpgrade, body: Body, message: fn(Bytes) -> Message) -> Response<Body> {
+/// Answers a handshake with `protocol`, and then sends each piece of `body` as a `message`.
+pub(crate) async fn answer(
+    server: &Server,
+    request: Request<Body>,
+    protocol: Option<&str>,
+    body: Body,
+    message: fn(Bytes) -> Message,
+) -> Answer {
+    let upgrade = accept(request, LISTENER_BYTES).await?.protocols(protocol.map(str::to_owned));
     let ((carrier, mut handed), stop) = (mpsc::channel::<Body>(1), server.stop.child_token());
     let mut answer = upgrade.read_buffer_size(LISTENER_BYTES).on_upgrade(async move |socket: WebSocket| {
         let Some(body) = handed.recv().await else { return };
@@ -86,14 +99,13 @@ pub(crate) fn answer(server: &Server, upgrade: WebSocketUpgrade, body: Body, mes
         tokio::select! {
             () = gone(&mut heard) => {}
             sent = send(messages, client) => match sent {
-                // To drop a connection on which something still comes in would take back what was sent last.
-                Ok(()) => drop(timeout(CLOSE_DEADLINE, gone(&mut heard)).await),
+                                Ok(()) => linger(&mut heard).await,
                 Err(error) => tracing::debug!(%error, "an answer through a WebSocket broke off"),
             }
         }
     });
     answer.extensions_mut().insert(Carrier(carrier));
-    answer.map(|_| body)
+    Ok(answer.map(|_| body))
 }
 
 /// Gives the body of such an answer to its socket, and leaves other answers alone.

@@ -11,7 +11,6 @@ mod wants;
 use crate::pipeline::{Target, Write};
 use crate::server::Server;
 use crate::stamp;
-use futures::future::BoxFuture;
 use held::Allocation;
 use rand::Rng;
 use ranges::candidates;
@@ -95,38 +94,31 @@ impl Server {
         }
         held.begin(uid, old.map(|old| self.allocator.of(old)).unwrap_or_default());
         wants::carry_over(old, new);
-        self.allocate_address(write, old, new, held).await?;
-        self.allocate_ports(write, old, new, held).await
+        // Boxed, or the writes of all other kinds would carry the room that these need.
+        Box::pin(self.allocate_address(write, old, new, held)).await?;
+        Box::pin(self.allocate_ports(write, old, new, held)).await
     }
 
-    fn allocate_address<'a>(
-        &'a self,
-        write: Write<'a>,
-        old: Option<&'a Value>,
-        new: &'a mut Value,
-        held: &'a mut Held,
-    ) -> BoxFuture<'a, Result<(), Status>> {
-        Box::pin(async move {
-            // What makes no sense is for the validation to refuse.
-            if !wants::needs_address(new) || wants::contradicts_itself(old, new) {
-                return Ok(());
-            }
-            let unconfigured = wants::unconfigured(new);
-            if !unconfigured.is_empty() && old.is_none_or(|old| wants::unconfigured(old) != unconfigured) {
-                return Err(Status::invalid("", "Service", write.target.name, unconfigured));
-            }
-            let wanted = new["spec"]["clusterIP"].as_str().unwrap_or_default().to_owned();
-            if wanted.is_empty() {
-                let address = self.random_address(write, new, held).await?;
-                wants::set_address(new, &address);
-                return Ok(());
-            }
-            if wanted.parse::<std::net::IpAddr>().is_ok() && old.is_none_or(|old| old["spec"]["clusterIP"] != wanted.as_str()) {
-                self.take_address(write, new, &wanted, held).await?;
-            }
-            wants::set_address(new, &wanted);
-            Ok(())
-        })
+    async fn allocate_address(&self, write: Write<'_>, old: Option<&Value>, new: &mut Value, held: &mut Held) -> Result<(), Status> {
+        // What makes no sense is for the validation to refuse.
+        if !wants::needs_address(new) || wants::contradicts_itself(old, new) {
+            return Ok(());
+        }
+        let unconfigured = wants::unconfigured(new);
+        if !unconfigured.is_empty() && old.is_none_or(|old| wants::unconfigured(old) != unconfigured) {
+            return Err(Status::invalid("", "Service", write.target.name, unconfigured));
+        }
+        let wanted = new["spec"]["clusterIP"].as_str().unwrap_or_default().to_owned();
+        if wanted.is_empty() {
+            let address = self.random_address(write, new, held).await?;
+            wants::set_address(new, &address);
+            return Ok(());
+        }
+        if wanted.parse::<std::net::IpAddr>().is_ok() && old.is_none_or(|old| old["spec"]["clusterIP"] != wanted.as_str()) {
+            self.take_address(write, new, &wanted, held).await?;
+        }
+        wants::set_address(new, &wanted);
+        Ok(())
     }
 
     async fn random_address(&self, write: Write<'_>, new: &Value, held: &mut Held) -> Result<String, Status> {

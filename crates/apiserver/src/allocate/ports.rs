@@ -4,7 +4,6 @@ use super::{Held, OWNER, by_chance, wants};
 use crate::pipeline::Write;
 use crate::server::Server;
 use crate::stamp;
-use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
@@ -17,26 +16,24 @@ const PORTS: RangeInclusive<u32> = 30000..=32767;
 const CHOSEN: u32 = 86;
 
 impl Server {
-    pub(super) fn allocate_ports<'a>(
-        &'a self,
-        write: Write<'a>,
-        old: Option<&'a Value>,
-        new: &'a mut Value,
-        held: &'a mut Held,
-    ) -> BoxFuture<'a, Result<(), Status>> {
-        Box::pin(async move {
-            let mine = old.into_iter().flat_map(wants::used_ports).collect();
-            // Those that were chosen first, so that no random one takes them.
-            self.take_chosen_ports(write, new, mine, held).await?;
-            let used = &mut wants::used_ports(new).into_iter().collect();
-            if wants::needs_ports(new) {
-                self.fill_in_ports(write, old.is_none(), new, used, held).await?;
-            }
-            if wants::needs_health_port(new) && new["spec"]["healthCheckNodePort"].as_i64().unwrap_or(0) == 0 {
-                new["spec"]["healthCheckNodePort"] = json!(self.random_port(write, new, used, held).await?);
-            }
-            Ok(())
-        })
+    pub(super) async fn allocate_ports(
+        &self,
+        write: Write<'_>,
+        old: Option<&Value>,
+        new: &mut Value,
+        held: &mut Held,
+    ) -> Result<(), Status> {
+        let mine = old.into_iter().flat_map(wants::used_ports).collect();
+        // Those that were chosen first, so that no random one takes them.
+        self.take_chosen_ports(write, new, mine, held).await?;
+        let used = &mut wants::used_ports(new).into_iter().collect();
+        if wants::needs_ports(new) {
+            self.fill_in_ports(write, old.is_none(), new, used, held).await?;
+        }
+        if wants::needs_health_port(new) && new["spec"]["healthCheckNodePort"].as_i64().unwrap_or(0) == 0 {
+            new["spec"]["healthCheckNodePort"] = json!(self.random_port(write, new, used, held).await?);
+        }
+        Ok(())
     }
 
     async fn take_chosen_ports(&self, write: Write<'_>, new: &Value, mut mine: HashSet<i64>, held: &mut Held) -> Result<(), Status> {

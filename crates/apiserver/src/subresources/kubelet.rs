@@ -116,11 +116,10 @@ async fn log_in_messages(server: &Server, request: Request<Body>, log: Body) -> 
             None,
         ));
     }
-    let upgrade = socket::accept(request, socket::LISTENER_BYTES).await?.protocols(protocol);
     let message = if protocol == Some(BASE64) { |piece| Message::text(BASE64_STANDARD.encode(piece)) } else { Message::Binary };
     // Clients wait for a first message, however empty.
     let pieces = futures::stream::iter([Ok(Bytes::new())]).chain(log.into_data_stream());
-    Ok(socket::answer(server, upgrade, Body::from_stream(pieces), message))
+    socket::answer(server, request, protocol, Body::from_stream(pieces), message).await
 }
 
 /// A node is trusted less than who asks: a client that followed its redirect would hand it a token.

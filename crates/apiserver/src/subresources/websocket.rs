@@ -4,7 +4,7 @@ use super::proxy::{HEAD_DEADLINE, Upstream, ask, until};
 use super::spdy::{self, Frame};
 use crate::Answer;
 use crate::server::Server;
-use crate::socket::{accept, closing, gone, offered};
+use crate::socket::{accept, closing, linger, offered};
 use axum::body::Body;
 use axum::extract::ws::{Message, WebSocket};
 use futures::stream::{SplitSink, SplitStream};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
-use tricorn_client::streams::{CLOSE_DEADLINE, say};
+use tricorn_client::streams::say;
 use tricorn_meta::Status;
 
 /// Version 5 of the channel protocol is version 4 and the word that a channel ends.
@@ -145,8 +145,7 @@ async fn carry(socket: WebSocket, kubelet: Upgraded) -> io::Result<()> {
         ended = inward => return ended,
         ended = outward => ended,
     };
-    // To drop a connection on which something still comes in would take back what was sent last.
-    let _ = tokio::time::timeout(CLOSE_DEADLINE, gone(&mut messages)).await;
+    linger(&mut messages).await;
     ended
 }
 
@@ -195,8 +194,7 @@ async fn translate(server: &Server, upstream: &Upstream, path: &str, wanted: Str
     };
     client.send(on_channel(ERROR, &verdict)).await?;
     client.send(closing()).await?;
-    // To drop a connection on which something still comes in would take back what was sent last.
-    let _ = tokio::time::timeout(CLOSE_DEADLINE, gone(&mut messages)).await;
+    linger(&mut messages).await;
     Ok(())
 }
 

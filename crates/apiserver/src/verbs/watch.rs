@@ -61,15 +61,14 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Arc<End
         return Ok(streamed(form.encoding.stream_media().unwrap_or_default(), body));
     }
     // A protocol means nothing here, but who has named one wants to hear it again.
-    let protocol = socket::offered(&context.headers).next().map(str::to_owned);
-    let upgrade = socket::accept(request, socket::LISTENER_BYTES).await?.protocols(protocol);
+    let protocol = socket::offered(&context.headers).next();
     let message: fn(Bytes) -> Message = match form.encoding {
         Encoding::Json | Encoding::Yaml => |event| Message::text(&*String::from_utf8_lossy(&event)),
         // Without its length: a message has its own.
         Encoding::Protobuf => |event| Message::Binary(event.slice(size_of::<u32>().min(event.len())..)),
         Encoding::Cbor => Message::Binary,
     };
-    Ok(socket::answer(server, upgrade, body, message))
+    socket::answer(server, request, protocol, body, message).await
 }
 
 /// Begins the watch. For a WebSocket, each piece of the body is one event.
