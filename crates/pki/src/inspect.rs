@@ -80,7 +80,8 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
 fn subject_of(certificate: &X509Certificate<'_>) -> Subject {
     let subject = certificate.subject();
     Subject {
-        common_name: subject.iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned(),
+        // Of several, as in `CN=Users,CN=alice` from a directory, Go takes the last.
+        common_name: subject.iter_common_name().last().and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned(),
         organizations: subject.iter_organization().filter_map(|name| name.as_str().ok()).map(str::to_owned).collect(),
     }
 }

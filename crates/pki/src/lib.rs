@@ -14,6 +14,7 @@ mod pair;
 mod request;
 mod service_account;
 mod tls;
+mod trusted;
 mod unverified;
 mod verify;
 

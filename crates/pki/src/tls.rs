@@ -10,8 +10,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme, SupportedCipherSuite, SupportedProtocolVersion};
+use rustls::{ClientConfig, ServerConfig, SignatureScheme, SupportedCipherSuite, SupportedProtocolVersion};
 
+use crate::trusted::{Role, Trusted};
 use crate::verify::{Allowed, Revoked, Strict};
 use crate::{Error, Identity};
 
@@ -89,14 +90,10 @@ impl Default for Handshake {
 impl Handshake {
     /// A server's settings. `protocols` are offered by ALPN, best first: `&["h2", "http/1.1"]`.
     pub fn server_config(&self, identity: Arc<RotatingIdentity>, clients: &ClientAuth, protocols: &[&str]) -> Result<ServerConfig, Error> {
-        let verifier: Arc<dyn ClientCertVerifier> = match client_verifier(clients)? {
-            Some(inner) => Arc::new(self.strict(inner)),
-            None => WebPkiClientVerifier::no_client_auth(),
-        };
         let mut config = ServerConfig::builder_with_provider(self.provider())
             .with_protocol_versions(&self.versions)
             .map_err(|error| Error::make("TLS server settings", error))?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(self.client_verifier(clients)?)
             .with_cert_resolver(identity);
         config.alpn_protocols = alpn(protocols);
         config.ignore_client_order = true;
@@ -114,14 +111,15 @@ impl Handshake {
         identity: Option<Arc<RotatingIdentity>>,
         protocols: &[&str],
     ) -> Result<ClientConfig, Error> {
-        let inner: Arc<dyn ServerCertVerifier> = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(authority_pem)?), provider())
+        let trusted = trusted(authority_pem)?;
+        let inner: Arc<dyn ServerCertVerifier> = WebPkiServerVerifier::builder_with_provider(trusted.signers(Role::Server)?, provider())
             .build()
             .map_err(|error| Error::make("check of server certificates", error))?;
         let builder = ClientConfig::builder_with_provider(self.provider())
             .with_protocol_versions(&self.versions)
             .map_err(|error| Error::make("TLS client settings", error))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(self.strict(inner)));
+            .with_custom_certificate_verifier(Arc::new(self.strict(inner, trusted)));
         let mut config = match identity {
             Some(identity) => builder.with_client_cert_resolver(identity),
             None => builder.with_no_client_auth(),
@@ -133,8 +131,19 @@ impl Handshake {
         Ok(config)
     }
 
-    fn strict<V: ?Sized>(&self, inner: Arc<V>) -> Strict<V> {
-        Strict { inner, allowed: self.allowed.clone(), revoked: self.revoked.clone() }
+    fn client_verifier(&self, clients: &ClientAuth) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+        let (ClientAuth::Optional(authority_pem) | ClientAuth::Required(authority_pem)) = clients else {
+            return Ok(WebPkiClientVerifier::no_client_auth());
+        };
+        let trusted = trusted(authority_pem)?;
+        let builder = WebPkiClientVerifier::builder_with_provider(trusted.signers(Role::Client)?, provider());
+        let builder = if matches!(clients, ClientAuth::Optional(_)) { builder.allow_unauthenticated() } else { builder };
+        let inner = builder.build().map_err(|error| Error::make("check of client certificates", error))?;
+        Ok(Arc::new(self.strict(inner, trusted)))
+    }
+
+    fn strict<V: ?Sized>(&self, inner: Arc<V>, trusted: Trusted) -> Strict<V> {
+        Strict { inner, trusted, allowed: self.allowed.clone(), revoked: self.revoked.clone() }
     }
 
     fn provider(&self) -> Arc<CryptoProvider> {
@@ -156,25 +165,8 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// The check of clients' certificates; nothing when none are asked for.
-fn client_verifier(clients: &ClientAuth) -> Result<Option<Arc<dyn ClientCertVerifier>>, Error> {
-    let builder = |authority_pem: &str| -> Result<_, Error> {
-        Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots(authority_pem)?), provider()))
-    };
-    let built = match clients {
-        ClientAuth::None => return Ok(None),
-        ClientAuth::Optional(authority_pem) => builder(authority_pem)?.allow_unauthenticated().build(),
-        ClientAuth::Required(authority_pem) => builder(authority_pem)?.build(),
-    };
-    built.map(Some).map_err(|error| Error::make("check of client certificates", error))
-}
-
-fn roots(authority_pem: &str) -> Result<RootCertStore, Error> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(authority_pem, "certificate authorities")? {
-        roots.add(certificate).map_err(|error| Error::read("certificate authorities", error))?;
-    }
-    Ok(roots)
+fn trusted(authority_pem: &str) -> Result<Trusted, Error> {
+    certificates(authority_pem, "certificate authorities").map(Trusted)
 }
 
 fn certificates(pem: &str, what: &str) -> Result<Vec<CertificateDer<'static>>, Error> {

@@ -14,6 +14,7 @@ use x509_parser::prelude::X509Certificate;
 
 use crate::Error;
 use crate::inspect::parse;
+use crate::trusted::{Key, Role, Trusted};
 
 const LIST: &str = "certificate revocation list";
 
@@ -105,6 +106,8 @@ fn numbers(list: &[u8]) -> Result<HashSet<Vec<u8>>, Error> {
 #[derive(Debug)]
 pub(crate) struct Strict<V: ?Sized> {
     pub(crate) inner: Arc<V>,
+    /// The same authority, for the certificates that `inner` cannot judge.
+    pub(crate) trusted: Trusted,
     pub(crate) allowed: Allowed,
     pub(crate) revoked: Option<Arc<Revoked>>,
 }
@@ -146,7 +149,10 @@ impl ClientCertVerifier for Strict<dyn ClientCertVerifier> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = self.inner.verify_client_cert(shown, intermediates, now)?;
+        let verified = match self.inner.verify_client_cert(shown, intermediates, now) {
+            Err(_) if self.trusted.takes(shown, now, Role::Client) => ClientCertVerified::assertion(),
+            verdict => verdict?,
+        };
         self.check(shown, intermediates)?;
         Ok(verified)
     }
@@ -157,7 +163,8 @@ impl ClientCertVerifier for Strict<dyn ClientCertVerifier> {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls12_signature(message, certificate, signed)
+        let verdict = self.inner.verify_tls12_signature(message, certificate, signed);
+        verdict.or_else(|refusal| Key::of(certificate).ok_or(refusal)?.verify_tls12(message, signed))
     }
 
     fn verify_tls13_signature(
@@ -166,7 +173,8 @@ impl ClientCertVerifier for Strict<dyn ClientCertVerifier> {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls13_signature(message, certificate, signed)
+        let verdict = self.inner.verify_tls13_signature(message, certificate, signed);
+        verdict.or_else(|refusal| Key::of(certificate).ok_or(refusal)?.verify_tls13(message, signed))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -183,7 +191,13 @@ impl ServerCertVerifier for Strict<dyn ServerCertVerifier> {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let verified = self.inner.verify_server_cert(shown, intermediates, name, ocsp, now)?;
+        let verified = match self.inner.verify_server_cert(shown, intermediates, name, ocsp, now) {
+            Err(_) if self.trusted.takes(shown, now, Role::Server) => {
+                rustls::client::verify_server_name(&shown.try_into()?, name)?;
+                ServerCertVerified::assertion()
+            }
+            verdict => verdict?,
+        };
         self.check(shown, intermediates)?;
         Ok(verified)
     }

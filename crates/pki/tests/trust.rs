@@ -1,10 +1,14 @@
 //! Certificates as a handshake sees them, and tokens as a checker sees them.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{ServerName, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConnection, ServerConnection};
 use tricorn_pki::*;
@@ -321,4 +325,67 @@ fn a_header_of_any_depth_overflows_no_stack() {
     let header = format!(r#"{{"alg":"ES256","x":{}}}"#, (0..200).fold("1".to_owned(), deeper));
     let token = format!("{}.e30.x", base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(header));
     assert_eq!(ServiceAccountKey::create().unwrap().verifier(Vec::new()).verify(&token, 0, &[]), Err(TokenError::NotOurs));
+}
+
+/// Has OpenSSL sign `NAME.crt` as guides have it: by itself, or by `signer` and then without extensions.
+fn homemade(dir: &Path, name: &str, signer: Option<&str>, more: &str) -> Identity {
+    let request = format!("openssl req -newkey rsa:2048 -nodes -keyout {name}.key -subj /CN=Users/CN=alice/O=people");
+    let sign = match signer {
+        None => "-x509 -addext subjectAltName=IP:127.0.0.1".to_owned(),
+        Some(signer) => format!("| openssl x509 -req -CA {signer}.crt -CAkey {signer}.key -set_serial 1"),
+    };
+    let made = Command::new("sh").args(["-c", &format!("{request} {sign} -out {name}.crt {more}")]).current_dir(dir).output().unwrap();
+    assert!(made.status.success(), "{made:?}");
+    files::read_identity(dir, name).unwrap()
+}
+
+#[test]
+fn what_openssl_makes_by_default_lets_in_those_whom_go_lets_in() {
+    let dir = tempfile::tempdir().unwrap();
+    let make = |name, signer, more| homemade(dir.path(), name, signer, more);
+    let (ca, stranger) = (make("ca", None, "-days 400"), make("stranger", None, ""));
+    let of_servers = make("servers", None, "-addext extendedKeyUsage=serverAuth");
+    let (user, forged) = (make("user", Some("ca"), ""), make("forged", Some("stranger"), ""));
+    let pinned = make("pinned", None, "-addext basicConstraints=CA:FALSE");
+    let signs_none = make("none", None, "-addext keyUsage=digitalSignature");
+    let trusted = ClientAuth::Required([&of_servers, &pinned, &signs_none, &ca].map(|one| &*one.certificate_pem).concat());
+    std::fs::write(dir.path().join("v3"), "extendedKeyUsage=clientAuth").unwrap();
+    for (what, shown, key, later, is_let_in) in [
+        ("signed by the authority", &user, None, 0, true),
+        ("the authority itself", &ca, None, 0, true),
+        ("without its key", &user, Some(&forged), 0, false),
+        ("the authority without its key", &ca, Some(&forged), 0, false),
+        ("signed by a namesake", &forged, None, 0, false),
+        ("that namesake", &stranger, None, 0, false),
+        ("signed by a user", &make("second", Some("user"), ""), None, 0, false),
+        ("signed with SHA-1", &make("weak", Some("ca"), "-sha1"), None, 0, false),
+        ("trusted as a server", &of_servers, None, 0, false),
+        ("trusted, though no authority", &pinned, None, 0, true),
+        ("signed by that one", &make("a", Some("pinned"), ""), None, 0, false),
+        ("the same with extensions", &make("b", Some("pinned"), "-extfile v3"), None, 0, false),
+        ("signed by the authority of servers", &make("c", Some("servers"), "-extfile v3"), None, 0, false),
+        ("signed by a key that is not for that", &make("d", Some("none"), "-extfile v3"), None, 0, false),
+        ("signed by the authority, with extensions", &make("e", Some("ca"), "-extfile v3"), None, 0, true),
+        ("called an authority by the authority", &make("f", None, "-CA ca.crt -CAkey ca.key"), None, 0, true),
+        ("called so by its namesake", &make("g", None, "-CA stranger.crt -CAkey stranger.key"), None, 0, false),
+        ("expired", &user, None, 1, false),
+        ("the authority, expired", &ca, None, 2, false),
+    ] {
+        for version in rustls::ALL_VERSIONS {
+            let only = Handshake { versions: vec![version], ..Handshake::default() };
+            let mut server = only.server_config(RotatingIdentity::new(&ca).unwrap(), &trusted, &[]).unwrap();
+            server.time_provider = Arc::new(Stopped(SystemTime::now() + later * YEAR));
+            let mut client = client_config(&ca.certificate_pem, None, &[]).unwrap();
+            let key = PemObject::from_pem_slice(key.unwrap_or(shown).key_pem.as_bytes()).unwrap();
+            let key = client.crypto_provider().key_provider.load_private_key(key).unwrap();
+            let chain = vec![PemObject::from_pem_slice(shown.certificate_pem.as_bytes()).unwrap()];
+            client.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
+            let seen = handshake(server, client, "127.0.0.1").map(|seen| seen.unwrap().common_name);
+            assert_eq!(seen.as_deref().ok(), is_let_in.then_some("alice"), "{what} {version:?}: {seen:?}");
+        }
+    }
+    for (shown, name) in [(&ca, "127.0.0.2"), (&stranger, "127.0.0.1")] {
+        let server = server_config(RotatingIdentity::new(shown).unwrap(), &ClientAuth::None, &[]).unwrap();
+        assert!(handshake(server, client_config(&ca.certificate_pem, None, &[]).unwrap(), name).is_err(), "{name}");
+    }
 }

@@ -8,9 +8,10 @@ use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use kube::Api;
 use kube::api::PostParams;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use tokio_rustls::TlsAcceptor;
+use tricorn_pki::files::read;
+use tricorn_pki::{ClientAuth, Identity, RotatingIdentity, server_config};
 
 use super::reply::{Body, text};
 use crate::config::KubeletConfig;
@@ -28,42 +29,19 @@ pub(crate) struct Subject {
 
 /// TLS that asks for a client certificate and takes clients without one; they need a token.
 pub(crate) fn acceptor(config: &KubeletConfig) -> Result<TlsAcceptor> {
-    let invalid = |what: &str, path: &std::path::Path, error: &dyn std::fmt::Display| {
-        Error::Invalid(format!("read {what} {}: {error}", path.display()))
+    let make = || {
+        let identity = Identity { certificate_pem: read(&config.tls_cert)?, key_pem: read(&config.tls_key)? };
+        // Streams need connections that can be taken over: HTTP/1.1.
+        server_config(RotatingIdentity::new(&identity)?, &ClientAuth::Optional(read(&config.client_ca)?), &["http/1.1"])
     };
-    let chain = CertificateDer::pem_file_iter(&config.tls_cert)
-        .and_then(Iterator::collect::<std::result::Result<Vec<_>, _>>)
-        .map_err(|error| invalid("certificate", &config.tls_cert, &error))?;
-    let key = PrivateKeyDer::from_pem_file(&config.tls_key).map_err(|error| invalid("key", &config.tls_key, &error))?;
-    let mut roots = rustls::RootCertStore::empty();
-    let authorities = CertificateDer::pem_file_iter(&config.client_ca)
-        .and_then(Iterator::collect::<std::result::Result<Vec<_>, _>>)
-        .map_err(|error| invalid("authority", &config.client_ca, &error))?;
-    for authority in authorities {
-        roots.add(authority).map_err(|error| invalid("authority", &config.client_ca, &error))?;
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-        .allow_unauthenticated()
-        .build()
-        .map_err(|error| invalid("authority", &config.client_ca, &error))?;
-    let mut tls = rustls::ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| Error::Invalid(format!("set up TLS: {error}")))?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)
-        .map_err(|error| invalid("certificate", &config.tls_cert, &error))?;
-    // Streams need connections that can be taken over: HTTP/1.1.
-    tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+    let tls = make().map_err(|error| Error::Invalid(format!("set up TLS with {}: {error}", config.tls_cert.display())))?;
     Ok(TlsAcceptor::from(Arc::new(tls)))
 }
 
 /// The subject of a verified certificate: CN is the user, each O a group.
 pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<Subject> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let name = parsed.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
-    let groups = parsed.subject().iter_organization().filter_map(|group| group.as_str().ok().map(str::to_owned)).collect();
-    Some(Subject { name, groups })
+    let subject = tricorn_pki::subject(certificate).ok().filter(|subject| !subject.common_name.is_empty())?;
+    Some(Subject { name: subject.common_name, groups: subject.organizations })
 }
 
 /// Lets a request pass, or answers it with 401 or 403.
