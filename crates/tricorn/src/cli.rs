@@ -126,6 +126,9 @@ pub fn main() -> ExitCode {
         }
     };
     cli.verb.save_memory();
+    if matches!(cli.verb, Verb::Server(_)) {
+        crate::allocator::keep_for_bursts();
+    }
     let threads = cli.verb.threads();
     // One thread has nobody to share its work with, and need not keep account of it.
     let mut runtime =

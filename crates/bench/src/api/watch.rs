@@ -21,9 +21,12 @@ pub(super) async fn run(clients: &[Objects], args: &ApiArgs) -> Result<Measureme
     let version = clients.first().context("there is no client")?.version().await?;
     let opening: Vec<_> = clients.iter().cycle().take(args.watchers).map(|objects| objects.watch(&version)).collect();
     let watches = stream::iter(opening).buffered(OPENED_AT_ONCE).map_ok(StreamExt::boxed).try_collect().await?;
+    // The watches have taken the connections that there were, and to open others is no part of the load.
+    let writers = clients.iter().cycle().take(WRITERS);
+    futures::future::try_join_all(writers.clone().map(Objects::version)).await?;
     let epoch = Instant::now();
     let numbers = Arc::new(Numbers::up_to(args.watched_writes));
-    let writers = clients.iter().cycle().take(WRITERS).map(|objects| write(objects.clone(), numbers.clone(), args.total.max(1), epoch));
+    let writers = writers.map(|objects| write(objects.clone(), numbers.clone(), args.total.max(1), epoch));
     fan_out::run(&args.pids, epoch, watches, writers).await
 }
 

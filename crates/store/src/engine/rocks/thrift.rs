@@ -24,7 +24,7 @@ impl RocksOptions {
 
     /// The write buffer of one table. Two take most of what is written, the living keys and what they were, unless values are large.
     pub(super) fn table_buffer_bytes(self, table: Table) -> usize {
-        if table == Table::VALUE && !self.is_thrifty { self.write_buffer_bytes } else { self.write_buffer_bytes / 2 }
+        if table == Table::VALUE { self.write_buffer_bytes } else { self.write_buffer_bytes / 2 }
     }
 }
 
