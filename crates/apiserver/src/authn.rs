@@ -51,7 +51,11 @@ pub(crate) fn certificate_user(der: &[u8]) -> Result<Certified, Status> {
     }
     let mut groups = subject.organizations;
     groups.push(AUTHENTICATED.to_owned());
-    Ok(Certified { user: Arc::new(UserInfo::new(subject.common_name, groups)), until })
+    let mut user = UserInfo::new(subject.common_name, groups);
+    // By this an audit log tells which of a user's certificates was shown.
+    let id = format!("X509SHA256={}", crate::discovery::hash(der).to_lowercase());
+    user.extra.insert("authentication.kubernetes.io/credential-id".to_owned(), vec![id]);
+    Ok(Certified { user: Arc::new(user), until })
 }
 
 /// The user of a request over the network.

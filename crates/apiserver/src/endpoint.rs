@@ -122,17 +122,9 @@ impl Endpoint {
         }
     }
 
-    /// The type of a custom kind, with its name in OpenAPI.
-    pub(crate) fn custom_definition(&self) -> Option<(String, Value)> {
-        match &self.source {
-            Source::Builtin(_) => None,
-            Source::Custom(kind) => Some((self.resource.definition.clone(), kind.definition())),
-        }
-    }
-
-    /// Changes when the type of a custom kind does.
-    pub(crate) fn node_hash(&self) -> &str {
-        self.custom_kind().map_or("", CustomKind::hash)
+    /// What OpenAPI says of it is made of this, if it is a custom kind.
+    pub(crate) fn published(&self) -> Option<tricorn_schema::openapi::Custom<'_>> {
+        self.custom_kind().map(CustomKind::published)
     }
 
     /// The objects as a meta.k8s.io/v1 Table, without the objects in its rows.

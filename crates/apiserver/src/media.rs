@@ -205,7 +205,8 @@ fn choose(accept: &str, offer: Offer) -> Option<Form> {
 /// What a client accepts, the best first.
 pub(crate) fn clauses(accept: &str) -> impl Iterator<Item = Clause<'_>> {
     let mut clauses: Vec<_> = accept.split(',').map(|text| Clause::parse(text.trim())).collect();
-    clauses.sort_by(|a, b| b.quality.total_cmp(&a.quality));
+    let wildcards = |clause: &Clause<'_>| clause.media.matches('*').count();
+    clauses.sort_by(|a, b| b.quality.total_cmp(&a.quality).then_with(|| wildcards(a).cmp(&wildcards(b))));
     clauses.into_iter().filter(|clause| clause.quality > 0.0)
 }
 

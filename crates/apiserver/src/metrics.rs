@@ -4,6 +4,7 @@ mod labels;
 
 pub(crate) use labels::Asked;
 
+use crate::endpoint::Endpoint;
 use crate::server::Server;
 use labels::{About, Answered};
 use prometheus_client::encoding::text::encode;
@@ -35,6 +36,7 @@ pub(crate) struct Metrics {
     sizes: Family<About, Histogram>,
     in_flight: Family<Words<1>, Gauge>,
     long_running: Family<About, Gauge>,
+    deprecated: Family<[(&'static str, String); 5], Gauge>,
     health: Family<Words<2>, Gauge>,
     health_checks: Family<Words<3>, Counter>,
 }
@@ -64,6 +66,7 @@ impl Metrics {
             sizes: Family::new_with_constructor(|| Histogram::new(BYTES)),
             in_flight: Family::default(),
             long_running: Family::default(),
+            deprecated: Family::default(),
             health: Family::default(),
             health_checks: Family::default(),
         }
@@ -95,6 +98,16 @@ impl Metrics {
         running
     }
 
+    /// Somebody still uses a kind that is going away. None of those has a release in which it goes.
+    pub(crate) fn deprecated(&self, endpoint: &Endpoint, subresource: &str) {
+        let (group, resource, version) = (endpoint.group.as_str(), endpoint.plural.as_str(), endpoint.version.as_str());
+        if subresource.is_empty() || endpoint.has_subresource(subresource) {
+            let labels =
+                [("group", group), ("removed_release", ""), ("resource", resource), ("subresource", subresource), ("version", version)];
+            self.deprecated.get_or_create(&labels.map(|(name, value)| (name, value.to_owned()))).set(1);
+        }
+    }
+
     /// A check of `/healthz`, `/livez` or `/readyz` has been made.
     pub(crate) fn checked(&self, endpoint: &'static str, name: &'static str, passes: bool) {
         self.health.get_or_create(&[("name", name), ("type", endpoint)]).set(passes.into());
@@ -105,7 +118,7 @@ impl Metrics {
 
 /// `/metrics`.
 pub(crate) fn all(server: &Server) -> Result<String, Status> {
-    let Metrics { requests, durations, durations_at_work, sizes, in_flight, long_running, .. } = &server.metrics;
+    let Metrics { requests, durations, durations_at_work, sizes, in_flight, long_running, deprecated, .. } = &server.metrics;
     let mut all = Registry::default();
     all.register("apiserver_request", "Requests that have been answered", requests.clone());
     all.register("apiserver_request_duration_seconds", "Time until the answer began, without watches and streams", durations.clone());
@@ -113,6 +126,7 @@ pub(crate) fn all(server: &Server) -> Result<String, Status> {
     all.register("apiserver_response_sizes", "Bytes of answers to gets and lists, where they are known beforehand", sizes.clone());
     all.register("apiserver_current_inflight_requests", "Requests that are being worked on", in_flight.clone());
     all.register("apiserver_longrunning_requests", "Watches and logs that are being sent", long_running.clone());
+    all.register("apiserver_requested_deprecated_apis", "1 for each deprecated kind that was asked for", deprecated.clone());
     server.limits.flow.iter().for_each(|flow| flow.register(&mut all));
     server.config.audit.iter().for_each(|audit| audit.register(&mut all));
     let objects = Family::<[(&str, String); 1], Gauge>::default();

@@ -31,7 +31,7 @@ static DEFINITIONS: LazyLock<Map<String, Value>> = LazyLock::new(openapi::descri
 
 /// Changes with the built-in types, and with the way in which documents are written, of which one is enough to tell.
 static BUILT: LazyLock<String> = LazyLock::new(|| {
-    let one = openapi::v3("", "v1", &DEFINITIONS, tricorn_schema::catalog().resources());
+    let one = openapi::v3("", "v1", &DEFINITIONS, tricorn_schema::catalog().resources(), &[]);
     let text = format!("{one}{}", serde_json::to_string(&*DEFINITIONS).unwrap_or_default());
     hash(&[text.as_bytes(), &openapi_proto::encode_v3(&one)].concat())
 });
@@ -63,8 +63,8 @@ fn whole(endpoints: &Endpoints) -> Value {
     for off in tricorn_schema::catalog().resources().filter(|one| endpoints.get(&one.group, &one.version, &one.plural).is_none()) {
         definitions.retain(|name, _| !name.starts_with(&off.definition));
     }
-    definitions.extend(endpoints.all().iter().filter_map(|endpoint| endpoint.custom_definition()));
-    openapi::v2(&definitions, endpoints.resources())
+    let customs: Vec<_> = endpoints.all().iter().filter_map(|endpoint| endpoint.published()).collect();
+    openapi::v2(&definitions, endpoints.resources(), &customs)
 }
 
 /// Whether a path is one of these documents'.
@@ -118,13 +118,8 @@ fn v3(endpoints: &Endpoints, context: &Context) -> Answer {
         return moved.header(VARY, "Accept").body(Body::empty()).map_err(Status::internal);
     }
     let mut answer = tagged(context, &current, || {
-        let document = if endpoints.resources().all(|resource| resource.group != group || resource.schema().is_some()) {
-            openapi::v3(group, version, &DEFINITIONS, endpoints.resources())
-        } else {
-            let mut definitions = DEFINITIONS.clone();
-            definitions.extend(of_version(endpoints, group, version).filter_map(Endpoint::custom_definition));
-            openapi::v3(group, version, &definitions, endpoints.resources())
-        };
+        let customs: Vec<_> = of_version(endpoints, group, version).filter_map(Endpoint::published).collect();
+        let document = openapi::v3(group, version, &DEFINITIONS, endpoints.resources(), &customs);
         let body = if form == media::JSON { document.to_string().into_bytes() } else { openapi_proto::encode_v3(&document) };
         Ok(respond::bytes(context, StatusCode::OK, form, body.into()))
     })?;
@@ -153,7 +148,7 @@ fn address(group: &str, version: &str, hash: &str) -> String {
 pub(crate) fn document_hash(endpoints: &Endpoints, group: &str, version: &str) -> String {
     let mut text = BUILT.clone();
     for endpoint in of_version(endpoints, group, version) {
-        let _ = write!(text, "{:?}{}", endpoint.resource, endpoint.node_hash());
+        let _ = write!(text, "{:?}{:?}", endpoint.resource, endpoint.custom_kind().map(|kind| (kind.hash(), &kind.list_kind)));
     }
     hash(text.as_bytes())
 }

@@ -91,6 +91,16 @@ pub(crate) fn check_named(target: Target<'_>, value: &Value) -> Result<(), Statu
     Err(Status::bad_request(format!("the name of the object ({} based on URL) was undeterminable: name must be provided", target.name)))
 }
 
+/// Refuses a change that does not say which version it was made for, where its kind wants that.
+pub(crate) fn check_versioned(Target { endpoint, name, .. }: Target<'_>, value: &Value) -> Result<(), Status> {
+    if endpoint.allows_unconditional_update() || !matches!(stamp::text(value, "resourceVersion"), "" | "0") {
+        return Ok(());
+    }
+    let error = FieldError::invalid(&FieldPath::new("metadata.resourceVersion"), 0, "must be specified for an update");
+    // Upstream names the resource here, where other refusals of this sort name the kind.
+    Err(Status::invalid(&endpoint.group, &endpoint.plural, name, vec![error]))
+}
+
 /// Refuses what says that it belongs in another namespace than that of the path.
 pub(crate) fn check_namespace(target: Target<'_>, value: &Value) -> Result<(), Status> {
     let namespace = stamp::text(value, "namespace");
@@ -389,6 +399,7 @@ impl Server {
             let Write { context, target, parameters, .. } = write;
             let endpoint = target.endpoint;
             check_identity(write, old, &new)?;
+            check_undeleted(target, old.value(), &new)?;
             stamp::update(&mut new, old.value());
             endpoint.default(&mut new);
             if !context.is_patch() {
@@ -503,6 +514,16 @@ fn check_identity(write: Write<'_>, old: &Object, new: &Value) -> Result<(), Sta
         return Err(invalid(write.target, vec![error]));
     }
     Ok(())
+}
+
+/// Refuses an update that would begin a deletion: its writer would wait for one that never comes.
+fn check_undeleted(target: Target<'_>, old: &Value, new: &Value) -> Result<(), Status> {
+    let set = |field: &str| {
+        let said = stamp::get(new, field).filter(|said| !said.is_null() && target.subresource.is_empty() && !stamp::is_terminating(old))?;
+        Some(FieldError::invalid(&format!("metadata.{field}").as_str().into(), said.clone(), "field is immutable"))
+    };
+    let errors: Vec<_> = ["deletionTimestamp", "deletionGracePeriodSeconds"].into_iter().filter_map(set).collect();
+    if errors.is_empty() { Ok(()) } else { Err(invalid(target, errors)) }
 }
 
 /// Whether a write would change nothing but its own time.

@@ -55,7 +55,7 @@ pub(crate) fn text<'a>(value: &'a Value, field: &str) -> &'a str {
 }
 
 /// A field of metadata.
-fn get<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
+pub(crate) fn get<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
     field(field(value, "metadata")?, name)
 }
 

@@ -1,4 +1,4 @@
-//! The one way to write what an object says, which is how it comes back from any client in Go: amounts and times in their canonical form, no zeros where
+//! The one way to write what an object says, which is how it comes back from any client in Go: amounts and times in their canonical form, maps by their keys, no zeros where
 //! leaving the field out says the same, and zeros where the field cannot be left out ([`Written`]). Without it, equal objects would differ: a
 //! write would look like a change, and one of what is immutable be refused.
 
@@ -66,11 +66,11 @@ pub fn normalize_custom(value: &mut Value) {
 }
 
 /// Takes what says nothing out of the metadata of an object of a custom kind, which has the type of everybody's, and writes its managers' times
-/// as Go does. An empty list of managed fields does say something.
+/// as Go does. So an empty list of managed fields resets none, as it does in a built-in kind.
 pub fn normalize_metadata(object: &mut Value) {
     let node = crate::definitions().node("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta");
     let (Some(node), Some(metadata)) = (node, object.get_mut("metadata").and_then(Value::as_object_mut)) else { return };
-    metadata.retain(|key, value| key == "managedFields" || node.field(key).is_none_or(|of| !says_nothing(of, value)));
+    metadata.retain(|key, value| node.field(key).is_none_or(|of| !says_nothing(of, value)));
     if let (Some(of), Some(managers)) = (node.field("managedFields"), metadata.get_mut("managedFields")) {
         normalize(of, managers);
     }
@@ -102,6 +102,9 @@ fn object(node: Node<'_>, map: &mut Map<String, Value>) {
         return;
     }
     if let Some(of) = node.additional() {
+        if !map.keys().is_sorted() {
+            map.sort_keys();
+        }
         return map.values_mut().for_each(|value| part(of, value));
     }
     map.retain(|key, value| {

@@ -3,7 +3,10 @@
 //! The types come from the build, texts included, and are unpacked only when somebody asks. Paths say for each verb which kind it
 //! takes, and that `fieldValidation` and `dryRun` are understood: that is what kubectl looks for.
 
+mod custom;
 mod paths;
+
+pub use custom::Custom;
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -22,6 +25,7 @@ const UNPACKED_LIMIT_BYTES: u64 = 64 << 20;
 /// What the documents say beyond the types; it explains its lines.
 const TOLD: &str = include_str!("../tables/openapi");
 
+const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity";
 
 /// All built-in types with their texts, by name. Unpacked anew at each call: keep the result while it is needed.
@@ -178,30 +182,36 @@ fn add_part_defaults(of: Node<'_>, place: &mut Value) {
 
 /// Says of a kind's type which kind it is, and adds the type of its lists.
 fn add_kind(definitions: &mut Map<String, Value>, resource: &Resource) {
-    let kind = |kind: &str| json!([{"group": resource.group, "kind": kind, "version": resource.version}]);
     if let Some(definition) = definitions.get_mut(&resource.definition).and_then(Value::as_object_mut) {
-        definition.insert("x-kubernetes-group-version-kind".into(), kind(&resource.kind));
+        definition.insert("x-kubernetes-group-version-kind".into(), named_kind(resource, &resource.kind));
     }
     for GroupVersionKind { group, version, kind } in resource.subresources.iter().map(|below| &below.kind) {
         if let Some(definition) = definitions.get_mut(&crate::definition_name(group, version, kind)) {
             definition["x-kubernetes-group-version-kind"] = json!([{"group": group, "kind": kind, "version": version}]);
         }
     }
-    if !resource.has_verb("list") {
-        return;
+    if resource.has_verb("list") {
+        definitions.insert(format!("{}List", resource.definition), list_of(resource, &format!("{}List", resource.kind)));
     }
-    let list = json!({
-        "description": format!("{}List is a list of {}.", resource.kind, resource.plural),
+}
+
+fn named_kind(resource: &Resource, kind: &str) -> Value {
+    json!([{"group": resource.group, "kind": kind, "version": resource.version}])
+}
+
+/// The type of a resource's lists, which are of this `kind`.
+fn list_of(resource: &Resource, kind: &str) -> Value {
+    json!({
+        "description": format!("{kind} is a list of {}.", resource.plural),
         "type": "object",
         "required": ["items"],
         "properties": {
             "apiVersion": {"type": "string"}, "kind": {"type": "string"},
             "items": {"type": "array", "items": {"$ref": format!("#/$defs/{}", resource.definition)}},
-            "metadata": {"$ref": "#/$defs/io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta"},
+            "metadata": {"$ref": format!("#/$defs/{LIST_META}")},
         },
-        "x-kubernetes-group-version-kind": kind(&format!("{}List", resource.kind)),
-    });
-    definitions.insert(format!("{}List", resource.definition), list);
+        "x-kubernetes-group-version-kind": named_kind(resource, kind),
+    })
 }
 
 /// The path of one version of a group, without a leading slash: `api/v1`, `apis/apps/v1`.
@@ -209,34 +219,45 @@ pub fn group_version_path(group: &str, version: &str) -> String {
     if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") }
 }
 
-/// The v3 document of one version of a group.
-pub fn v3<'a>(group: &str, version: &str, definitions: &Map<String, Value>, resources: impl Iterator<Item = &'a Resource>) -> Value {
+/// The v3 document of one version of a group, of which `customs` are the custom kinds.
+pub fn v3<'a>(
+    group: &str,
+    version: &str,
+    definitions: &Map<String, Value>,
+    resources: impl Iterator<Item = &'a Resource>,
+    customs: &[Custom<'_>],
+) -> Value {
     let mut paths = Map::new();
     let mut wanted = BTreeSet::new();
     for resource in resources.filter(|r| r.group == group && r.version == version) {
         add_paths(&mut paths, resource, Dialect::V3);
     }
     paths.values().for_each(|path| collect_references(path, &mut |name| wanted.extend([name.to_owned()])));
+    if !customs.is_empty() {
+        wanted.extend([custom::OBJECT_META, LIST_META].map(str::to_owned));
+    }
     let mut schemas = Map::new();
     for name in with_references(definitions, wanted) {
         if let Some(definition) = definitions.get(&name) {
-            schemas.insert(name.clone(), for_v3(&with_defaults(&name, definition.clone())));
+            schemas.insert(name.clone(), rewrite(&with_defaults(&name, definition.clone()), Dialect::V3));
         }
     }
     // Who checks manifests by this must let `cpu: 0.5` pass.
     if let Some(amount) = schemas.get_mut(QUANTITY) {
         *amount = json!({"description": amount["description"], "oneOf": [{"type": "string"}, {"type": "number"}]});
     }
+    customs.iter().for_each(|custom| custom.add(&mut schemas, Dialect::V3));
     json!({"openapi": "3.0.0", "info": info(), "paths": paths, "components": {"schemas": schemas}})
 }
 
 /// The v2 document of the whole API.
-pub fn v2<'a>(definitions: &Map<String, Value>, resources: impl Iterator<Item = &'a Resource>) -> Value {
+pub fn v2<'a>(definitions: &Map<String, Value>, resources: impl Iterator<Item = &'a Resource>, customs: &[Custom<'_>]) -> Value {
     let mut paths = Map::new();
     for resource in resources {
         add_paths(&mut paths, resource, Dialect::V2);
     }
-    let definitions: Map<String, Value> = definitions.iter().map(|(name, d)| (name.clone(), for_v2(d))).collect();
+    let mut definitions = definitions.iter().map(|(name, one)| (name.clone(), rewrite(one, Dialect::V2))).collect();
+    customs.iter().for_each(|custom| custom.add(&mut definitions, Dialect::V2));
     json!({"swagger": "2.0", "info": info(), "paths": paths, "definitions": definitions})
 }
 
@@ -273,17 +294,9 @@ fn collect_references(value: &Value, found: &mut impl FnMut(&str)) {
     }
 }
 
-/// A type as v3 writes it: references with anything beside them are wrapped, since v3 would not read what is beside.
-fn for_v3(value: &Value) -> Value {
-    rewrite(value, "#/components/schemas/", true)
-}
-
-/// A type as v2 writes it.
-fn for_v2(value: &Value) -> Value {
-    rewrite(value, "#/definitions/", false)
-}
-
-fn rewrite(value: &Value, prefix: &str, wrap: bool) -> Value {
+/// A built-in type as a document has it. In v3, references with anything beside them are wrapped, since what is beside would not be read.
+fn rewrite(value: &Value, dialect: Dialect) -> Value {
+    let (prefix, wrap) = (dialect.prefix(), dialect == Dialect::V3);
     match value {
         Value::Object(map) => {
             let mut out: Map<String, Value> = Map::with_capacity(map.len());
@@ -305,12 +318,12 @@ fn rewrite(value: &Value, prefix: &str, wrap: bool) -> Value {
                         }
                         out.insert("format".into(), json!("int-or-string"));
                     }
-                    _ => drop(out.insert(key.clone(), rewrite(value, prefix, wrap))),
+                    _ => drop(out.insert(key.clone(), rewrite(value, dialect))),
                 }
             }
             Value::Object(out)
         }
-        Value::Array(items) => Value::Array(items.iter().map(|item| rewrite(item, prefix, wrap)).collect()),
+        Value::Array(items) => Value::Array(items.iter().map(|item| rewrite(item, dialect)).collect()),
         other => other.clone(),
     }
 }
@@ -324,7 +337,7 @@ mod tests {
         let definitions = described_definitions();
         for (group, versions) in catalog().groups() {
             for version in versions {
-                let document = v3(group, version, &definitions, catalog().resources());
+                let document = v3(group, version, &definitions, catalog().resources(), &[]);
                 let schemas = document["components"]["schemas"].as_object().map_or(0, Map::len);
                 assert!(schemas > 5, "{group}/{version}: {schemas}");
                 collect_references(&document, &mut |name| {
@@ -347,7 +360,7 @@ mod tests {
     #[test]
     fn kubectl_finds_what_it_looks_for() {
         let definitions = described_definitions();
-        let apps = v3("apps", "v1", &definitions, catalog().resources());
+        let apps = v3("apps", "v1", &definitions, catalog().resources(), &[]);
         let patch = &apps["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
         assert_eq!(patch["x-kubernetes-group-version-kind"]["kind"], "Deployment");
         assert!(patch["parameters"].as_array().is_some_and(|all| all.iter().any(|p| p["name"] == "fieldValidation")));
@@ -356,7 +369,7 @@ mod tests {
         assert!(deployment["description"].is_string());
         let pods = &apps["components"]["schemas"]["io.k8s.api.core.v1.PodSpec"]["properties"]["containers"];
         assert_eq!(pods["x-kubernetes-patch-merge-key"], "name");
-        let whole = v2(&definitions, catalog().resources());
+        let whole = v2(&definitions, catalog().resources(), &[]);
         assert!(whole["definitions"]["io.k8s.api.core.v1.PodList"].is_object());
     }
 
@@ -367,7 +380,8 @@ mod tests {
         let custom = Resource { definition: "com.example.v1.Widget".to_owned(), ..deployments.clone() };
         for (resource, patches) in [(deployments, 4), (&custom, 3)] {
             let path = "/apis/apps/v1/namespaces/{namespace}/deployments/{name}";
-            let (old, new) = (v2(&Map::new(), std::iter::once(resource)), v3("apps", "v1", &Map::new(), std::iter::once(resource)));
+            let (old, new) =
+                (v2(&Map::new(), std::iter::once(resource), &[]), v3("apps", "v1", &Map::new(), std::iter::once(resource), &[]));
             assert_eq!(old["paths"][path]["patch"]["consumes"].as_array().map(Vec::len), Some(patches));
             assert_eq!(new["paths"][path]["patch"]["requestBody"]["content"].as_object().map(Map::len), Some(patches));
         }

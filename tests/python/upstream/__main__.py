@@ -20,6 +20,7 @@ import discovery
 import fields
 import habits
 import itself
+import published
 import running
 import sockets
 import stories
@@ -44,7 +45,7 @@ def compared(name, ask):
 
 
 counts, met = collections.Counter(), set()
-areas = (itself, discovery, chain, verbs, definitions, stories, courses, admission, trust, running, sockets, habits, fields, chance)
+areas = (itself, discovery, chain, verbs, definitions, stories, courses, admission, trust, running, sockets, habits, published, fields, chance)
 chosen = os.environ.get("AREAS", "").split()
 for area in (area for area in areas if area.__name__ in chosen or not chosen):
     for name, ask in area.questions(servers):

@@ -55,6 +55,7 @@ def plain(kind, properties, whole=None, **more):
 
 
 PATTERNS = [r"^[\w-.]+$", r"^\d+$", r"^\S\s\S$", r"^\p{L}{$", r"^\p{^L}$", "^[[a]$", "^[]a]$", "^[a&&b~~]$", "^[+--]$", r"^\Qa.\E", r"\<a", r"^\101", r"a\b", "^[[:alpha:]-]+$"]
+PATTERNS += ["^((?P<a>a)|(?P<a>1))$"]
 FORMATS = "bsonobjectid uri email hostname ipv4 ipv6 cidr mac uuid uuid4 isbn creditcard ssn hexcolor rgbcolor byte password date duration datetime".split()
 # The fields of another one, which are all texts.
 WORDS = {f"p{number}": TEXT | {"pattern": pattern} for number, pattern in enumerate(PATTERNS)} | {name: TEXT | {"format": name} for name in FORMATS}
@@ -71,6 +72,8 @@ def words():
     texts += ["1.2.3.4", "01.2.3.4", "::1", "1.2.3.4/8", "00:11:22:33:44:55", "0011.2233.4455", "123e4567-e89b-42d3-a456-426614174000", "123e4567e89b12d3a456426614174000"]
     texts += ["507f1f77bcf86cd799439011", "0321751043", "4111 1111 1111 1111", "111-11-1111", "#fff", "rgb(1,2,3)", "YQ==", "YQ", "2020-02-29", "2021-02-29"]
     texts += ["1h30m", "1.5s", "2 days", "2020-01-01T00:00:00Z", "2020-01-01t00:00:00.5+01:00", "2020-01-01T00:00:00", "2020-01-01T24:00:00Z"]
+    texts += ["2020-01-01 00:00:00Z", "2020-01-01T23:59:60Z", "YR==", "::ffff:1.2.3.4", "a@b,c@d", "*", "a:", "file:///a", "urn:a:%", "db://u:p@a:1,b:2/c"]
+    texts += [f"http://{rest}" for rest in ["a/b c", "a/?q=% b", "a:b/", "a/%zz", "{{x}}/", "[::1]", "[::1]:1/a#b", "a b", "é_*"]]
     for text in texts:
         yield json.dumps(text), word(spec=dict.fromkeys(WORDS, text))
     for metadata in [{"name": "abcd"}, {"name": "a", "generateName": "b"}, {"name": "a", "generateName": "a"}]:

@@ -1,8 +1,10 @@
 """What clients in other languages than Go send, and people with editors of their own."""
 
+import re
+
 from admission import container
-from courses import Asked, answers, definition, steps
-from verbs import APPLY, DEFINITIONS, MERGE, STRATEGIC, named
+from courses import Asked, answers, definition, steps, version
+from verbs import APPLY, DEFINITIONS, MERGE, STRATEGIC, TEXT, named
 
 HERE = "/api/v1/namespaces/habits"
 MAPS, YAML = f"{HERE}/configmaps", "application/yaml"
@@ -22,30 +24,50 @@ def values():
 
 
 def wrappings():
-    """Capitals in a media type, a byte order mark, more headers than usual."""
+    """Capitals in a media type, a byte order mark, more headers than usual, a wildcard before what is wanted."""
     yield "POST", f"{MAPS}?dryRun=All", named("a"), "Application/JSON; Charset=UTF-8"
     marked = "\ufeffapiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: a\n"
     yield "POST", f"{MAPS}?dryRun=All", marked, YAML
     yield "PATCH", f"{MAPS}/a?fieldManager=one", marked, APPLY
     yield Asked("GET", f"{MAPS}/a", **{f"x_{number}": "a" for number in range(900)})
+    yield Asked("GET", f"{MAPS}/a", accept=f"*/*, {YAML}")
 
 
 def deletions():
-    """Options that are none, and those that are said twice."""
+    """Options that are none, said twice or only in the query; deletions by other means; a watch from before a restore."""
     for query, options in [("", "null"), ("propagationPolicy=Orphan", {"orphanDependents": False}), ("orphanDependents=1", {"propagationPolicy": "Background"})]:
         yield "POST", MAPS, named("b")
         yield "DELETE", f"{MAPS}/b?{query}", options
+    yield "POST", MAPS, named("c")
+    yield "DELETE", f"{MAPS}/c?uid=other"
+    for said in [{"deletionTimestamp": "2020-01-01T00:00:00Z"}, {"deletionGracePeriodSeconds": 1}, {"deletionTimestamp": None}]:
+        yield "PATCH", f"{MAPS}/c", {"metadata": said}, MERGE
+        yield "PUT", f"{MAPS}/c", {"metadata": {"name": "c"} | said}
+    yield "GET", f"{MAPS}?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true&resourceVersion=99999999"
 
 
 def blanks():
-    """Labels of a custom kind for which a template had no value."""
+    """Metadata of a custom kind for which a template had no value, and a schema with a point in a whole number."""
     path = "/apis/habits.example/v1/namespaces/habits/hats"
     hat = {"apiVersion": "habits.example/v1", "kind": "Hat", "metadata": {"name": "a", "labels": {"a": None}, "annotations": {"b": None}}}
-    yield "POST", DEFINITIONS, definition("hats", "Hat", group="habits.example")
+    yield "POST", DEFINITIONS, definition("hats", "Hat", [version("v1", True, z=TEXT, n={"type": "number", "enum": [1.0, 2.5], "default": 1.0})], group="habits.example")
     yield answers(path)
     yield "PATCH", f"{path}/a?dryRun=All&fieldManager=one", hat, APPLY
     yield "POST", path, hat
     yield "PATCH", f"{path}/a", hat, MERGE
+    yield "PATCH", f"{path}/a", {"metadata": {"resourceVersion": None}}, MERGE
+    yield "PATCH", f"{path}/a", {"spec": {"n": 1}}, MERGE
+    yield "PATCH", f"{path}/a", {"metadata": {"managedFields": [], "finalizers": ["orphan", "a.b/c"]}}, MERGE
+    yield "DELETE", f"{path}/a?dryRun=All&propagationPolicy=Orphan"
+    yield "PATCH", f"{path}/a", {"metadata": {"finalizers": None}}, MERGE
+
+
+def order(server):
+    """How the keys of maps come back. Who makes a hash of them sees that."""
+    pairs = {"z": "1", "a": "2"}
+    changes = {f"{MAPS}/a": {"data": pairs}, "/apis/habits.example/v1/namespaces/habits/hats/a": {"spec": pairs}}
+    texts = [server.send("PATCH", path, change | {"metadata": {"labels": pairs}}, MERGE)[1] for path, change in changes.items()]
+    return {"code": 200, "body": [re.findall('"[az]":', text) for text in texts]}
 
 
 def questions(servers):
@@ -53,6 +75,8 @@ def questions(servers):
     for server in servers:
         server.send("POST", "/api/v1/namespaces", named("habits"))
     yield from steps(values, wrappings, deletions, blanks)
+    yield "order", order
+    yield "precondition", lambda server: {"code": 200, "body": server.send("DELETE", f"{MAPS}/c?resourceVersion=1")[0].status}
     for server in servers:
         server.send("DELETE", f"{DEFINITIONS}/hats.habits.example")
         server.until("GET", "/apis/habits.example/v1", status=404)

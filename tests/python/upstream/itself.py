@@ -20,6 +20,7 @@ def requests():
     yield "PATCH", f"{PATH}/counted", {}, MERGE
     yield "PATCH", f"{PATH}/counted?fieldManager=a", template | {"apiVersion": "v1", "kind": "PodTemplate"}, APPLY
     yield from (("DELETE", PATH + rest) for rest in ["/counted", ""])
+    yield "GET", "/api/v1/namespaces/default/endpoints"
     yield "GET", "/readyz"
 
 
@@ -61,6 +62,7 @@ def questions(servers):
     wanted = [("/metrics", f"apiserver_{name}", "podtemplates") for name in COUNTED]
     wanted += [("/metrics", "apiserver_current_inflight_requests", ""), ("/metrics", "apiserver_storage_size_bytes", "")]
     wanted += [("/metrics/slis", f"kubernetes_{name}", "ping.*readyz") for name in ["healthcheck", "healthchecks_total"]]
+    wanted += [("/metrics", "apiserver_requested_deprecated_apis", "endpoints")]
     for which in wanted:
         yield f"metrics {which[1]}", lambda server, which=which: measured(server, which, server is servers[1])
     yield "apiservices", api_services

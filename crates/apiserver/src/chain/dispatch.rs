@@ -34,7 +34,11 @@ pub(crate) async fn dispatch(server: &Arc<Server>, context: &Context, request: R
     }
     let Some(endpoint) = endpoint.filter(|endpoint| is_route(endpoint, info)) else { return discovery::nowhere(&info.group) };
     check_method(&endpoint, info, request.method())?;
-    endpoint.deprecation().into_iter().for_each(|text| context.warn(text));
+    if let Some(text) = endpoint.deprecation() {
+        context.warn(text);
+        context.note(|record| record.annotate("k8s.io/deprecated", "true"));
+        server.metrics.deprecated(&endpoint, &info.subresource);
+    }
     if !info.subresource.is_empty() {
         Box::pin(subresources::serve(server, context, &endpoint, request)).await
     } else if reviews::is_review(&info.group, &info.resource) {

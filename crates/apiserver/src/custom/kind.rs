@@ -11,6 +11,7 @@ use std::sync::Arc;
 use tricorn_meta::json::printed;
 use tricorn_meta::{FieldError, GroupVersionKind, Timestamp, gvk};
 use tricorn_registry::Object;
+use tricorn_schema::openapi::Custom;
 use tricorn_schema::{Node, Resource, Subresource, custom, kinds, normalize_metadata, prune, prune_unknown};
 
 /// What can be done with custom objects.
@@ -46,9 +47,9 @@ impl CustomKind {
         self.schemas.iter().find(|schema| is_of_group && schema.is_of(api_version)).map(|schema| schema.node())
     }
 
-    /// The whole type, for OpenAPI.
-    pub(crate) fn definition(&self) -> Value {
-        self.schema.definition()
+    /// What OpenAPI says of it is made of this.
+    pub(crate) fn published(&self) -> Custom<'_> {
+        Custom { resource: &self.schema.resource, list_kind: &self.list_kind, version: self.schema.version() }
     }
 
     /// Changes when the type does.

@@ -68,18 +68,17 @@ impl Schema {
         self.types.get_or_init(|| METADATA.clone().with(&self.resource.definition, &custom::closed(self.definition()))).node()
     }
 
-    /// The whole type, as OpenAPI has it.
-    pub fn definition(&self) -> Value {
-        let (schema, Resource { group, version, kind, .. }) = (self.written(), &self.resource);
+    /// The whole type, with the fields that every object has.
+    fn definition(&self) -> Value {
+        let schema = self.written();
         let mut definition =
             if schema.is_object() { schema.clone() } else { json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}) };
         custom::with_own_fields(&mut definition, &json!({"$ref": format!("#/definitions/{OBJECT_META}")}));
-        definition["x-kubernetes-group-version-kind"] = json!([{"group": group, "version": version, "kind": kind}]);
         definition
     }
 
     /// Changes when the type does.
     pub fn hash(&self) -> &str {
-        self.hash.get_or_init(|| crate::discovery::hash(self.definition().to_string().as_bytes()))
+        self.hash.get_or_init(|| crate::discovery::hash(self.version().to_string().as_bytes()))
     }
 }

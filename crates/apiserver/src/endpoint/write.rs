@@ -75,6 +75,9 @@ impl Endpoint {
     pub(crate) fn normalize(&self, value: &mut Value) {
         if self.is_builtin() {
             tricorn_schema::normalize_builtin(value);
+        } else {
+            // To Go all of it is maps, which are written by their keys.
+            value.sort_all_objects();
         }
     }
 

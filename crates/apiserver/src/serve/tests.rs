@@ -61,6 +61,16 @@ async fn a_server_that_drains_finishes_its_answers_and_then_closes() {
     assert!(said.contains("word") && began.elapsed() < LONG + IDLE_DEADLINE / 2, "{said:?} in {:?}", began.elapsed());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_body_that_nobody_reads_can_be_sent_to_its_end_if_any_may_be_so_large() {
+    for (bytes, is_taken) in [(crate::body::MAX_BODY_BYTES, true), (2 * crate::body::MAX_BODY_BYTES, false)] {
+        let (mut client, server) = duplex(4096);
+        tokio::spawn(talk(server, CancellationToken::new(), word));
+        let request = format!("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: {bytes}\r\n\r\n{}", " ".repeat(bytes));
+        assert_eq!(client.write_all(request.as_bytes()).await.is_ok(), is_taken, "{bytes}");
+    }
+}
+
 /// Its client answers pings for as long as it lives.
 #[tokio::test(start_paused = true)]
 async fn an_idle_http2_connection_ends_though_its_client_is_there() {

@@ -3,17 +3,19 @@
 
 use axum::body::Body;
 use bytes::Bytes;
+use futures::TryStreamExt;
 use http::header::{CONNECTION, EXPECT, HeaderValue};
 use http::{Request, Response, Version};
 use http_body::{Body as _, Frame, SizeHint};
+use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// So much is read for nothing to keep a connection, as Go's servers do, and so long is waited for it.
-const MOST_BYTES: usize = 256 << 10;
+/// So much is read for nothing to keep a connection, and so long is waited for it. Who is cut off while sending never sees the refusal.
+const MOST_BYTES: usize = crate::body::MAX_BODY_BYTES;
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A body that is handed back if it is dropped before its end.
@@ -40,8 +42,8 @@ impl Unread {
     /// Reads the rest, or else has the answer say that it is the last one.
     pub(super) async fn settle(mut self, answer: &mut Response<Body>) {
         let Ok(rest) = self.body.try_recv() else { return };
-        let read = axum::body::to_bytes(Body::new(rest), MOST_BYTES);
-        if self.is_held_back || !matches!(tokio::time::timeout(PATIENCE, read).await, Ok(Ok(_))) {
+        let read = Limited::new(rest, MOST_BYTES).into_data_stream().try_for_each(|_| std::future::ready(Ok(())));
+        if self.is_held_back || !matches!(tokio::time::timeout(PATIENCE, read).await, Ok(Ok(()))) {
             answer.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
         }
     }

@@ -28,7 +28,11 @@ const LONGEST_GRACE: i64 = 1000 * 365 * 24 * 60 * 60;
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
     let options = body::delete_options(context, bytes)?;
-    let parameters = DeleteParameters::parse(&context.query, &options)?;
+    let mut parameters = DeleteParameters::parse(&context.query, &options)?;
+    // Only here: the `resourceVersion` in the query of a collection is that of its list.
+    for (name, precondition) in [("uid", &mut parameters.uid), ("resourceVersion", &mut parameters.resource_version)] {
+        *precondition = precondition.take().or_else(|| context.query.get(name).map(str::to_owned));
+    }
     warn_of_orphans(context, endpoint, &parameters);
     let target = Target::new(endpoint, context);
     let object = delete_object(server, context, target, &parameters).await?;
@@ -255,7 +259,7 @@ fn finalizers(before: &[String], propagation: Option<Propagation>) -> Vec<String
         Propagation::Foreground => after.push(FOREGROUND.to_owned()),
         Propagation::Background => {}
     }
-    after
+    if after.len() == before.len() && after.last().is_none_or(|last| before.contains(last)) { before.to_vec() } else { after }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use crate::chain;
 use crate::context::Context;
 use crate::endpoint::Endpoint;
 use crate::options::{FieldValidation, WriteParameters};
-use crate::pipeline::{Owners, Target, Write, check_named, complain, read, settle, unknown_field, unmarshal_errors};
+use crate::pipeline::{Owners, Target, Write, check_named, check_versioned, complain, read, settle, unknown_field, unmarshal_errors};
 use crate::respond;
 use crate::server::Server;
 use crate::stamp;
@@ -154,6 +154,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
                 if let Some(why) = wrong {
                     return Err(patch.refused(endpoint.node(), endpoint.shown(old.value()), endpoint.mismatch(&new), why));
                 }
+                check_versioned(target, &new)?;
                 Ok(Some(endpoint.to_stored(new)))
             };
             let object = server.update_object(Write::new(context, target, &parameters), make).await?;

@@ -6,12 +6,12 @@ use crate::chain;
 use crate::context::Context;
 use crate::endpoint::Endpoint;
 use crate::options::WriteParameters;
-use crate::pipeline::{Target, Write, check_named, not_as_meant, prune, settle};
+use crate::pipeline::{Target, Write, check_named, check_versioned, not_as_meant, prune, settle};
 use crate::respond;
 use crate::server::Server;
 use crate::stamp;
 use http::StatusCode;
-use tricorn_meta::{FieldError, FieldPath, Status};
+use tricorn_meta::Status;
 use tricorn_registry::Object;
 
 pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoint, bytes: &[u8]) -> Answer {
@@ -22,15 +22,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
     settle(target, &mut value)?;
     prune(context, endpoint, &parameters, &mut value, &twice)?;
     let value = endpoint.to_stored(value);
-    let is_versioned = !matches!(stamp::text(&value, "resourceVersion"), "" | "0");
-    let make = |_: &Object| {
-        if is_versioned || endpoint.allows_unconditional_update() {
-            return Ok(Some(value.clone()));
-        }
-        let error = FieldError::invalid(&FieldPath::new("metadata.resourceVersion"), 0, "must be specified for an update");
-        // Upstream names the resource here, where other refusals of this sort name the kind.
-        Err(Status::invalid(&endpoint.group, &endpoint.plural, target.name, vec![error]))
-    };
+    let make = |_: &Object| check_versioned(target, &value).map(|()| Some(value.clone()));
     let write = Write::new(context, target, &parameters);
     match server.update_object(write, make).await {
         Ok(object) => respond::object(context, endpoint, StatusCode::OK, &object),

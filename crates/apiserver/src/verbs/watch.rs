@@ -90,19 +90,20 @@ async fn body(
     // Without a revision, or from revision 0, a watch begins with what is there.
     let listed = parameters.initial_events.unwrap_or(parameters.version.revision().is_none());
     let ends = listed && parameters.bookmarks;
-    let (initial, revision, watch) = if listed {
-        server.registry.watch_list(&endpoint.stored, namespace, parameters.version, predicate).await?
+    let begun = if listed {
+        server.registry.watch_list(&endpoint.stored, namespace, parameters.version, predicate).await
     } else {
-        let watch = match server.registry.watch(&endpoint.stored, namespace, parameters.version, predicate).await {
-            // Upstream tells in the stream that a revision is too old: some clients begin anew only when they see it there.
-            Err(refusal) if refusal.code() == 410 => {
-                let mut out = Vec::new();
-                events.error(&refusal, &mut out);
-                return Ok(Body::from(out));
-            }
-            watch => watch?,
-        };
-        (Vec::new(), parameters.version.revision().unwrap_or(0), watch)
+        let watch = server.registry.watch(&endpoint.stored, namespace, parameters.version, predicate).await;
+        watch.map(|watch| (Vec::new(), parameters.version.revision().unwrap_or(0), watch))
+    };
+    let (initial, revision, watch) = match begun {
+        // Upstream tells in the stream that a revision is too old or too new: some clients begin anew only when they see it there.
+        Err(refusal) if refusal.code() == 410 || (refusal.code() == 504 && parameters.initial_events == Some(true)) => {
+            let mut out = Vec::new();
+            events.error(&refusal, &mut out);
+            return Ok(Body::from(out));
+        }
+        begun => begun?,
     };
     let lasts = parameters.timeout_seconds.map_or_else(|| MIN_WATCH + MIN_WATCH.mul_f64(rand::rng().random::<f64>()), Duration::from_secs);
     let mut ticks = tokio::time::interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
@@ -121,7 +122,8 @@ async fn body(
         retirement: endpoint.custom_kind().map(|kind| kind.retirement.subscribe()),
         ended: false,
     };
-    let parts = stream::unfold(running, |mut running| async move {
+    // Boxed, since it is moved into the future of each answer and out again.
+    let parts = stream::unfold(Box::new(running), |mut running| async move {
         let bytes = running.next().await?;
         Some((Ok::<Bytes, Infallible>(bytes), running))
     });

@@ -189,6 +189,17 @@ proptest! {
         let order: Vec<Value> = reversed.iter().map(|container| json!({"name": container["name"]})).collect();
         prop_assert_eq!(containers(&merged(&a, &json!({"$setElementOrder/containers": order}))), reversed);
     }
+
+    #[test]
+    fn deleting_from_a_list_of_words_leaves_the_others_in_their_order(
+        have in prop::sample::subsequence(vec!["a", "b", "c", "d"], 0..5).prop_shuffle(),
+        gone in prop::sample::subsequence(vec!["b", "c", "d", "e"], 0..5).prop_shuffle(),
+    ) {
+        let mut target = json!({"metadata": {"finalizers": have}});
+        strategic_merge(app(), &mut target, &json!({"metadata": {"$deleteFromPrimitiveList/finalizers": gone}})).unwrap();
+        let left: Value = have.into_iter().filter(|word| !gone.contains(word)).collect();
+        prop_assert_eq!(&target["metadata"]["finalizers"], &left);
+    }
 }
 
 /// A spec after a strategic merge.

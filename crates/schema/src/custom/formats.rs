@@ -4,8 +4,6 @@ use std::collections::HashMap;
 use std::net::Ipv6Addr;
 use std::sync::LazyLock;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use regex::Regex;
 use tricorn_meta::Timestamp;
 
@@ -14,7 +12,9 @@ use crate::kinds::addresses::block;
 /// What texts of some formats look like, beside what else is asked of them.
 static LOOKS: LazyLock<HashMap<&str, Regex>> = LazyLock::new(|| {
     let (sign, share) = (r"[0-9\pL\pS]", r" *(25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0-9]) *");
+    let (path, host) = ("([^%]|%[[:xdigit:]]{2})*", r"([^/ ]*@)?(\[[^/\]]+\]|[^/: #%^`{|}\\]*|[^/ #%^`{|}\\]*:[0-9]*)");
     let looks = [
+        ("uri", format!(r"\*|/{path}|[[:alpha:]][[:alnum:]+.-]*:(|/|[^/].*|/[^/]{path}|//{host}(/{path})?)")),
         ("bsonobjectid", "[[:xdigit:]]{24}".to_owned()),
         ("hexcolor", "#?([[:xdigit:]]{3}){1,2}".to_owned()),
         ("rgbcolor", format!(r"rgb\({share},{share},{share}\)")),
@@ -34,15 +34,16 @@ fn looks_like(format: &str, text: &str) -> bool {
 /// Whether the text has the format.
 pub(super) fn fits(format: &str, text: &str) -> bool {
     match format {
-        "date-time" | "datetime" => Timestamp::parse(text).is_some(),
+        // It is stored as it is, and an operator in Go could read no list with a space in a time.
+        "date-time" | "datetime" => !text.contains(' ') && Timestamp::parse(text).is_some() && text.get(17..19) != Some("60"),
         "date" => text.len() == 10 && Timestamp::parse(&format!("{text}T00:00:00Z")).is_some(),
         "duration" => is_duration(text),
-        "ipv4" => is_ipv4(text),
+        "ipv4" => is_ipv4(text) || (text.contains('.') && text.parse::<Ipv6Addr>().is_ok()),
         "ipv6" => text.contains(':') && text.parse::<Ipv6Addr>().is_ok(),
         "cidr" => block(text).is_some(),
         "mac" => is_mac(text),
         "uuid" | "uuid3" | "uuid4" | "uuid5" => is_uuid(format, text),
-        "byte" => !text.is_empty() && STANDARD.decode(text).is_ok(),
+        "byte" => !text.is_empty() && !text.contains(['\n', '\r']) && crate::normal::bytes_of(text).is_some(),
         "hostname" => text.len() <= 255 && text.split('.').all(|label| label.len() <= 63) && looks_like(format, text),
         "bsonobjectid" | "hexcolor" | "rgbcolor" | "ssn" => looks_like(format, text),
         "isbn" => is_isbn(text, 10) || is_isbn(text, 13),
@@ -63,7 +64,8 @@ fn is_ipv4(text: &str) -> bool {
 /// An address, alone or in angle brackets behind a name.
 fn is_email(text: &str) -> bool {
     let address = text.strip_suffix('>').and_then(|text| text.rsplit_once('<')).map_or(text, |(_, address)| address);
-    address.rsplit_once('@').is_some_and(|(local, host)| !local.is_empty() && !host.is_empty() && !address.contains(char::is_whitespace))
+    let is_word = |part: &str| !part.is_empty() && !part.contains(['@', ',']) && !part.contains(char::is_whitespace);
+    address.rsplit_once('@').is_some_and(|(local, host)| (is_word(local) || local.starts_with('"')) && is_word(host))
 }
 
 /// So many digits, the last of which checks the others (ISO 2108). That of ten may be an `X`.
@@ -156,13 +158,9 @@ fn is_uuid(format: &str, text: &str) -> bool {
     placed && format.strip_prefix("uuid").is_none_or(|version| version.is_empty() || digits[12..13] == *version)
 }
 
-/// A scheme and something behind it, or an absolute path.
+/// What Go takes for the target of a request: a scheme and what follows it, an absolute path, or `*`. It does not look at a query.
 fn is_uri(text: &str) -> bool {
-    let plain = !text.is_empty() && !text.contains(|c: char| c.is_whitespace() || c.is_control());
-    let scheme = |scheme: &str| {
-        scheme.starts_with(|c: char| c.is_ascii_alphabetic()) && scheme.bytes().all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b))
-    };
-    plain && (text.starts_with('/') || text.split_once(':').is_some_and(|(before, rest)| scheme(before) && !rest.is_empty()))
+    looks_like("uri", text.split('?').next().unwrap_or_default()) && !text.contains(|letter: char| letter.is_ascii_control())
 }
 
 #[cfg(test)]

@@ -11,4 +11,5 @@ mod shape;
 
 pub use defaults::{default, has_defaults, is_defaulted, is_pruned};
 pub use rules::Rules;
+pub(crate) use shape::each;
 pub use shape::{closed, with_own_fields};

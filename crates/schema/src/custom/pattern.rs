@@ -182,6 +182,11 @@ fn translated(pattern: &str) -> String {
         match letter {
             '\\' if rest.skip("Q") => regex_syntax::escape_into(rest.until(r"\E"), &mut out),
             '\\' => rest.escaped().write(&mut out),
+            // Go lets groups share a name, and nobody asks for one.
+            '(' if rest.skip("?P<") => {
+                rest.until(">");
+                out.push('(');
+            }
             '[' => rest.class(&mut out),
             '{' if !rest.is_count() => out.push_str(r"\{"),
             _ => out.push(letter),

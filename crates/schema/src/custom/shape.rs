@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 /// Changes a schema and all those in it, from the inside out.
-fn each(schema: &mut Value, change: &impl Fn(&mut Value)) {
+pub(crate) fn each(schema: &mut Value, change: &impl Fn(&mut Value)) {
     if let Some(properties) = schema.get_mut("properties").and_then(Value::as_object_mut) {
         properties.values_mut().for_each(|property| each(property, change));
     }

@@ -142,6 +142,8 @@ fn subjects(object: &mut Value) {
 }
 
 fn definition(object: &mut Value) {
+    // Its defaults go into objects, and its enums are compared with them.
+    crate::normalize_custom(object);
     let Some(names) = object.pointer_mut("/spec/names").and_then(Value::as_object_mut) else { return };
     let kind = names.get("kind").and_then(Value::as_str).unwrap_or_default().to_owned();
     if kind.is_empty() {

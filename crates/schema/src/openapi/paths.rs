@@ -19,6 +19,13 @@ pub(super) enum Dialect {
     V3,
 }
 
+impl Dialect {
+    /// What stands before the name of a type in a reference.
+    pub fn prefix(self) -> &'static str {
+        if self == Self::V2 { "#/definitions/" } else { "#/components/schemas/" }
+    }
+}
+
 /// The patches that there are. The last one needs to know how a type's lists are merged: kubectl sends it wherever it is offered.
 const PATCHES: [&str; 4] = [
     "application/apply-patch+yaml",
@@ -151,8 +158,7 @@ impl Place<'_> {
     }
 
     fn named(self, definition: &str) -> Value {
-        let prefix = if self.dialect == Dialect::V2 { "#/definitions/" } else { "#/components/schemas/" };
-        json!({"$ref": format!("{prefix}{definition}")})
+        json!({"$ref": format!("{}{definition}", self.dialect.prefix())})
     }
 
     /// Says what an operation is sent.

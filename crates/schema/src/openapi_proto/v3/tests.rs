@@ -448,7 +448,7 @@ fn every_built_in_document_is_the_same_in_protobuf() {
     let catalog = crate::catalog();
     for (group, versions) in catalog.groups() {
         for version in versions {
-            let document = crate::openapi::v3(group, version, &definitions, catalog.resources());
+            let document = crate::openapi::v3(group, version, &definitions, catalog.resources(), &[]);
             let decoded = decode(&encode(&document));
             for part in ["openapi", "info", "paths"] {
                 assert_eq!(decoded[part], document[part], "{group}/{version}: {part}");
