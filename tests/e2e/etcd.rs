@@ -87,7 +87,9 @@ async fn restored(group: &Members) {
     let path = |name: &str| group.scratch(name).display().to_string();
     let (snapshot, data) = (path("snapshot-0"), path("restored"));
     let restore = ["snapshot", "restore", &snapshot, "--name", "solo", "--data-dir", &data];
-    run(binary(), &[&restore[..], &["--bump-revision", "1000"]].concat(), &[]).await.fails(1, &["needs --mark-compacted"]);
+    run(binary(), &[&restore[..], &["--bump-revision", "1000", "--mark-compacted=false", "--skip-hash-check=true"]].concat(), &[])
+        .await
+        .fails(1, &["needs --mark-compacted"]);
     let said = run(binary(), &restore, &[]).await.ok();
     assert!(said.contains("restored revision"), "{said}");
     run(binary(), &restore, &[]).await.fails(1, &["is not empty"]);
@@ -96,6 +98,12 @@ async fn restored(group: &Members) {
         "etcd --name solo --data-dir {data} --listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls http://127.0.0.1:0"
     );
     let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+    // What etcd has left from before the move does no harm; what its tools restore afterwards must not be passed over.
+    std::fs::create_dir_all(format!("{data}/member/snap")).unwrap();
+    let foreign = std::fs::File::create(format!("{data}/member/snap/db")).unwrap();
+    foreign.set_modified(std::time::SystemTime::now()).unwrap();
+    run(binary(), &line.split_whitespace().collect::<Vec<_>>(), &[]).await.fails(1, &["is newer than this member"]);
+    foreign.set_modified(std::time::UNIX_EPOCH).unwrap();
     let _solo = spawn(&arguments, &group.scratch("solo.log"));
     until("the restored member has what was saved", SOON, async || {
         let endpoint = format!("--endpoints={client}");
@@ -142,7 +150,7 @@ async fn a_configuration_file_of_etcds_is_read_and_the_quota_changed_while_it_ru
     let [client, peer] = free_urls();
     let text = format!(
         "name: solo\ndata-dir: {}\nlisten-client-urls: {client}\nadvertise-client-urls: {client}\nlisten-peer-urls: {peer}\n\
-         initial-advertise-peer-urls: {peer}\ninitial-cluster: solo={peer}\nquota-backend-bytes: 1048576\n\
+         initial-advertise-peer-urls: {peer}\ninitial-cluster: solo={peer},\nquota-backend-bytes: 1.048576e+06\nlog-level: INFO\n\
          auto-compaction-mode: periodic\nauto-compaction-retention: 1s\n",
         dir.path().join("data").display()
     );
@@ -163,6 +171,7 @@ async fn a_configuration_file_of_etcds_is_read_and_the_quota_changed_while_it_ru
     .await;
     let listed = etcdctl(&["member", "list"]).await.ok();
     assert!(listed.contains("started, solo"), "{listed}");
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&dir.path().join("data").metadata().unwrap()) & 0o777, 0o700);
     // Until there is no room: the alarm is seen by etcdctl, and a larger quota takes it back.
     let value = "x".repeat(100_000);
     until("the quota is used up", SOON, async || {
@@ -451,6 +460,7 @@ async fn wrong_flags_get_an_answer_that_helps() {
     // Such a member would begin alone, or be one where none is wanted.
     let looked_up = ["etcd", "--data-dir", data.to_str().unwrap(), "--discovery-srv", "example.com"];
     run(binary(), &looked_up, &[]).await.fails(1, &["--discovery-srv", "--initial-cluster"]);
+    run(binary(), &["etcd", "--advertise-client-urls", "127.0.0.1:1"], &[]).await.fails(2, &["--advertise-client-urls", "http://"]);
     run(binary(), &["etcd", "--proxy", "on"], &[]).await.fails(2, &["--proxy", "off"]);
     run(binary(), &["etcd", "--force-new-cluster="], &[]).await.fails(2, &["--force-new-cluster", "true or false"]);
     assert!(!data.exists(), "a directory was made before the flags were understood");

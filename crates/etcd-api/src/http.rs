@@ -31,7 +31,8 @@ pub(crate) struct Endpoints {
 /// The endpoints that are served on every address but those for gRPC alone.
 pub(crate) fn routes(endpoints: Endpoints) -> Router {
     Router::new()
-        .route("/health", get(health))
+        // HAProxy checks with OPTIONS unless it is told otherwise.
+        .route("/health", get(health).options(health))
         .route("/livez", get(livez))
         .route("/livez/{check}", get(livez_one))
         .route("/readyz", get(readyz))

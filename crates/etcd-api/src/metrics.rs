@@ -198,6 +198,8 @@ fn store_metrics(text: &mut Text, store: &Store) {
     // Without a bound it is a number that nobody reaches: alerts divide by it.
     let quota = if now.quota == 0 { i64::MAX.cast_unsigned() } else { now.quota };
     text.gauge("etcd_server_quota_backend_bytes", "Bytes the database may take.", quota);
+    text.head("etcd_server_id", "gauge", "Which member this is.");
+    text.sample("etcd_server_id", &format!("server_id=\"{:x}\"", now.member_id), 1);
     text.head("etcd_server_version", "gauge", "The API version that is served.");
     text.sample("etcd_server_version", &format!("server_version=\"{ETCD_VERSION}\""), 1);
     text.head("etcd_cluster_version", "gauge", "The version all members speak.");
@@ -214,6 +216,11 @@ fn store_metrics(text: &mut Text, store: &Store) {
     text.counter("tricorn_store_slow_watchers_total", "Times a watch fell behind and read history.", counters.slow_watchers());
     text.counter("etcd_network_peer_sent_bytes_total", "Bytes sent to other members.", counters.peer_sent_bytes());
     text.counter("etcd_network_peer_received_bytes_total", "Bytes received from other members.", counters.peer_received_bytes());
+    let name = "etcd_network_peer_sent_failures_total";
+    text.head(name, "counter", "Heartbeats of a leader that got no answer in time.");
+    for (member, count) in counters.unanswered() {
+        text.sample(name, &format!("To=\"{member:x}\""), count);
+    }
     let name = "etcd_network_peer_round_trip_time_seconds";
     text.head(name, "histogram", "Heartbeats of a leader and their answers.");
     for (member, trips) in counters.round_trips() {

@@ -1,8 +1,9 @@
 //! The listeners: an address takes gRPC, HTTP/1.1 or both, with or without TLS.
 
 use std::convert::Infallible;
+use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::Router;
@@ -52,6 +53,8 @@ use crate::watch::WatchDoor;
 
 /// A client that has not finished its TLS handshake, or then not begun to speak, after this long is let go.
 const HANDSHAKE: Duration = Duration::from_secs(10);
+/// Between two warnings of handshakes that failed.
+const WARNING_GAP: Duration = Duration::from_secs(1);
 /// Request bytes beyond the largest request: what the message around it takes; etcd's number.
 const OVERHEAD_BYTES: usize = 512 << 10;
 /// What a client may send on a stream before it must wait.
@@ -139,6 +142,7 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
                 metrics: metrics.clone(),
                 connections: if service == Service::Metrics { of_metrics.clone() } else { of_clients.clone() },
                 room: room.clone(),
+                warned: Mutex::default(),
                 shutdown: shutdown.clone(),
             };
             tasks.spawn(door.accept(listener));
@@ -260,6 +264,8 @@ struct Door {
     connections: Arc<Semaphore>,
     /// For requests while they come in.
     room: Room,
+    /// When a handshake that failed was last logged.
+    warned: Mutex<Option<Instant>>,
     shutdown: CancellationToken,
 }
 
@@ -307,10 +313,19 @@ impl Door {
                     let name = self.config.client_cert_auth.then(|| client_name(stream.get_ref().1)).flatten();
                     self.converse(stream, name, watcher).await;
                 }
+                // The client is told little more than "no". Probes that only connect are not worth a word, nor is a flood.
+                Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData && self.is_worth_a_warning() => {
+                    tracing::warn!(%error, "rejected connection on client endpoint");
+                }
                 Ok(Err(error)) => tracing::debug!(%error, "TLS handshake with an etcd client failed"),
                 Err(_) => tracing::debug!("TLS handshake with an etcd client took too long"),
             },
         }
+    }
+
+    fn is_worth_a_warning(&self) -> bool {
+        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        warned.is_none_or(|last| last.elapsed() >= WARNING_GAP).then(|| *warned = Some(Instant::now())).is_some()
     }
 
     async fn converse<S>(self: &Arc<Self>, stream: S, name: Option<ClientName>, watcher: hyper_util::server::graceful::Watcher)

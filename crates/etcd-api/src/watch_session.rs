@@ -208,6 +208,9 @@ impl Session {
 
     /// The id of a new watch, or why there can be none.
     fn choose_id(&mut self, request: &WatchCreateRequest) -> Result<i64, &'static str> {
+        if request.start_revision < 0 {
+            return Err("etcdserver: mvcc: required revision has been compacted");
+        }
         let end = &request.range_end;
         let open_ended = end.is_empty() || end.as_ref() == [0];
         if !open_ended && *end <= request.key {

@@ -40,10 +40,14 @@ impl Import {
                 revision.main, revision.sub, self.last.main, self.last.sub
             )));
         }
+        self.last = revision;
+        // `etcdutl snapshot restore --bump-revision` leaves such a row, and no compaction takes it away.
+        if kv == KeyValue::default() {
+            return Ok(());
+        }
         if kv.key.is_empty() {
             return Err(Error::State(format!("revision {}.{} has no key", revision.main, revision.sub)));
         }
-        self.last = revision;
         self.rows += 1;
         let row = (!deleted).then(|| {
             let value = pending.place(revision, &kv.value);

@@ -59,6 +59,8 @@ pub struct Counters {
     pub commit: Timing,
     /// Heartbeats and their answers, by the member that they went to.
     round_trips: Mutex<BTreeMap<u64, TimingSnapshot>>,
+    /// Heartbeats that got no answer, by the same.
+    unanswered: Mutex<BTreeMap<u64, u64>>,
     pub(crate) leader_changes: AtomicU64,
     pub(crate) applied_commands: AtomicU64,
     pub(crate) applied_bytes: AtomicU64,
@@ -71,6 +73,16 @@ pub struct Counters {
 impl Counters {
     pub(crate) fn round_trip(&self, member: u64, took: Duration) {
         self.round_trips.lock().entry(member).or_default().record(took);
+    }
+
+    pub(crate) fn heartbeat(&self, member: u64, last_failed: bool) {
+        *self.unanswered.lock().entry(member).or_default() += u64::from(last_failed);
+    }
+
+    /// How many of this one's heartbeats other members have not answered in time.
+    #[must_use]
+    pub fn unanswered(&self) -> BTreeMap<u64, u64> {
+        self.unanswered.lock().clone()
     }
 
     /// How long other members took to answer this one's heartbeats while it led.

@@ -185,7 +185,9 @@ mod tests {
             let kv = KeyValue { key: name.into(), mod_revision: revision, value: vec![7_u8; 200].into(), ..KeyValue::default() };
             import.row(&mut pending, &key, kv).unwrap();
         }
-        import.finish(&mut pending, -1);
+        let bumped = [&5000_i64.to_be_bytes()[..], b"_", &[0; 8]].concat();
+        import.row(&mut pending, &bumped, KeyValue::default()).unwrap();
+        assert_eq!(import.finish(&mut pending, -1), 5000, "the empty row that etcdutl leaves counts as a revision");
         pending.store(|changes| engine.write(changes, false)).unwrap();
         let all = written(engine.as_ref(), usize::MAX);
         assert!(all.len() > 1000 * 200);

@@ -131,6 +131,7 @@ impl Handler {
 
     /// Proposes for a member that does not lead.
     pub async fn forward(&self, request: peer::ForwardRequest) -> peer::Answer {
+        add(&self.node.counters.peer_received_bytes, request.command.len() as u64);
         let reply = match self.propose(request.command).await {
             Ok(Attempt::Done(reply)) => reply,
             Ok(Attempt::Again) => Reply::Failure(Error::NotLeader.to_failure()),

@@ -48,7 +48,7 @@ pub(crate) struct Networks {
 impl Networks {
     fn network(&self, target: u64, member: &Member, lane: Lane) -> Network {
         self.links.learn(target, &member.peer_urls);
-        Network { links: self.links.clone(), counters: self.counters.clone(), target, lane, refused: false, pulse: None }
+        Network { links: self.links.clone(), counters: self.counters.clone(), target, lane, refused: false, has_beaten: false, pulse: None }
     }
 }
 
@@ -75,6 +75,7 @@ pub(crate) struct Network {
     lane: Lane,
     /// The last stream of entries could not be opened.
     refused: bool,
+    has_beaten: bool,
     /// Where the next heartbeat goes.
     pulse: Option<Pulse>,
 }
@@ -177,6 +178,8 @@ impl Network {
     /// One heartbeat. The stream is kept only when the answer has come: one that comes later would be taken for the next one's.
     async fn beat(&mut self, request: peer::AppendRequest) -> LinkResult<peer::AppendReply> {
         let begun = Instant::now();
+        // One that is late is dropped, and cannot say so itself.
+        self.counters.heartbeat(self.target, std::mem::replace(&mut self.has_beaten, true) && self.pulse.is_none());
         // The member may have been started anew since.
         if let Some(mut kept) = self.pulse.take()
             && let Ok(reply) = kept.beat(request.clone()).await

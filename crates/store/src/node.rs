@@ -249,6 +249,7 @@ impl Node {
         };
         let within = deadline.saturating_duration_since(Instant::now());
         let mut leadership = self.leadership.subscribe();
+        add(&self.counters.peer_sent_bytes, bytes.len() as u64);
         let asked = link.forward(peer::ForwardRequest { command: bytes }, within);
         tokio::pin!(asked);
         let answered = tokio::select! {

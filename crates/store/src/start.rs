@@ -212,7 +212,7 @@ fn refuse_again(me: &peer::Member) -> Result<()> {
 /// Asks the group, by peer URL, which of its members this one is.
 async fn ask_who_i_am(config: &StoreConfig, transport: &dyn Transport, peers: &[String]) -> Result<(u64, u64)> {
     let deadline = tokio::time::Instant::now() + JOIN;
-    let mut last = Error::MemberNotFound;
+    let (mut last, mut has_warned) = (Error::MemberNotFound, false);
     while tokio::time::Instant::now() < deadline {
         for peer in peers.iter().filter(|peer| !config.peer_urls.contains(peer)) {
             let link = transport.link(None, std::slice::from_ref(peer), Lane::Control);
@@ -225,7 +225,12 @@ async fn ask_who_i_am(config: &StoreConfig, transport: &dyn Transport, peers: &[
                             refuse_again(me)?;
                             return Ok((group.cluster_id, me.id));
                         }
-                        None => last = Error::MemberNotFound,
+                        None => {
+                            if !std::mem::replace(&mut has_warned, true) {
+                                tracing::warn!(peer, urls = ?config.peer_urls, "no member has these peer URLs yet: waiting for `member add`");
+                            }
+                            last = Error::MemberNotFound;
+                        }
                     }
                 }
                 Err(error) => last = Error::Config(format!("ask {peer} who is in the group: {error}")),

@@ -112,6 +112,13 @@ impl Store {
         dir.join(identity::FILE).exists()
     }
 
+    /// Whether it has, and not before `file` was last written.
+    #[must_use]
+    pub fn has_begun_since(dir: &Path, file: &Path) -> bool {
+        let written = |file: &Path| file.metadata().and_then(|about| about.modified()).ok();
+        written(&dir.join(identity::FILE)).is_some_and(|begun| written(file) <= Some(begun))
+    }
+
     /// Starts a member that reaches the others in a way of the caller's.
     pub fn start_on(config: StoreConfig, transport: Arc<dyn Transport>) -> BoxFuture<'static, Result<Self>> {
         Box::pin(start::start_on(config, transport))

@@ -13,8 +13,12 @@ use tonic::{Status, Streaming};
 use tricorn_proto::etcdserverpb::{RangeResponse, RangeStreamResponse};
 
 use super::refusal::chunk;
-use super::text::Text;
+use super::text::{PIECE, Text};
 use super::{by, json_response, stream_refused};
+
+/// A line of up to so many bytes is one chunk of HTTP, as with etcd: clients such as etcd3gw take each chunk for a document. That is room for the
+/// largest value and the one before it.
+const LINE_BYTES: usize = 6 << 20;
 
 /// The messages of an answer, until the client's deadline if it has one.
 pub(crate) struct Messages {
@@ -62,7 +66,7 @@ impl Object {
 
     async fn piece(&mut self) -> Result<Bytes, Status> {
         let mut piece = Vec::new();
-        while self.text.write(&mut piece)? {
+        while self.text.write(&mut piece, PIECE)? {
             let Some(message) = self.messages.next().await? else {
                 self.text.end(&mut piece)?;
                 self.ended = true;
@@ -122,6 +126,7 @@ impl Lines {
 
     async fn piece(&mut self) -> Result<Option<Bytes>, Status> {
         let mut piece = Vec::new();
+        let most = if self.line.is_none() { LINE_BYTES } else { PIECE };
         let mut line = match self.line.take() {
             Some(line) => line,
             None => {
@@ -130,7 +135,7 @@ impl Lines {
                 Text::new(self.kind.clone(), message)
             }
         };
-        if line.write(&mut piece)? {
+        if line.write(&mut piece, most)? {
             line.end(&mut piece)?;
             piece.extend_from_slice(b"}\n");
         } else {

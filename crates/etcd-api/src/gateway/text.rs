@@ -10,7 +10,7 @@ use tonic::Status;
 use super::json;
 
 /// Bytes of text after which a piece ends; a field that is no message is not cut.
-const PIECE: usize = 64 << 10;
+pub(super) const PIECE: usize = 64 << 10;
 
 /// A message on its way to text.
 pub(crate) struct Text {
@@ -43,9 +43,9 @@ impl Text {
         }
     }
 
-    /// Appends a piece. Returns whether everything that was given is written now, but for what [`Text::end`] adds.
-    pub fn write(&mut self, out: &mut Vec<u8>) -> Result<bool, Status> {
-        while out.len() < PIECE {
+    /// Fills `out` to about `most` bytes. Returns whether everything that was given is written now, but for what [`Text::end`] adds.
+    pub fn write(&mut self, out: &mut Vec<u8>, most: usize) -> Result<bool, Status> {
+        while out.len() < most {
             let depth = self.open.len();
             let Some(last) = self.open.last_mut() else { return Ok(true) };
             match last.inner().map_err(|error| Status::internal(format!("etcdserver: an answer cannot be read: {error}")))? {
@@ -162,7 +162,7 @@ mod tests {
         let mut pieces = Vec::new();
         let mut write = |text: &mut Text, end: bool| {
             let mut piece = Vec::new();
-            let all = text.write(&mut piece).unwrap();
+            let all = text.write(&mut piece, PIECE).unwrap();
             if end {
                 text.end(&mut piece).unwrap();
             }
@@ -213,7 +213,7 @@ mod tests {
     fn what_is_no_message_is_refused() {
         for damaged in [&b"\x12\x05\x01"[..], b"\x0B", b"\x18"] {
             let mut text = Text::new(kind("RangeResponse"), Bytes::from_static(damaged));
-            assert!(text.write(&mut Vec::new()).is_err(), "{damaged:?}");
+            assert!(text.write(&mut Vec::new(), PIECE).is_err(), "{damaged:?}");
         }
     }
 }

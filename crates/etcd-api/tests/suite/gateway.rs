@@ -355,3 +355,18 @@ async fn however_long_an_answer_is_it_comes_in_pieces() {
     assert_eq!((status, text.contains("required revision is a future revision")), (400, true), "{text}");
     ours.stop().await;
 }
+
+#[tokio::test]
+async fn each_answer_of_a_watch_is_one_chunk() {
+    let ours = Ours::start(|_| {}).await;
+    let watches = r#"{"create_request":{"key":"aw==","start_revision":-1}}{"create_request":{"key":"aw==","prev_kv":true}}"#;
+    let mut watch = post(&ours.address.to_string(), "/v3/watch", watches).await;
+    let mut next = async || serde_json::from_str::<Value>(&watch.piece().await).unwrap()["result"].take();
+    assert_eq!(next().await["cancel_reason"], "etcdserver: mvcc: required revision has been compacted");
+    assert_eq!(next().await["created"], true);
+    for _ in 0..2 {
+        ours.store.put(PutRequest { key: "k".into(), value: "v".repeat(1_500_000).into(), ..PutRequest::default() }, None).await.unwrap();
+        assert_eq!(next().await["events"][0]["kv"]["value"].as_str().unwrap().len(), 2_000_000);
+    }
+    ours.stop().await;
+}

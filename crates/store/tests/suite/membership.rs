@@ -62,6 +62,7 @@ async fn what_would_lose_the_quorum_is_refused_and_who_is_dead_can_be_replaced()
     let answered = || group.store(leader).counters().round_trips().get(&other_id).map_or(0, |trips| trips.count);
     let before = answered();
     until("the leader misses the dead one", async || answered() >= before + NOTICED).await;
+    until("it counts that", async || group.store(leader).counters().unanswered().get(&dead_id) > Some(&0)).await;
 
     // One of two that are left would wait for the dead one for ever. Whoever is asked says so.
     for asked in [leader, other] {

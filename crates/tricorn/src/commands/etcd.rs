@@ -6,6 +6,7 @@ mod log_dir;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -45,13 +46,13 @@ pub struct Args {
     #[command(flatten)]
     clients: ClientArgs,
     /// Where clients reach it
-    #[arg(long, env = "ETCD_ADVERTISE_CLIENT_URLS", value_delimiter = ',', default_value = "http://localhost:2379")]
+    #[arg(long, env = "ETCD_ADVERTISE_CLIENT_URLS", value_delimiter = ',', value_parser = url, default_value = "http://localhost:2379")]
     advertise_client_urls: Vec<String>,
     /// Where it listens for other members
-    #[arg(long, env = "ETCD_LISTEN_PEER_URLS", value_delimiter = ',', default_value = "http://localhost:2380")]
+    #[arg(long, env = "ETCD_LISTEN_PEER_URLS", value_delimiter = ',', value_parser = url, default_value = "http://localhost:2380")]
     listen_peer_urls: Vec<String>,
     /// Where other members reach it
-    #[arg(long, env = "ETCD_INITIAL_ADVERTISE_PEER_URLS", value_delimiter = ',', default_value = "http://localhost:2380")]
+    #[arg(long, env = "ETCD_INITIAL_ADVERTISE_PEER_URLS", value_delimiter = ',', value_parser = url, default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: Vec<String>,
     /// The members that begin the cluster, NAME=URL [default: this one alone]
     #[arg(long, env = "ETCD_INITIAL_CLUSTER", value_delimiter = ',')]
@@ -132,7 +133,7 @@ pub struct Args {
     #[allow(dead_code)] // read before the flags are: see `etcd_flags`
     config_file: Option<PathBuf>,
     /// What is logged: debug, info, warn, error
-    #[arg(long, env = "ETCD_LOG_LEVEL", value_parser = ["debug", "info", "warn", "error", "panic", "fatal"])]
+    #[arg(long, env = "ETCD_LOG_LEVEL", ignore_case = true, value_parser = ["debug", "info", "warn", "error", "panic", "fatal"])]
     log_level: Option<String>,
     /// How it is logged: `json`, or `console` for people [default: console, unlike etcd]
     #[arg(long, env = "ETCD_LOG_FORMAT", value_parser = ["json", "console"])]
@@ -146,7 +147,8 @@ impl Args {
     /// Runs until a signal.
     pub async fn run(self) -> Result<()> {
         // What etcd calls panic and fatal are its worst errors.
-        let level = self.log_level.as_deref().map(|level| if matches!(level, "panic" | "fatal") { "error" } else { level });
+        let level = self.log_level.as_deref().map(str::to_lowercase);
+        let level = level.as_deref().map(|level| if matches!(level, "panic" | "fatal") { "error" } else { level });
         logging::start_as(&Logging { level, format: self.log_format.as_deref(), outputs: &self.log_outputs })?;
         open_files::take_all();
         let stop = signals::shutdown()?;
@@ -163,7 +165,13 @@ impl Args {
         let mut doors = self.tls.doors(&self.clients.urls(), &peers, &dir)?;
         (door.tls, config.peer_tls) = (doors.clients.take(), doors.peers.take());
         // Nothing is made before all flags are understood.
+        let is_new = !dir.exists();
         let _held = lock::take(&dir)?;
+        if is_new {
+            // As etcd's is: audits of a cluster look at it.
+            std::fs::set_permissions(&dir, PermissionsExt::from_mode(0o700))
+                .with_context(|| format!("close {} to others", dir.display()))?;
+        }
         doors.keep()?;
         if let Some(elsewhere) = &self.wal_dir {
             log_dir::lead(&dir, &std::path::absolute(elsewhere)?)?;
@@ -176,16 +184,23 @@ impl Args {
     async fn store_config(&self, dir: &Path) -> Result<StoreConfig> {
         let mut config = StoreConfig::new(&self.name, dir);
         let members = initial_members(&self.initial_cluster)?;
+        let foreign = dir.join("member/snap/db");
         // How a group begins is not looked at any more when it has begun.
         if !Store::has_begun(dir) {
             // It would begin empty and without users, and look healthy.
-            if dir.join("member/snap/db").exists() {
+            if foreign.exists() {
                 bail!(
                     "{0} holds the data of an etcd, which is not read here: restore a snapshot of it with `tricorn snapshot restore --data-dir {0}`",
                     dir.display()
                 );
             }
             self.check_beginning(&members)?;
+        } else if !Store::has_begun_since(dir, &foreign) {
+            // Somebody has restored with etcd's tools, and would be served what was there before.
+            bail!(
+                "{} is newer than this member, and is not read here: restore with `tricorn snapshot restore` into an empty directory, or move that file away",
+                foreign.display()
+            );
         }
         config.bootstrap = match self.initial_cluster_state.as_str() {
             "existing" => Bootstrap::Join { peers: members.into_iter().flat_map(|member| member.peer_urls).collect() },
@@ -277,6 +292,14 @@ async fn tell_systemd(store: &Store) {
     std::future::pending().await
 }
 
+/// One of a list of URLs, which may have spaces behind its commas.
+fn url(text: &str) -> Result<String> {
+    if !text.contains(":/") {
+        bail!("want a URL such as http://HOST:PORT");
+    }
+    Ok(text.trim().to_owned())
+}
+
 /// An age as etcd writes it: 5s, 1h30m.
 fn age(text: &str) -> Result<Duration> {
     match text.parse::<SignedDuration>().map(Duration::try_from) {
@@ -294,7 +317,7 @@ fn age_or_none(text: &str) -> Result<Duration> {
 pub fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction> {
     let number = retention.parse::<u32>().ok();
     Ok(match (mode, number) {
-        (_, Some(0)) => AutoCompaction::Off,
+        _ if number == Some(0) || age_or_none(retention).is_ok_and(|age| age.is_zero()) => AutoCompaction::Off,
         ("revision", Some(kept)) => AutoCompaction::Revisions(i64::from(kept)),
         ("revision", None) => bail!("--auto-compaction-retention {retention}: want a number of revisions"),
         (_, Some(hours)) => AutoCompaction::Age(Duration::from_secs(u64::from(hours) * 3600)),
@@ -308,7 +331,8 @@ pub fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction> {
 /// `NAME=URL` entries; a name that comes again adds a URL.
 pub fn initial_members(entries: &[String]) -> Result<Vec<InitialMember>> {
     let mut members: Vec<InitialMember> = Vec::new();
-    for entry in entries {
+    // Templates leave a comma behind the last one.
+    for entry in entries.iter().filter(|entry| !entry.is_empty()) {
         let Some((name, url)) = entry.split_once('=') else { bail!("--initial-cluster {entry}: want NAME=URL") };
         match members.iter_mut().find(|member| member.name == name) {
             Some(member) => member.peer_urls.push(url.to_owned()),
@@ -354,7 +378,7 @@ mod tests {
 
     #[test]
     fn initial_clusters_are_read_or_refused() {
-        let two = members("a=http://1:2380,b=http://2:2380,a=http://3:2380");
+        let two = members("a=http://1:2380,b=http://2:2380,a=http://3:2380,");
         assert_eq!((two.len(), two[0].peer_urls.len()), (2, 2));
         check_urls(&two).unwrap();
         let refused = check_urls(&members("a=http://1:2380,b=http://1:2380")).unwrap_err().to_string();
@@ -420,6 +444,7 @@ mod tests {
         let hours = |count: u64| AutoCompaction::Age(Duration::from_secs(count * 3600));
         for (mode, retention, expected) in [
             ("periodic", "0", AutoCompaction::Off),
+            ("periodic", "0h", AutoCompaction::Off),
             ("revision", "0", AutoCompaction::Off),
             ("periodic", "1", hours(1)),
             ("periodic", "72h", hours(72)),

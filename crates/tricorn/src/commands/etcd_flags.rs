@@ -177,8 +177,11 @@ fn flag(name: &str, value: &Value) -> Result<Option<String>> {
     let text = match value {
         Value::Null => return Ok(None),
         Value::Bool(value) => value.to_string(),
-        Value::Number(value) if TIMES.contains(&name.trim_start_matches(TRIED)) => format!("{value}ns"),
-        Value::Number(value) => value.to_string(),
+        Value::Number(value) => {
+            // Helm writes large numbers with an exponent; Rust's own way has none, and no point without a fraction.
+            let digits = value.as_f64().filter(|_| value.is_f64()).map_or_else(|| value.to_string(), |value| value.to_string());
+            if TIMES.contains(&name.trim_start_matches(TRIED)) { digits + "ns" } else { digits }
+        }
         Value::String(value) if value.is_empty() => return Ok(None),
         Value::Sequence(values) if values.is_empty() => return Ok(None),
         Value::String(value) => value.clone(),

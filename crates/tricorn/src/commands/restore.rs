@@ -45,10 +45,10 @@ pub struct Args {
     #[arg(long)]
     bump_revision: Option<u32>,
     /// Make history unreadable, so that clients that watch begin anew; a server always does
-    #[arg(long)]
+    #[arg(long, num_args = 0..=1, require_equals = true)]
     mark_compacted: bool,
     /// Take a database file of etcd's that was copied from a data directory, and has no checksum
-    #[arg(long)]
+    #[arg(long, num_args = 0..=1, require_equals = true)]
     skip_hash_check: bool,
 }
 

@@ -7,7 +7,7 @@ use clap::ArgAction;
 use clap::builder::BoolishValueParser;
 use tricorn_etcd_api::{Address, EtcdApiConfig};
 
-use super::{age, age_or_none, resolve};
+use super::{age, age_or_none, resolve, url};
 use crate::commands::etcd_tls::{Named, is_secure};
 
 const CLIENTS: &str = "--listen-client-urls";
@@ -18,13 +18,13 @@ const METRICS: &str = "--listen-metrics-urls";
 #[derive(clap::Args)]
 pub struct ClientArgs {
     /// Where it listens for clients: http://HOST:PORT or unix://PATH; with TLS, https or unixs
-    #[arg(long, env = "ETCD_LISTEN_CLIENT_URLS", value_delimiter = ',', default_value = "http://localhost:2379")]
+    #[arg(long, env = "ETCD_LISTEN_CLIENT_URLS", value_delimiter = ',', value_parser = url, default_value = "http://localhost:2379")]
     listen_client_urls: Vec<String>,
     /// Where it listens for all that is not gRPC: the API as JSON, metrics and health. --listen-client-urls then takes gRPC alone
-    #[arg(long, env = "ETCD_LISTEN_CLIENT_HTTP_URLS", value_delimiter = ',')]
+    #[arg(long, env = "ETCD_LISTEN_CLIENT_HTTP_URLS", value_delimiter = ',', value_parser = url)]
     listen_client_http_urls: Vec<String>,
     /// Further addresses for metrics and health. https there is that of clients
-    #[arg(long, env = "ETCD_LISTEN_METRICS_URLS", value_delimiter = ',')]
+    #[arg(long, env = "ETCD_LISTEN_METRICS_URLS", value_delimiter = ',', value_parser = url)]
     listen_metrics_urls: Vec<String>,
     /// Whether the API is served as JSON, too
     #[arg(
