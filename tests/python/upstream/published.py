@@ -52,7 +52,3 @@ def questions(servers):
     for kind in SCHEMAS:
         for is_v2 in (True, False):
             yield f"published {kind} v{3 - is_v2}", lambda server, kind=kind, is_v2=is_v2: described(server, kind, is_v2)
-    for server in servers:
-        for kind in SCHEMAS:
-            server.send("DELETE", f"{DEFINITIONS}/{kind.lower()}s.{GROUP}")
-        server.until("GET", f"/apis/{GROUP}/v1", status=404)

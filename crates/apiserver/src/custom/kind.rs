@@ -324,6 +324,7 @@ mod tests {
         };
         let plain = hash("crowns", json!({}));
         assert_eq!(plain, hash("crowns", json!({"additionalPrinterColumns": []})));
+        assert_ne!(plain, hash("crowns", json!({"selectableFields": [{"jsonPath": ".a"}]})));
         assert_ne!(plain, hash("crownlets", json!({})));
         assert_ne!(plain, hash("crowns", json!({"subresources": {"status": {}}})));
         assert_ne!(plain, hash("crowns", json!({"schema": {"openAPIV3Schema": {"type": "object"}}})));

@@ -79,6 +79,6 @@ impl Schema {
 
     /// Changes when the type does.
     pub fn hash(&self) -> &str {
-        self.hash.get_or_init(|| crate::discovery::hash(self.version().to_string().as_bytes()))
+        self.hash.get_or_init(|| crate::discovery::hash(format!("{}{}", self.written(), self.version()["selectableFields"]).as_bytes()))
     }
 }
