@@ -193,7 +193,7 @@ mod tests {
         let mut value =
             json!({"metadata": {"name": "a", "generateName": "", "labels": {}, "finalizers": [], "managedFields": []}, "spec": {}});
         normalize_metadata(&mut value);
-        assert_eq!(value, json!({"metadata": {"name": "a", "managedFields": []}, "spec": {}}));
+        assert_eq!(value, json!({"metadata": {"name": "a"}, "spec": {}}));
     }
 
     #[test]

@@ -11,7 +11,7 @@ MAPS, YAML = f"{HERE}/configmaps", "application/yaml"
 
 
 def values():
-    """Whole numbers with a point, amounts with spaces around them, base64 with bits to spare."""
+    """Whole numbers with a point, amounts with spaces around them, base64 with bits to spare; an argument that is taken out."""
     def template(**fields):
         return {"apiVersion": "v1", "kind": "PodTemplate"} | named("a", template={"spec": {"containers": [container(**fields)]}})
 
@@ -19,6 +19,8 @@ def values():
     for fields in [{"ports": [{"containerPort": 80.0}]}, {"resources": {"limits": {"cpu": " 1", "memory": "1Gi "}}}]:
         for method, media in [("PUT", "application/json"), ("PUT", YAML), ("PATCH", MERGE), ("PATCH", STRATEGIC), ("PATCH", APPLY)]:
             yield method, f"{HERE}/podtemplates/a?dryRun=All&fieldManager=one", template(**fields), media
+    for fields in [{"args": ["a", "b", "a", "c", "b"]}, {"$deleteFromPrimitiveList/args": ["b", "d"]}]:
+        yield "PATCH", f"{HERE}/podtemplates/a", template(**fields), STRATEGIC
     for text in ["YR==", "YWJjYWJ=", "YWJj\nYR==\n", "YQ=="]:
         yield "POST", f"{HERE}/secrets?dryRun=All", named("a", data={"a": text})
 

@@ -10,14 +10,13 @@ use super::{PATCH, Rules, merge_map, without_directives};
 /// How often a patch may speak of one element. Each time all that the element has is gone through.
 const MOST_MENTIONS: usize = 64;
 
-/// Merges `items` of the patch into `existing`. `order` and `delete` are the list's directives; without the first, `items` have the order.
+/// Merges `items` of the patch into `existing`. `order` is the list's directive; without it, `items` have the order.
 pub(crate) fn merge_list(
     rules: Rules<'_>,
     name: &str,
     existing: Vec<Value>,
     items: &[Value],
     order: Option<&[Value]>,
-    delete: Option<&[Value]>,
 ) -> Result<Vec<Value>, String> {
     let of_objects = items.iter().chain(&existing).chain(order.unwrap_or_default()).any(Value::is_object);
     let key = rules.merge_key.filter(|_| of_objects);
@@ -28,17 +27,13 @@ pub(crate) fn merge_list(
     let merged = match key {
         Some(key) => merge_objects(rules, key, existing, items)?,
         None if of_objects => return Err(format!("cannot merge list {name} without a declared merge key")),
-        None => merge_scalars(existing, items, delete),
+        None => merge_scalars(existing, items),
     };
     // Arranging would bring elements together that share a key.
     Ok(if is_new { merged } else { arrange(merged, order.unwrap_or(items), &before, key) })
 }
 
-fn merge_scalars(mut existing: Vec<Value>, items: &[Value], delete: Option<&[Value]>) -> Vec<Value> {
-    if let Some(delete) = delete {
-        let delete = places(delete, None);
-        existing.retain(|v| !delete.contains_key(&v.to_string()));
-    }
+fn merge_scalars(existing: Vec<Value>, items: &[Value]) -> Vec<Value> {
     let mut seen = HashSet::with_capacity(existing.len() + items.len());
     existing.into_iter().chain(items.iter().cloned()).filter(|value| seen.insert(value.to_string())).collect()
 }

@@ -109,7 +109,11 @@ fn merge_list_field(rules: Rules<'_>, name: &str, target: &mut Map<String, Value
         Some(_) => Err(format!("invalid value of {prefix}{name}: it must be a list")),
     };
     let order = directive(SET_ORDER)?;
-    let delete = directive(DELETE_FROM)?;
+    // Also from a list that does not merge, such as `args`.
+    if let (Some(gone), Some(Value::Array(existing))) = (directive(DELETE_FROM)?, target.get_mut(name)) {
+        let gone: HashSet<&Value> = gone.iter().filter(|value| !value.is_object()).collect();
+        existing.retain(|value| !gone.contains(value));
+    }
     let items = match patch.get(name) {
         Some(Value::Array(list)) => Some(list.as_slice()),
         // A null or something that is no list is merged as any field is.
@@ -128,7 +132,7 @@ fn merge_list_field(rules: Rules<'_>, name: &str, target: &mut Map<String, Value
         _ if items.is_none() => return Ok(()),
         _ => Vec::new(),
     };
-    let merged = merge_list(rules, name, existing, items.unwrap_or_default(), order, delete)?;
+    let merged = merge_list(rules, name, existing, items.unwrap_or_default(), order)?;
     target.insert(name.to_owned(), Value::Array(merged));
     Ok(())
 }
