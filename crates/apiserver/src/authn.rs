@@ -53,7 +53,7 @@ pub(crate) fn certificate_user(der: &[u8]) -> Result<Certified, Status> {
     groups.push(AUTHENTICATED.to_owned());
     let mut user = UserInfo::new(subject.common_name, groups);
     // By this an audit log tells which of a user's certificates was shown.
-    let id = format!("X509SHA256={}", crate::discovery::hash(der).to_lowercase());
+    let id = format!("X509SHA256={}", tricorn_pki::sha256_hex(der));
     user.extra.insert("authentication.kubernetes.io/credential-id".to_owned(), vec![id]);
     Ok(Certified { user: Arc::new(user), until })
 }

@@ -99,7 +99,7 @@ pub(crate) async fn answer(
         tokio::select! {
             () = gone(&mut heard) => {}
             sent = send(messages, client) => match sent {
-                                Ok(()) => linger(&mut heard).await,
+                Ok(()) => linger(&mut heard).await,
                 Err(error) => tracing::debug!(%error, "an answer through a WebSocket broke off"),
             }
         }

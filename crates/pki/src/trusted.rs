@@ -46,7 +46,7 @@ impl Trusted {
         self.0.iter().map(anchor).collect::<Result<_, _>>().map(Arc::new)
     }
 
-    /// Whether `shown` is good for a role without a chain. The hosts that it names are not looked at.
+    /// Whether a certificate is good for a role without a chain. The hosts that it names are not looked at.
     pub fn takes(&self, der: &CertificateDer<'_>, now: UnixTime, role: Role) -> bool {
         let Some(shown) = parse(der).ok().filter(|shown| is_good(shown, now) && is_for(shown, role)) else { return false };
         let is_of_either_sort = shown.is_ca() || of_version_1(der).is_some();

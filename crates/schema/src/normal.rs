@@ -66,7 +66,7 @@ pub fn normalize_custom(value: &mut Value) {
 }
 
 /// Takes what says nothing out of the metadata of an object of a custom kind, which has the type of everybody's, and writes its managers' times
-/// as Go does. So an empty list of managed fields resets none, as it does in a built-in kind.
+/// as Go does. So an empty list of managed fields resets nothing here, though it does in a built-in kind.
 pub fn normalize_metadata(object: &mut Value) {
     let node = crate::definitions().node("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta");
     let (Some(node), Some(metadata)) = (node, object.get_mut("metadata").and_then(Value::as_object_mut)) else { return };
