@@ -31,7 +31,7 @@ static DEFINITIONS: LazyLock<Map<String, Value>> = LazyLock::new(openapi::descri
 
 /// Changes with the built-in types, and with the way in which documents are written, of which one is enough to tell.
 static BUILT: LazyLock<String> = LazyLock::new(|| {
-    let one = openapi::v3("", "v1", &DEFINITIONS, tricorn_schema::catalog().resources(), &[]);
+    let one = openapi::v3("api/v1", &DEFINITIONS, tricorn_schema::catalog().resources(), &[]);
     let text = format!("{one}{}", serde_json::to_string(&*DEFINITIONS).unwrap_or_default());
     hash(&[text.as_bytes(), &openapi_proto::encode_v3(&one)].concat())
 });
@@ -90,36 +90,27 @@ fn v2(endpoints: &Endpoints, context: &Context) -> Answer {
 }
 
 fn v3(endpoints: &Endpoints, context: &Context) -> Answer {
-    let path = context.info.path.trim_start_matches("/openapi/v3").trim_matches('/');
-    if path.is_empty() {
-        let mut paths = Map::new();
-        for (group, versions) in endpoints.groups() {
-            for version in versions {
-                let url = address(group, version, &document_hash(endpoints, group, version));
-                paths.insert(openapi::group_version_path(group, version), json!({"serverRelativeURL": url}));
-            }
-        }
+    let roots = openapi::v3_roots(endpoints.resources());
+    let root = context.info.path.trim_start_matches("/openapi/v3").trim_matches('/');
+    if root.is_empty() {
+        let url = |root| json!({"serverRelativeURL": address(root, &document_hash(endpoints, root))});
+        let paths: Value = roots.iter().map(|root| (root, url(root))).collect();
         // It is JSON whatever the client would like.
         let text = serde_json::to_vec(&json!({"paths": paths})).map_err(Status::internal)?;
         return tagged(context, &hash(&text), || Ok(respond::bytes(context, StatusCode::OK, media::JSON, text.into())));
     }
-    let (group, version) = match path.split('/').collect::<Vec<_>>().as_slice() {
-        ["api", version] => ("", *version),
-        ["apis", group, version] => (*group, *version),
-        _ => return Err(Status::path_not_found()),
-    };
-    if !endpoints.resources().any(|resource| resource.group == group && resource.version == version) {
+    if !roots.contains(root) {
         return Err(Status::path_not_found());
     }
     let form = form(context.header(ACCEPT), PROTOBUF_V3)?;
-    let (asked, current) = (context.query.get("hash"), document_hash(endpoints, group, version));
+    let (asked, current) = (context.query.get("hash"), document_hash(endpoints, root));
     if asked.is_some_and(|asked| asked != current) {
-        let moved = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(LOCATION, address(group, version, &current));
+        let moved = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(LOCATION, address(root, &current));
         return moved.header(VARY, "Accept").body(Body::empty()).map_err(Status::internal);
     }
     let mut answer = tagged(context, &current, || {
-        let customs: Vec<_> = of_version(endpoints, group, version).filter_map(Endpoint::published).collect();
-        let document = openapi::v3(group, version, &DEFINITIONS, endpoints.resources(), &customs);
+        let customs: Vec<_> = under(endpoints, root).filter_map(Endpoint::published).collect();
+        let document = openapi::v3(root, &DEFINITIONS, endpoints.resources(), &customs);
         let body = if form == media::JSON { document.to_string().into_bytes() } else { openapi_proto::encode_v3(&document) };
         Ok(respond::bytes(context, StatusCode::OK, form, body.into()))
     })?;
@@ -140,21 +131,21 @@ fn form(accept: &str, protobuf: [&'static str; 2]) -> Result<&'static str, Statu
 }
 
 /// Where a document is that will never be another.
-fn address(group: &str, version: &str, hash: &str) -> String {
-    format!("/openapi/v3/{}?hash={hash}", openapi::group_version_path(group, version))
+fn address(root: &str, hash: &str) -> String {
+    format!("/openapi/v3/{root}?hash={hash}")
 }
 
-/// Changes whenever the v3 document of this version of a group does.
-pub(crate) fn document_hash(endpoints: &Endpoints, group: &str, version: &str) -> String {
+/// Changes whenever the v3 document of `root` does.
+pub(crate) fn document_hash(endpoints: &Endpoints, root: &str) -> String {
     let mut text = BUILT.clone();
-    for endpoint in of_version(endpoints, group, version) {
+    for endpoint in under(endpoints, root) {
         let _ = write!(text, "{:?}{:?}", endpoint.resource, endpoint.custom_kind().map(|kind| (kind.hash(), &kind.list_kind)));
     }
     hash(text.as_bytes())
 }
 
-fn of_version<'a>(endpoints: &'a Endpoints, group: &'a str, version: &'a str) -> impl Iterator<Item = &'a Endpoint> {
-    endpoints.all().iter().map(AsRef::as_ref).filter(move |one: &&Endpoint| one.group == group && one.version == version)
+fn under<'a>(endpoints: &'a Endpoints, root: &'a str) -> impl Iterator<Item = &'a Endpoint> {
+    endpoints.all().iter().map(AsRef::as_ref).filter(move |one: &&Endpoint| openapi::is_under(root, &one.resource))
 }
 
 #[cfg(test)]

@@ -399,8 +399,7 @@ impl Server {
             let Write { context, target, parameters, .. } = write;
             let endpoint = target.endpoint;
             check_identity(write, old, &new)?;
-            check_undeleted(target, old.value(), &new)?;
-            stamp::update(&mut new, old.value());
+            stamp::update(&mut new, old.value(), target.subresource);
             endpoint.default(&mut new);
             if !context.is_patch() {
                 single_owners(context, &mut new, "");
@@ -514,16 +513,6 @@ fn check_identity(write: Write<'_>, old: &Object, new: &Value) -> Result<(), Sta
         return Err(invalid(write.target, vec![error]));
     }
     Ok(())
-}
-
-/// Refuses an update that would begin a deletion: its writer would wait for one that never comes.
-fn check_undeleted(target: Target<'_>, old: &Value, new: &Value) -> Result<(), Status> {
-    let set = |field: &str| {
-        let said = stamp::get(new, field).filter(|said| !said.is_null() && target.subresource.is_empty() && !stamp::is_terminating(old))?;
-        Some(FieldError::invalid(&format!("metadata.{field}").as_str().into(), said.clone(), "field is immutable"))
-    };
-    let errors: Vec<_> = ["deletionTimestamp", "deletionGracePeriodSeconds"].into_iter().filter_map(set).collect();
-    if errors.is_empty() { Ok(()) } else { Err(invalid(target, errors)) }
 }
 
 /// Whether a write would change nothing but its own time.

@@ -98,15 +98,14 @@ pub(crate) fn create(value: &mut Value, now: Timestamp) {
     }
 }
 
-/// Fields that no update changes.
-const KEPT: [&str; 5] = ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "generation"];
-
-/// Carries over what no update changes.
-pub(crate) fn update(new: &mut Value, old: &Value) {
+/// Carries over what no update changes. What would begin a deletion stays, for validation to refuse: its writer would wait for one that never comes.
+pub(crate) fn update(new: &mut Value, old: &Value, subresource: &str) {
     let Some(metadata) = metadata(new) else { return };
     metadata.shift_remove("resourceVersion");
     metadata.shift_remove("selfLink");
-    for field in KEPT {
+    let of_deletion =
+        ["deletionTimestamp", "deletionGracePeriodSeconds"].into_iter().filter(|_| is_terminating(old) || !subresource.is_empty());
+    for field in ["uid", "creationTimestamp", "generation"].into_iter().chain(of_deletion) {
         put_field(metadata, field, get(old, field).cloned());
     }
 }
@@ -185,7 +184,9 @@ mod tests {
     fn an_update_keeps_what_belongs_to_the_server() {
         let old = json!({"metadata": {"uid": "u", "generation": 3}});
         let mut new = json!({"metadata": {"uid": "v", "deletionTimestamp": "x", "resourceVersion": "1", "labels": {}}});
-        update(&mut new, &old);
+        update(&mut new, &old, "");
+        assert!(is_terminating(&new));
+        update(&mut new, &old, "status");
         assert_eq!(new, json!({"metadata": {"uid": "u", "generation": 3, "labels": {}}}));
     }
 

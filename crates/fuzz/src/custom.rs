@@ -63,7 +63,7 @@ pub fn read(bytes: &[u8]) -> bool {
     custom::default(&schema, &mut object);
     let Ok(after) = apply(node, Some(&object), &applied, &writer(), true) else { return false };
     let mut errors = Vec::new();
-    Rules::new(schema).check_object(&after, Some(&object), &mut errors);
+    Rules::new(&schema).check_object(&after, Some(&object), &mut errors);
     errors.is_empty()
 }
 

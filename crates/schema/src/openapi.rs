@@ -4,19 +4,22 @@
 //! takes, and that `fieldValidation` and `dryRun` are understood: that is what kubectl looks for.
 
 mod custom;
+mod pages;
 mod paths;
 
 pub use custom::Custom;
+pub use pages::KEY_SET;
 
 use std::collections::BTreeSet;
 use std::io::Read;
 
 use flate2::read::DeflateDecoder;
 use serde_json::{Map, Value, json};
-use tricorn_meta::GroupVersionKind;
+use tricorn_meta::{GroupVersionKind, gvk};
 
 use crate::catalog::{FIELDS, MERGE, Resource, catalog, facts};
 use crate::{Kind, Node, Written};
+use pages::pages;
 use paths::{Dialect, add_paths};
 
 /// The largest set of definitions that is unpacked, in bytes; the build makes a fraction of it.
@@ -60,6 +63,7 @@ fn add_machinery(definitions: &mut Map<String, Value>) {
         "properties": {"object": {"$ref": "#/$defs/io.k8s.apimachinery.pkg.runtime.RawExtension"}, "type": {"type": "string"}},
     });
     definitions.insert(paths::WATCH_EVENT.into(), event);
+    definitions.insert(pages::RELEASE.into(), pages::release());
     // These two are kinds of every group.
     let versions: BTreeSet<_> = catalog().resources().map(|resource| (&resource.group, &resource.version)).collect();
     for name in [paths::DELETE_OPTIONS, paths::WATCH_EVENT] {
@@ -69,7 +73,7 @@ fn add_machinery(definitions: &mut Map<String, Value>) {
             definition["x-kubernetes-group-version-kind"] = kinds.collect();
         }
     }
-    for name in [paths::RESOURCES, paths::STATUS] {
+    for name in [pages::GROUP, pages::GROUPS, pages::VERSIONS, paths::RESOURCES, paths::STATUS] {
         if let Some(definition) = definitions.get_mut(name) {
             definition["x-kubernetes-group-version-kind"] = json!([{"group": "", "kind": name.rsplit('.').next(), "version": "v1"}]);
         }
@@ -215,21 +219,34 @@ fn list_of(resource: &Resource, kind: &str) -> Value {
 }
 
 /// The path of one version of a group, without a leading slash: `api/v1`, `apis/apps/v1`.
-pub fn group_version_path(group: &str, version: &str) -> String {
+fn group_version_path(group: &str, version: &str) -> String {
     if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") }
 }
 
-/// The v3 document of one version of a group, of which `customs` are the custom kinds.
+/// The v3 documents that there are of these resources, each by the path that it describes: `apis/apps/v1`, `apis/apps`, `version`.
+pub fn v3_roots<'a>(resources: impl Iterator<Item = &'a Resource>) -> BTreeSet<String> {
+    let resources = Vec::from_iter(resources);
+    let versions = resources.iter().map(|one| group_version_path(&one.group, &one.version));
+    pages(&resources).into_iter().map(|page| page.path).chain(versions).collect()
+}
+
+/// Whether a resource is described in the v3 document of `root`.
+pub fn is_under(root: &str, resource: &Resource) -> bool {
+    let api_version = root.strip_prefix(if resource.group.is_empty() { "api/" } else { "apis/" });
+    api_version.map(gvk::split_api_version) == Some((&resource.group, &resource.version))
+}
+
+/// The v3 document of one of [`v3_roots`], under which `customs` are the custom kinds.
 pub fn v3<'a>(
-    group: &str,
-    version: &str,
+    root: &str,
     definitions: &Map<String, Value>,
     resources: impl Iterator<Item = &'a Resource>,
     customs: &[Custom<'_>],
 ) -> Value {
-    let mut paths = Map::new();
+    let (mut paths, resources) = (Map::new(), Vec::from_iter(resources));
     let mut wanted = BTreeSet::new();
-    for resource in resources.filter(|r| r.group == group && r.version == version) {
+    pages(&resources).iter().filter(|page| page.path == root).for_each(|page| page.add(&mut paths, Dialect::V3));
+    for resource in resources.iter().filter(|one| is_under(root, one)) {
         add_paths(&mut paths, resource, Dialect::V3);
     }
     paths.values().for_each(|path| collect_references(path, &mut |name| wanted.extend([name.to_owned()])));
@@ -247,18 +264,27 @@ pub fn v3<'a>(
         *amount = json!({"description": amount["description"], "oneOf": [{"type": "string"}, {"type": "number"}]});
     }
     customs.iter().for_each(|custom| custom.add(&mut schemas, Dialect::V3));
-    json!({"openapi": "3.0.0", "info": info(), "paths": paths, "components": {"schemas": schemas}})
+    json!({"openapi": "3.0.0", "info": info(), "paths": paths, "components": {"schemas": schemas, "securitySchemes": schemes()}})
 }
 
 /// The v2 document of the whole API.
 pub fn v2<'a>(definitions: &Map<String, Value>, resources: impl Iterator<Item = &'a Resource>, customs: &[Custom<'_>]) -> Value {
-    let mut paths = Map::new();
+    let (mut paths, resources) = (Map::new(), Vec::from_iter(resources));
+    pages(&resources).iter().for_each(|page| page.add(&mut paths, Dialect::V2));
     for resource in resources {
         add_paths(&mut paths, resource, Dialect::V2);
     }
     let mut definitions = definitions.iter().map(|(name, one)| (name.clone(), rewrite(one, Dialect::V2))).collect();
     customs.iter().for_each(|custom| custom.add(&mut definitions, Dialect::V2));
-    json!({"swagger": "2.0", "info": info(), "paths": paths, "definitions": definitions})
+    json!({
+        "swagger": "2.0", "info": info(), "paths": paths, "definitions": definitions,
+        "securityDefinitions": schemes(), "security": [{"BearerToken": []}],
+    })
+}
+
+/// How clients say who they are. Generated ones send no token without this.
+fn schemes() -> Value {
+    json!({"BearerToken": {"type": "apiKey", "description": "Bearer Token authentication", "name": "authorization", "in": "header"}})
 }
 
 fn info() -> Value {
@@ -335,15 +361,10 @@ mod tests {
     #[test]
     fn every_reference_leads_somewhere() {
         let definitions = described_definitions();
-        for (group, versions) in catalog().groups() {
-            for version in versions {
-                let document = v3(group, version, &definitions, catalog().resources(), &[]);
-                let schemas = document["components"]["schemas"].as_object().map_or(0, Map::len);
-                assert!(schemas > 5, "{group}/{version}: {schemas}");
-                collect_references(&document, &mut |name| {
-                    assert!(document["components"]["schemas"].get(name).is_some(), "{group}/{version}: {name}");
-                });
-            }
+        for root in v3_roots(catalog().resources()) {
+            let document = v3(&root, &definitions, catalog().resources(), &[]);
+            assert!(document["paths"][format!("/{root}/")]["get"].is_object(), "{root}");
+            collect_references(&document, &mut |name| assert!(document["components"]["schemas"].get(name).is_some(), "{root}: {name}"));
         }
     }
 
@@ -360,7 +381,7 @@ mod tests {
     #[test]
     fn kubectl_finds_what_it_looks_for() {
         let definitions = described_definitions();
-        let apps = v3("apps", "v1", &definitions, catalog().resources(), &[]);
+        let apps = v3("apis/apps/v1", &definitions, catalog().resources(), &[]);
         let patch = &apps["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
         assert_eq!(patch["x-kubernetes-group-version-kind"]["kind"], "Deployment");
         assert!(patch["parameters"].as_array().is_some_and(|all| all.iter().any(|p| p["name"] == "fieldValidation")));
@@ -381,7 +402,7 @@ mod tests {
         for (resource, patches) in [(deployments, 4), (&custom, 3)] {
             let path = "/apis/apps/v1/namespaces/{namespace}/deployments/{name}";
             let (old, new) =
-                (v2(&Map::new(), std::iter::once(resource), &[]), v3("apps", "v1", &Map::new(), std::iter::once(resource), &[]));
+                (v2(&Map::new(), std::iter::once(resource), &[]), v3("apis/apps/v1", &Map::new(), std::iter::once(resource), &[]));
             assert_eq!(old["paths"][path]["patch"]["consumes"].as_array().map(Vec::len), Some(patches));
             assert_eq!(new["paths"][path]["patch"]["requestBody"]["content"].as_object().map(Map::len), Some(patches));
         }

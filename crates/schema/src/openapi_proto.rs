@@ -19,6 +19,13 @@ pub fn encode(document: &Value) -> Vec<u8> {
     }
     out.message(8, |paths| paths.named(2, document.get("paths"), path_item));
     out.message(9, |definitions| definitions.named(1, document.get("definitions"), schema));
+    for demand in items(document.get("security")) {
+        out.message(12, |m| m.named(1, Some(demand), |m, scopes| m.texts(1, Some(scopes))));
+    }
+    if let schemes @ Some(_) = document.get("securityDefinitions") {
+        let key = |either: &mut Message, of: &Value| either.message(2, |m| m.record(&["type", "name", "in", "description"], of));
+        out.message(13, |all| all.named(1, schemes, key));
+    }
     out.bytes
 }
 
@@ -67,6 +74,11 @@ impl Message {
 
     fn texts(&mut self, field: u32, list: Option<&Value>) {
         items(list).filter_map(Value::as_str).for_each(|text| self.raw(field, text.as_bytes()));
+    }
+
+    /// The texts that these keys have, as the fields from 1 on.
+    fn record(&mut self, keys: &[&str], of: &Value) {
+        (1..).zip(keys).for_each(|(field, key)| self.text(field, of.get(key)));
     }
 
     fn flag(&mut self, field: u32, value: Option<&Value>) {
@@ -251,5 +263,8 @@ mod tests {
         let document = crate::openapi::v2(&definitions, crate::catalog().resources(), &[]);
         let bytes = encode(&document);
         assert!(bytes.len() > 500_000, "{}", bytes.len());
+        let security = b"\x62\x11\x0a\x0f\x0a\x0bBearerToken\x12\0\x6a\x4f\x0a\x4d\x0a\x0bBearerToken\x12\x3e\x12\x3c\
+            \x0a\x06apiKey\x12\x0dauthorization\x1a\x06header\x22\x1bBearer Token authentication";
+        assert!(bytes.ends_with(security));
     }
 }

@@ -108,8 +108,8 @@ def versions():
 def outgrown():
     """A schema loses a field, gains a default and a rule, and a version is no longer served: what an old object is then to those who write it."""
     path, ours = f"{DEFINITIONS}/punts.example.net", f"/apis/example.net/v1/{SPACE}/punts"
-    scaled = {"subresources": {"scale": {"specReplicasPath": ".spec.n", "statusReplicasPath": ".status.n"}}}
-    older, first = version("v1beta1", n=NUMBER, b=TEXT, gone=TEXT), version("v1", True, n=NUMBER, b=TEXT, gone=TEXT) | scaled
+    scaled = {"subresources": {"scale": {"specReplicasPath": ".spec.n", "statusReplicasPath": ".status.n", "labelSelectorPath": ".spec.by"}}}
+    older, first = version("v1beta1", n=NUMBER, b=TEXT, gone=TEXT), version("v1", True, n=NUMBER, by=NUMBER, b=TEXT, gone=TEXT) | scaled
     later = version("v1", True, n=NUMBER, b=TEXT, came=NUMBER | {"default": 1}, must=TEXT) | scaled
     later["schema"]["openAPIV3Schema"]["properties"]["spec"]["required"] = ["must"]
 
@@ -120,6 +120,8 @@ def outgrown():
     yield says("punts.example.net", Established="True")
     yield answers(ours)
     yield "PATCH", f"{ours.replace('v1', 'v1beta1')}/owned?fieldManager=one", punt("owned", "v1beta1", a="1", b="1"), APPLY
+    yield "POST", ours, punt("selects", "v1", by=1)
+    yield "PATCH", f"{ours}/owned", {"metadata": {"deletionTimestamp": "2020-01-01T00:00:00Z"}}, MERGE
     for name in ["scaled", "deleted", "labelled"]:
         yield "POST", ours, punt(name, "v1", n=1, gone="x", **({"must": "x"} if name == "scaled" else {}))
     yield "PATCH", path, {"spec": {"versions": [later | {"name": "v1beta1", "served": False, "storage": False}, later]}}, MERGE
@@ -274,6 +276,8 @@ def reviews():
     ]):
         yield "POST", f"{asks}/subjectaccessreviews", {"spec": spec | {"user": user}}
         yield "POST", f"{asks}/{SPACE}/localsubjectaccessreviews", {"spec": spec | {"user": user}}
+    for kind, metadata in itertools.product(["subjectaccessreviews", f"{SPACE}/localsubjectaccessreviews"], [{"name": "a"}, {"labels": {"a": "b"}}]):
+        yield "POST", f"{asks}/{kind}", {"metadata": metadata, "spec": {"user": robot, "resourceAttributes": pods}}
     for request in [
         ("POST", f"{asks}/selfsubjectaccessreviews", {"spec": {"resourceAttributes": pods}}), ("POST", f"{asks}/selfsubjectrulesreviews", {"spec": {}}),
         ("POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", {}), ("GET", f"/api/v1/{SPACE}/pods"), ("GET", f"/api/v1/{SPACE}/pods/none"),

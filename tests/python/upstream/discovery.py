@@ -21,7 +21,7 @@ def without_prose(value):
 
 def openapi(root, upstream):
     """What generators of clients and kubectl take from a document. Types and fields that upstream does not have yet are left out."""
-    known = upstream.get(f"/openapi/v3{root}")["components"]["schemas"]
+    known = upstream.get(f"/openapi/v3{root}")["components"].get("schemas", {})
 
     def pick(document):
         operations = {}
@@ -30,12 +30,19 @@ def openapi(root, upstream):
                 parameters = " ".join(sorted(one["name"] for one in item.get("parameters", []) + operation.get("parameters", [])))
                 brief = {"parameters": parameters, "responses": " ".join(operation["responses"]), "requestBody": "requestBody" in operation}
                 operations[f"{method} {path}"] = operation | brief
-        schemas = {name: schema for name, schema in document["components"]["schemas"].items() if name in known}
+        schemas = {name: schema for name, schema in document["components"].get("schemas", {}).items() if name in known}
         for name, schema in schemas.items():
             schema["properties"] = {field: schema.get("properties", {}).get(field) for field in known[name].get("properties", {})}
-        return {"operations": operations, "schemas": schemas}
+        return {"operations": operations, "schemas": schemas, "security": document["components"]["securitySchemes"]}
 
     return described(f"/openapi/v3{root}", pick)
+
+
+def outline(document):
+    """What version 2 calls its operations, and how it has clients say who they are."""
+    items = ((path, item) for path, item in document["paths"].items() if "example.com" not in path)
+    names = {f"{method} {path}": one["operationId"] for path, item in items for method, one in item.items() if method != "parameters"}
+    return names | {key: document[key] for key in ["security", "securityDefinitions"]}
 
 
 def described(path, pick=lambda body: body, **headers):
@@ -47,9 +54,10 @@ def questions(servers):
     """Names, and how a server is asked."""
     upstream = servers[-1]
     groups = [group for group in upstream.get("/apis")["groups"] if not group["name"].endswith("example.com")]
+    yield "openapi /openapi/v2", described("/openapi/v2", outline)
+    yield from ((f"openapi /{root}", openapi(f"/{root}", upstream)) for root in upstream.get("/openapi/v3")["paths"] if "example.com" not in root)
     for root in ["/api/v1"] + [f"/apis/{version['groupVersion']}" for group in groups for version in group["versions"]]:
         yield f"discovery {root}", described(root)
-        yield f"openapi {root}", openapi(root, upstream)
         for resource in upstream.get(root)["resources"]:
             if "watch" in resource["verbs"]:
                 path = f"{root}/{resource['name']}?labelSelector=none"

@@ -94,7 +94,10 @@ fn path(server: &Server, context: &Context) -> Answer {
             let keys = format!("https://{}:{}/openid/v1/jwks", server.config.advertise_address, server.config.advertise_port);
             respond::json_document(context, &server.config.service_account_verifier.discovery(&keys))
         }
-        "/openid/v1/jwks" => respond::json_document(context, &server.config.service_account_verifier.key_set()),
+        "/openid/v1/jwks" => {
+            let keys = server.config.service_account_verifier.key_set().to_string();
+            Ok(respond::bytes(context, StatusCode::OK, tricorn_schema::openapi::KEY_SET, keys.into()))
+        }
         "" => respond::page(context, &discovery::root(server)),
         "/api" | "/apis" => discovery::serve(server, context),
         _ if path.starts_with("/api/") || path.starts_with("/apis/") => match discovery::serve(server, context)? {

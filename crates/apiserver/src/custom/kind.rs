@@ -117,18 +117,26 @@ impl CustomKind {
             None => kinds::validate_create(group, kind, *namespaced, new),
             Some(old) => kinds::validate_update(group, kind, new, old, None),
         };
-        self.schema.rules().check_object(new, old, &mut errors);
+        custom::Rules::new(self.schema.written()).check_object(new, old, &mut errors);
         // What a Scale is made of has to fit into one.
-        for path in self.scale.iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas]) {
-            let replicas = path.iter().fold(new, |at, field| &at[field]);
-            let path = format!(".{}", path.join("."));
+        let at = |path: &Vec<String>| (format!(".{}", path.join(".")), path.iter().fold(new, |at, field| &at[field]));
+        for (path, replicas) in self.scale.iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas]).map(at) {
             let words = match replicas.as_i64() {
                 Some(..0) => "should be a non-negative integer".to_owned(),
                 Some(0x8000_0000..) => "should be less than or equal to 2147483647".to_owned(),
-                None if !replicas.is_null() => format!("{path} accessor error: {}, expected int64", no_number(replicas)),
+                None if !replicas.is_null() => format!("{path} accessor error: {}, expected int64", typed(replicas)),
                 _ => continue,
             };
             errors.push(FieldError::invalid(&path.as_str().into(), replicas.as_i64().unwrap_or(0), words));
+        }
+        if let Some((path, selector)) = self.scale.as_ref().and_then(|scale| scale.selector.as_ref()).map(at)
+            && !matches!(selector, Value::Null | Value::String(_))
+        {
+            errors.push(FieldError::invalid(
+                &path.as_str().into(),
+                "",
+                format!("{path} accessor error: {}, expected string", typed(selector)),
+            ));
         }
         errors
     }
@@ -138,13 +146,14 @@ impl CustomKind {
     }
 }
 
-/// What a value is that is no whole number, by the name that its type has in Go.
-fn no_number(value: &Value) -> String {
+/// What a value is, by the name that its type has in Go.
+fn typed(value: &Value) -> String {
     let name = match value {
         Value::String(_) => "string",
         Value::Bool(_) => "bool",
         Value::Array(_) => "[]interface {}",
         Value::Object(_) => "map[string]interface {}",
+        _ if value.is_i64() => "int64",
         _ => "float64",
     };
     format!("{} is of the type {name}", printed(value))
@@ -320,7 +329,7 @@ mod tests {
             version.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             let crd = json!({"spec": {"group": "sea.example", "names": {"plural": plural, "kind": "Crown"}, "versions": [version]}});
             let all = crate::endpoint::Endpoints::builtin(&crate::RuntimeConfig::default()).with_custom(served(crd));
-            crate::openapi::document_hash(&all, "sea.example", "v1")
+            crate::openapi::document_hash(&all, "apis/sea.example/v1")
         };
         let plain = hash("crowns", json!({}));
         assert_eq!(plain, hash("crowns", json!({"additionalPrinterColumns": []})));

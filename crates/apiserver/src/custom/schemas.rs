@@ -4,8 +4,7 @@
 use serde_json::{Map, Value, json};
 use std::sync::{Arc, LazyLock, OnceLock};
 use tricorn_meta::gvk;
-use tricorn_schema::custom::{self, Rules};
-use tricorn_schema::{Definitions, Node, Resource, Rooted, openapi};
+use tricorn_schema::{Definitions, Node, Resource, Rooted, custom, openapi};
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
@@ -31,13 +30,12 @@ pub(super) struct Schema {
     pub resource: Resource,
     has_defaults: OnceLock<bool>,
     types: OnceLock<Rooted>,
-    rules: OnceLock<Rules>,
     hash: OnceLock<String>,
 }
 
 impl Schema {
     pub fn new(crd: Arc<Value>, place: usize, resource: Resource) -> Self {
-        Self { crd, place, resource, has_defaults: OnceLock::new(), types: OnceLock::new(), rules: OnceLock::new(), hash: OnceLock::new() }
+        Self { crd, place, resource, has_defaults: OnceLock::new(), types: OnceLock::new(), hash: OnceLock::new() }
     }
 
     /// All that the definition says of this version.
@@ -57,10 +55,6 @@ impl Schema {
 
     pub fn has_defaults(&self) -> bool {
         *self.has_defaults.get_or_init(|| custom::has_defaults(self.written()))
-    }
-
-    pub fn rules(&self) -> &Rules {
-        self.rules.get_or_init(|| Rules::new(self.written().clone()))
     }
 
     /// The type of objects, for pruning and merging.

@@ -19,7 +19,8 @@ fn words(value: &Value) -> Vec<String> {
 }
 
 /// Refuses a review of this kind, sent to this namespace, that does not ask one thing about somebody.
-pub(super) fn check(kind: &str, namespace: &str, spec: &Value) -> Result<(), Status> {
+pub(super) fn check(kind: &str, namespace: &str, review: &Value) -> Result<(), Status> {
+    let spec = &review["spec"];
     let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
     let is_local = kind == "LocalSubjectAccessReview";
     let is_about_nobody = !kind.starts_with("Self") && text(spec, "user").is_empty() && words(&spec["groups"]).is_empty();
@@ -46,7 +47,13 @@ pub(super) fn check(kind: &str, namespace: &str, spec: &Value) -> Result<(), Sta
         let absent = if field == "resourceAttributes" { Value::Null } else { json!("") };
         FieldError::invalid(&FieldPath::new(format!("spec.{field}").as_str()), get(spec, field).cloned().unwrap_or(absent), why)
     };
-    let errors: Vec<FieldError> = rules.into_iter().filter(|(is_broken, ..)| *is_broken).map(broken).collect();
+    let mut errors: Vec<FieldError> = rules.into_iter().filter(|(is_broken, ..)| *is_broken).map(broken).collect();
+    let mut told =
+        ["name", "generateName", "uid", "resourceVersion", "labels", "annotations"].into_iter().map(|field| &review["metadata"][field]);
+    if kind != "SelfSubjectRulesReview" && told.any(|said| !said.is_null() && said != "" && *said != json!({})) {
+        let why = if is_local { "must be empty except for namespace" } else { "must be empty" };
+        errors.push(FieldError::invalid(&FieldPath::new("metadata"), review["metadata"].clone(), why));
+    }
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid("authorization.k8s.io", kind, "", errors)) }
 }
 

@@ -34,7 +34,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
     let bytes = body::read(request).await?;
     let mut review = body::posted(context, &bytes, (&info.group, &info.version, &endpoint.kind))?;
     if info.group == "authorization.k8s.io" {
-        access::check(&endpoint.kind, &info.namespace, &review["spec"])?;
+        access::check(&endpoint.kind, &info.namespace, &review)?;
     }
     let status = match info.resource.as_str() {
         "subjectaccessreviews" | "localsubjectaccessreviews" => access::subject(server, &review["spec"]),

@@ -64,8 +64,9 @@ fn is_ipv4(text: &str) -> bool {
 /// An address, alone or in angle brackets behind a name.
 fn is_email(text: &str) -> bool {
     let address = text.strip_suffix('>').and_then(|text| text.rsplit_once('<')).map_or(text, |(_, address)| address);
-    let is_word = |part: &str| !part.is_empty() && !part.contains(['@', ',']) && !part.contains(char::is_whitespace);
-    address.rsplit_once('@').is_some_and(|(local, host)| (is_word(local) || local.starts_with('"')) && is_word(host))
+    let is_word = |part: &str| !part.is_empty() && !part.contains(['@', ',', '"']) && !part.contains(char::is_whitespace);
+    let is_quoted = |part: &str| part.len() > 2 && part.starts_with('"') && part.ends_with('"');
+    address.rsplit_once('@').is_some_and(|(local, host)| (is_word(local) || is_quoted(local)) && is_word(host))
 }
 
 /// So many digits, the last of which checks the others (ISO 2108). That of ten may be an `X`.

@@ -5,7 +5,8 @@ mod defaults;
 mod embedded;
 mod formats;
 mod lists;
-pub(crate) mod pattern;
+pub(crate) mod machines;
+mod pattern;
 mod rules;
 mod shape;
 

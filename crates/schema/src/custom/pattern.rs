@@ -2,48 +2,19 @@
 //! language; this is where they part. Go takes a brace that begins no count, and a bracket or a dash that can be nothing else, for themselves,
 //! knows no operations on classes, means ASCII by `\d`, `\s`, `\w` and `\b`, and has `\Q…\E` and octal numbers.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-
 use regex_automata::meta::Regex;
 use regex_automata::nfa::thompson::WhichCaptures;
-use serde_json::{Map, Value};
 
 /// Bytes of the machine for one pattern. A count repeats its class, and all of Unicode's letters 256 times, as in patterns for tags, take more
 /// than the crate allows by itself.
 const MACHINE_BYTES: usize = 32 << 20;
-/// Bytes of the machines of all versions of one definition, after which no more are made.
-pub(crate) const ALL_BYTES: usize = 128 << 20;
 /// What a class of Unicode's takes before there is any machine, about: three bytes of a pattern make one.
 const CLASS_BYTES: usize = 16 << 10;
 
 const TOO_LARGE: &str = "expression too large";
 
-/// The patterns of a schema, each read once: its machine, or what is wrong with it. Clones share them.
-#[derive(Clone)]
-pub(crate) struct Patterns(Arc<HashMap<String, Result<Regex, String>>>);
-
-impl Patterns {
-    /// Those anywhere in `schema`. Adds to `bytes` what they take, and leaves off beyond [`ALL_BYTES`].
-    pub(crate) fn of(schema: &Value, bytes: &mut usize) -> Self {
-        let (mut found, mut left) = (HashMap::new(), vec![schema]);
-        while let Some(schema) = left.pop().filter(|_| *bytes <= ALL_BYTES) {
-            if let Some(pattern) = schema["pattern"].as_str().filter(|pattern| !found.contains_key(*pattern)) {
-                found.insert(pattern.to_owned(), compile(pattern, bytes));
-            }
-            left.extend(schema.as_object().into_iter().flat_map(Map::values).chain(schema.as_array().into_iter().flatten()).rev());
-        }
-        Self(Arc::new(found))
-    }
-
-    /// One of them, ready to be matched; or what is wrong with it.
-    pub(crate) fn get(&self, pattern: &str) -> Result<&Regex, &str> {
-        self.0.get(pattern).ok_or("the expressions of this definition are too large together")?.as_ref().map_err(String::as_str)
-    }
-}
-
 /// Adds to `bytes` what it has taken, also in vain: that has cost as much time.
-fn compile(pattern: &str, bytes: &mut usize) -> Result<Regex, String> {
+pub(super) fn compile(pattern: &str, bytes: &mut usize) -> Result<Regex, String> {
     let pattern = translated(pattern);
     // Where case does not count, any class may become one such, and takes long to.
     let ignores_case = pattern.split("(?").skip(1).any(|flags| flags.trim_start_matches(['m', 's', 'u', 'x', 'R', 'U']).starts_with('i'));
@@ -184,8 +155,9 @@ fn translated(pattern: &str) -> String {
             '\\' => rest.escaped().write(&mut out),
             // Go lets groups share a name, and nobody asks for one.
             '(' if rest.skip("?P<") => {
-                rest.until(">");
-                out.push('(');
+                let name = rest.until(">");
+                let is_word = !name.is_empty() && name.chars().all(|letter| letter == '_' || letter.is_ascii_alphanumeric());
+                out.push_str(if is_word { "(" } else { "(?P<->" });
             }
             '[' => rest.class(&mut out),
             '{' if !rest.is_count() => out.push_str(r"\{"),
@@ -239,19 +211,24 @@ mod tests {
     }
 
     #[test]
-    fn patterns_share_their_room_and_each_takes_it_once() {
-        let usable = |patterns: &[&str]| {
-            let schemas = patterns.iter().map(|pattern| serde_json::json!({"items": {"pattern": pattern}})).collect();
-            let all = Patterns::of(&schemas, &mut (ALL_BYTES - (100 << 10)));
-            patterns.iter().take_while(|pattern| all.get(pattern).is_ok()).count()
-        };
-        assert_eq!(usable(&[&[r"\pN"; 100][..], &["a"]].concat()), 101);
-        assert_eq!(usable(&["a", r"\pL{10}", "b"]), 2);
-    }
-
-    #[test]
     fn what_is_wrong_in_go_is_wrong_here() {
-        for pattern in ["(", "(?=a)", r"(a)\1", "[a", "[]", "[b-a]", r"[a-\d]", "a{2,1}", "*", r"\p{Nothing}", r"\x{110000}", r"\y", "\\"] {
+        for pattern in [
+            "(",
+            "(?P<a b>c)",
+            "(?P<>c)",
+            "(?=a)",
+            r"(a)\1",
+            "[a",
+            "[]",
+            "[b-a]",
+            r"[a-\d]",
+            "a{2,1}",
+            "*",
+            r"\p{Nothing}",
+            r"\x{110000}",
+            r"\y",
+            "\\",
+        ] {
             assert!(compile(pattern, &mut 0).is_err(), "{pattern}");
         }
     }

@@ -3,29 +3,17 @@
 use serde_json::Value;
 use tricorn_meta::{FieldError, FieldPath};
 
-use super::pattern::Patterns;
-use super::{embedded, formats, lists};
+use super::{embedded, formats, lists, machines};
 
-/// A schema that objects are checked against. Its patterns are read once.
-pub struct Rules {
-    schema: Value,
-    patterns: Patterns,
+/// A schema that objects are checked against.
+pub struct Rules<'a> {
+    schema: &'a Value,
 }
 
-impl Rules {
+impl<'a> Rules<'a> {
     /// The rules of a schema.
-    pub fn new(schema: Value) -> Self {
-        Self { patterns: Patterns::of(&schema, &mut 0), schema }
-    }
-
-    /// The same where its patterns have been read.
-    pub(crate) fn with(schema: Value, patterns: Patterns) -> Self {
-        Self { schema, patterns }
-    }
-
-    /// The schema itself.
-    pub fn schema(&self) -> &Value {
-        &self.schema
+    pub fn new(schema: &'a Value) -> Self {
+        Self { schema }
     }
 
     /// Checks an object that was `old` before, if it was anything. Its metadata has rules of its own, which the schema may narrow for its name.
@@ -40,13 +28,13 @@ impl Rules {
                 self.check(property, field, old.and_then(|old| old.get(name)), &FieldPath::new(name.as_str()), errors);
             }
         }
-        required(&self.schema, object, &root, errors);
-        self.combined(&self.schema, object, &root, errors);
+        required(self.schema, object, &root, errors);
+        self.combined(self.schema, object, &root, errors);
     }
 
     /// Checks a value that is told of as `path`.
     pub fn check_value(&self, value: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
-        self.check(&self.schema, value, None, path, errors);
+        self.check(self.schema, value, None, path, errors);
     }
 
     fn check(&self, schema: &Value, value: &Value, old: Option<&Value>, path: &FieldPath, errors: &mut Vec<FieldError>) {
@@ -132,9 +120,9 @@ impl Rules {
         }
         if errors.len() == found
             && let Some(pattern) = schema["pattern"].as_str()
-            && !self.patterns.get(pattern).is_ok_and(|regex| regex.is_match(text))
+            && let verdict @ (Ok(false) | Err(_)) = machines::is_match(pattern, text)
         {
-            let why = self.patterns.get(pattern).err().map(|why| format!(", but pattern is invalid: {why}")).unwrap_or_default();
+            let why = verdict.err().map(|why| format!(", but pattern is invalid: {why}")).unwrap_or_default();
             errors.push(FieldError::invalid(path, text, format!("{path} in body should match '{pattern}{why}'")));
         }
         if let Some(format) = schema["format"].as_str()

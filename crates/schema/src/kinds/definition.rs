@@ -9,7 +9,7 @@ use tricorn_meta::{FieldError, names};
 use super::check::{At, Errors};
 use super::{metadata, structural, webhook};
 use crate::custom::has_defaults;
-use crate::custom::pattern::{ALL_BYTES, Patterns};
+use crate::custom::machines;
 
 /// The rules for a new definition.
 pub(super) fn create(at: &At<'_>, errors: &mut Errors) {
@@ -79,7 +79,6 @@ fn approved(at: &At<'_>, errors: &mut Errors) {
 }
 
 fn versions(spec: &At<'_>, errors: &mut Errors) {
-    let mut pattern_bytes = 0;
     let versions = spec.get("versions");
     let mut seen = HashSet::new();
     let (mut stored, mut twice) = (0, false);
@@ -87,6 +86,7 @@ fn versions(spec: &At<'_>, errors: &mut Errors) {
     let mut agreed = vec!["schema", "subresources", "additionalPrinterColumns", "selectableFields"];
     agreed.retain(|key| versions.items().all(|version| version.value[*key] == versions.value[0][*key]));
     let has_status = |version: &At<'_>| version.at("subresources.status").is_set();
+    let patterns_fit = machines::fit_together(versions.value);
     let any_has_status = versions.items().any(|version| has_status(&version));
     for (place, version) in versions.items().enumerate() {
         let name = version.get("name");
@@ -103,14 +103,10 @@ fn versions(spec: &At<'_>, errors: &mut Errors) {
         let schema = version.at("schema.openAPIV3Schema");
         if !schema.is_set() {
             schema.required("", errors);
+        } else if !patterns_fit {
+            schema.forbidden("the patterns of all versions are too large together: use maxLength in the place of high counts", errors);
         } else if let Some(validation) = shared("schema", "validation") {
-            let patterns = Patterns::of(schema.value, &mut pattern_bytes);
-            // One that all versions agree on is looked at once, and still each has machines of its own.
-            let copies = if agreed.contains(&"schema") { spec.get("versions").len() } else { 1 };
-            if pattern_bytes * copies > ALL_BYTES {
-                schema.forbidden("the patterns of all versions are too large together: use maxLength in the place of high counts", errors);
-            }
-            structural::rules(&validation.get("openAPIV3Schema"), &patterns, errors);
+            structural::rules(&validation.get("openAPIV3Schema"), errors);
             if has_status(&version) || (agreed.contains(&"schema") && any_has_status) {
                 structural::beside_status(&validation.get("openAPIV3Schema"), errors);
             }

@@ -142,7 +142,8 @@ fn system_metadata(new: &mut Value, old: &Value) {
             Some(value) if fixed || !given => {
                 metadata.insert(key.to_owned(), value.clone());
             }
-            None if fixed => {
+            // What would begin a deletion is for validation to refuse.
+            None if fixed && !(given && key.starts_with("deletion")) => {
                 metadata.remove(key);
             }
             _ => {}

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use super::check::{At, Errors};
-use crate::custom::pattern::Patterns;
+use crate::custom::machines;
 use crate::custom::{self, Rules, is_pruned};
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
@@ -11,7 +11,7 @@ const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "st
 const EXTENSIONS: [&str; 3] = ["x-kubernetes-int-or-string", "x-kubernetes-preserve-unknown-fields", "x-kubernetes-embedded-resource"];
 
 /// The rules for a version's schema.
-pub(super) fn rules(schema: &At<'_>, patterns: &Patterns, errors: &mut Errors) {
+pub(super) fn rules(schema: &At<'_>, errors: &mut Errors) {
     let found = errors.len();
     let kind = schema.get("type");
     if kind.is_empty() && !schema.get("x-kubernetes-preserve-unknown-fields").flag() {
@@ -25,7 +25,7 @@ pub(super) fn rules(schema: &At<'_>, patterns: &Patterns, errors: &mut Errors) {
     if schema.get("additionalProperties").is_set() {
         schema.get("additionalProperties").forbidden("must not be used at the root", errors);
     }
-    level(schema, patterns, errors);
+    level(schema, errors);
     own_fields(schema, errors);
     let before = errors.len();
     names_alone(schema, errors);
@@ -35,10 +35,10 @@ pub(super) fn rules(schema: &At<'_>, patterns: &Patterns, errors: &mut Errors) {
         if schema.get("default").is_set() {
             let mut whole = schema.value.clone();
             whole["x-kubernetes-embedded-resource"] = true.into();
-            fits(&At { value: &whole, path: schema.path.clone() }, patterns, errors);
+            fits(&At { value: &whole, path: schema.path.clone() }, errors);
         }
         for (name, property) in schema.get("properties").entries() {
-            defaults(&property, name == "metadata", patterns, errors);
+            defaults(&property, name == "metadata", errors);
         }
     }
 }
@@ -56,7 +56,7 @@ pub(super) fn beside_status(schema: &At<'_>, errors: &mut Errors) {
 }
 
 /// What is filled in must itself be right: of nothing but known fields, and nothing that the schema refuses.
-fn fits(schema: &At<'_>, patterns: &Patterns, errors: &mut Errors) {
+fn fits(schema: &At<'_>, errors: &mut Errors) {
     let default = schema.get("default");
     if !is_pruned(schema.value, default.value) {
         default.invalid("must not have unknown fields", errors);
@@ -66,30 +66,30 @@ fn fits(schema: &At<'_>, patterns: &Patterns, errors: &mut Errors) {
     if !custom::default(schema.value, &mut value) {
         return default.forbidden("must not come to more than an object may have, with the defaults within it", errors);
     }
-    Rules::with(schema.value.clone(), patterns.clone()).check_value(&value, &default.path, errors);
+    Rules::new(schema.value).check_value(&value, &default.path, errors);
 }
 
 /// The rules for the defaults of a field and of all that is in it.
-fn defaults(schema: &At<'_>, in_metadata: bool, patterns: &Patterns, errors: &mut Errors) {
+fn defaults(schema: &At<'_>, in_metadata: bool, errors: &mut Errors) {
     match schema.get("default") {
         default if !default.is_set() => {}
         default if in_metadata => default.forbidden("must not be set in top-level metadata", errors),
-        _ => fits(schema, patterns, errors),
+        _ => fits(schema, errors),
     }
-    schema.get("properties").entries().for_each(|(_, property)| defaults(&property, in_metadata, patterns, errors));
+    schema.get("properties").entries().for_each(|(_, property)| defaults(&property, in_metadata, errors));
     // Upstream does not look at those of a map's values, so definitions that are in use may have wrong ones there.
     if schema.get("items").value.is_object() {
-        defaults(&schema.get("items"), in_metadata, patterns, errors);
+        defaults(&schema.get("items"), in_metadata, errors);
     }
 }
 
 /// The rules for a schema that a field, an item or a value of a map has.
-fn inner(schema: &At<'_>, of: &str, patterns: &Patterns, errors: &mut Errors) {
+fn inner(schema: &At<'_>, of: &str, errors: &mut Errors) {
     let kind = schema.get("type");
     if kind.is_empty() && !EXTENSIONS.iter().any(|key| schema.get(key).flag()) {
         kind.required(&format!("must not be empty for specified {of}"), errors);
     }
-    level(schema, patterns, errors);
+    level(schema, errors);
     embedded(schema, errors);
 }
 
@@ -140,7 +140,7 @@ fn names_alone(schema: &At<'_>, errors: &mut Errors) {
     }
 }
 
-fn level(schema: &At<'_>, patterns: &Patterns, errors: &mut Errors) {
+fn level(schema: &At<'_>, errors: &mut Errors) {
     unsupported(schema, errors);
     let kind = schema.get("type");
     if kind.text() == "null" {
@@ -159,48 +159,48 @@ fn level(schema: &At<'_>, patterns: &Patterns, errors: &mut Errors) {
     for other in others.iter().filter(|other| either.flag() && other.flag()) {
         other.invalid("must be false if x-kubernetes-int-or-string is true", errors);
     }
-    readable(&schema.get("pattern"), patterns, errors);
+    readable(&schema.get("pattern"), errors);
     lists_and_maps(schema, errors);
     let (properties, additional, items) = (schema.get("properties"), schema.get("additionalProperties"), schema.get("items"));
     if !properties.is_empty() && (additional.value == false || additional.value.is_object()) {
         additional.forbidden("additionalProperties and properties are mutual exclusive", errors);
     }
-    properties.entries().for_each(|(_, property)| inner(&property, "object fields", patterns, errors));
+    properties.entries().for_each(|(_, property)| inner(&property, "object fields", errors));
     if additional.value.is_object() {
-        inner(&additional, "object fields", patterns, errors);
+        inner(&additional, "object fields", errors);
     }
     if items.value.is_array() {
         items.forbidden("items must be a schema object and not an array", errors);
     } else if items.is_set() {
-        inner(&items, "array items", patterns, errors);
+        inner(&items, "array items", errors);
     } else if kind.text() == "array" {
         items.required("must be specified", errors);
     }
     cel(&schema.get("x-kubernetes-validations"), errors);
-    combined(schema, true, patterns, errors);
+    combined(schema, true, errors);
 }
 
-fn readable(pattern: &At<'_>, patterns: &Patterns, errors: &mut Errors) {
-    if let Some(wrong) = pattern.value.as_str().and_then(|text| patterns.get(text).err()) {
+fn readable(pattern: &At<'_>, errors: &mut Errors) {
+    if let Some(wrong) = pattern.value.as_str().and_then(|text| machines::is_match(text, "").err()) {
         pattern.invalid(format!("must be a valid regular expression, but isn't: error parsing regexp: {wrong}"), errors);
     }
 }
 
 /// Schemas that are combined to one say what values may be, and nothing of what fields there are.
-fn combined(schema: &At<'_>, any_type: bool, patterns: &Patterns, errors: &mut Errors) {
+fn combined(schema: &At<'_>, any_type: bool, errors: &mut Errors) {
     // The one way to say that both types of a field that may have either will do.
     let any = schema.get("anyOf");
     let both = any_type && any.items().map(|one| one.get("type").text()).eq(["integer", "string"]);
-    any.items().for_each(|one| part(&one, both, false, patterns, errors));
-    schema.get("allOf").items().enumerate().for_each(|(index, one)| part(&one, false, any_type && index == 0, patterns, errors));
-    schema.get("oneOf").items().for_each(|one| part(&one, false, false, patterns, errors));
+    any.items().for_each(|one| part(&one, both, false, errors));
+    schema.get("allOf").items().enumerate().for_each(|(index, one)| part(&one, false, any_type && index == 0, errors));
+    schema.get("oneOf").items().for_each(|one| part(&one, false, false, errors));
     if schema.get("not").is_set() {
-        part(&schema.get("not"), false, false, patterns, errors);
+        part(&schema.get("not"), false, false, errors);
     }
 }
 
 /// One of them. `typed`: it may name a type; `any_type`: those in it may.
-fn part(schema: &At<'_>, typed: bool, any_type: bool, patterns: &Patterns, errors: &mut Errors) {
+fn part(schema: &At<'_>, typed: bool, any_type: bool, errors: &mut Errors) {
     const UNDEFINED: &str = "must be undefined to be structural";
     unsupported(schema, errors);
     for key in ["title", "description"] {
@@ -225,17 +225,17 @@ fn part(schema: &At<'_>, typed: bool, any_type: bool, patterns: &Patterns, error
             schema.get(key).forbidden(UNDEFINED, errors);
         }
     }
-    readable(&schema.get("pattern"), patterns, errors);
+    readable(&schema.get("pattern"), errors);
     for (name, property) in schema.get("properties").entries() {
-        part(&property, false, false, patterns, errors);
+        part(&property, false, false, errors);
         if name == "metadata" {
             property.forbidden("must not be specified in a nested context", errors);
         }
     }
     if schema.get("items").is_set() {
-        part(&schema.get("items"), false, false, patterns, errors);
+        part(&schema.get("items"), false, false, errors);
     }
-    combined(schema, any_type, patterns, errors);
+    combined(schema, any_type, errors);
 }
 
 /// Parts of JSON Schema that are no part of a structural one.

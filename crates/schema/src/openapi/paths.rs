@@ -24,6 +24,21 @@ impl Dialect {
     pub fn prefix(self) -> &'static str {
         if self == Self::V2 { "#/definitions/" } else { "#/components/schemas/" }
     }
+
+    /// A reference to a type.
+    pub fn named(self, definition: &str) -> Value {
+        json!({"$ref": format!("{}{definition}", self.prefix())})
+    }
+
+    /// The answers of an operation that succeeds with one of these codes.
+    pub fn responses(self, codes: &[&str], media: &str, answer: &Value) -> Value {
+        let good = [("200", "OK"), ("201", "Created"), ("202", "Accepted")].into_iter().filter(|(code, _)| codes.contains(code));
+        let good = good.map(|(code, description)| match self {
+            Self::V2 => (code, json!({"description": description, "schema": answer})),
+            Self::V3 => (code, json!({"description": description, "content": {media: {"schema": answer}}})),
+        });
+        good.chain([("401", json!({"description": "Unauthorized"}))]).collect()
+    }
 }
 
 /// The patches that there are. The last one needs to know how a type's lists are merged: kubectl sends it wherever it is offered.
@@ -33,7 +48,8 @@ const PATCHES: [&str; 4] = [
     "application/merge-patch+json",
     "application/strategic-merge-patch+json",
 ];
-const DOCUMENTS: [&str; 2] = ["application/json", "application/yaml"];
+pub(super) const JSON: &str = "application/json";
+const DOCUMENTS: [&str; 2] = [JSON, "application/yaml"];
 
 /// Query parameters that verbs share.
 const WRITING: &str = "dryRun fieldManager fieldValidation";
@@ -135,30 +151,18 @@ impl Place<'_> {
             "tags": [self.tag()], "operationId": id, "parameters": parameters, "x-kubernetes-action": action,
             "x-kubernetes-group-version-kind": {"group": kind.group, "kind": kind.kind, "version": kind.version},
         });
-        operation["responses"] = self.responses(codes, &answer);
+        operation["responses"] = self.dialect.responses(codes, JSON, &answer);
         self.take(&mut operation, method, body);
         (method.to_owned(), operation)
     }
 
     /// The path that lists the resources of this version of the group.
     fn discovery(self) -> Value {
-        let id = camel_case(&["get", self.group(), &self.resource.version, "APIResources"]);
-        let mut operation = json!({"tags": [self.tag()], "operationId": id, "responses": self.responses(&["200"], &self.named(RESOURCES))});
+        let id = camel_case(&["get", short_group(&self.resource.group), &self.resource.version, "APIResources"]);
+        let responses = self.dialect.responses(&["200"], JSON, &self.dialect.named(RESOURCES));
+        let mut operation = json!({"tags": [self.tag()], "operationId": id, "responses": responses});
         self.take(&mut operation, "get", None);
         json!({"get": operation})
-    }
-
-    fn responses(self, codes: &[&str], answer: &Value) -> Value {
-        let good = [("200", "OK"), ("201", "Created"), ("202", "Accepted")].into_iter().filter(|(code, _)| codes.contains(code));
-        let good = good.map(|(code, description)| match self.dialect {
-            Dialect::V2 => (code, json!({"description": description, "schema": answer})),
-            Dialect::V3 => (code, json!({"description": description, "content": {"application/json": {"schema": answer}}})),
-        });
-        good.chain([("401", json!({"description": "Unauthorized"}))]).collect()
-    }
-
-    fn named(self, definition: &str) -> Value {
-        json!({"$ref": format!("{}{definition}", self.dialect.prefix())})
     }
 
     /// Says what an operation is sent.
@@ -180,7 +184,7 @@ impl Place<'_> {
 
     /// The types of what is sent, if anything is, and of the answer.
     fn types(self, action: &str, kind: &GroupVersionKind) -> (Option<Value>, Value) {
-        let named = |definition: &str| self.named(definition);
+        let named = |definition: &str| self.dialect.named(definition);
         let is_own = *kind == self.resource.gvk();
         let own = if is_own { self.resource.definition.clone() } else { definition_name(&kind.group, &kind.version, &kind.kind) };
         match (action, self.name_below()) {
@@ -228,24 +232,25 @@ impl Place<'_> {
         parameter
     }
 
-    fn group(&self) -> &str {
-        if self.resource.group.is_empty() { "core" } else { self.resource.group.trim_end_matches(".k8s.io") }
-    }
-
     /// `rbacAuthorization_v1`.
     fn tag(self) -> String {
-        format!("{}_{}", camel_case(&[self.group()]), self.resource.version)
+        format!("{}_{}", camel_case(&[short_group(&self.resource.group)]), self.resource.version)
     }
 
     /// `deleteAppsV1CollectionNamespacedDeployment`.
     fn id(self, deed: &str, how: &str, form: &str) -> String {
         let Resource { version, kind, namespaced, .. } = self.resource;
         let scope = if *namespaced && self.suffix != EVERYWHERE { "Namespaced" } else { "" };
-        camel_case(&[deed, self.group(), version, how, scope, kind, self.name_below(), form, self.suffix])
+        camel_case(&[deed, short_group(&self.resource.group), version, how, scope, kind, self.name_below(), form, self.suffix])
     }
 }
 
-fn camel_case(words: &[&str]) -> String {
+/// What stands for a group in names.
+pub(super) fn short_group(group: &str) -> &str {
+    if group.is_empty() { "core" } else { group.trim_end_matches(".k8s.io") }
+}
+
+pub(super) fn camel_case(words: &[&str]) -> String {
     let mut words = words.iter().flat_map(|word| word.split(['.', '-']));
     let mut name = words.next().unwrap_or_default().to_owned();
     for mut letters in words.map(str::chars) {

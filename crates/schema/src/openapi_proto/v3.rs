@@ -18,6 +18,10 @@ pub fn encode(document: &Value) -> Vec<u8> {
     out.message(4, |paths| paths.named(1, document.get("paths"), path_item));
     out.message(5, |components| {
         components.message(1, |schemas| schemas.named(1, document.pointer("/components/schemas"), schema_or_reference));
+        if let schemes @ Some(_) = document.pointer("/components/securitySchemes") {
+            let key = |either: &mut Message, of: &Value| either.message(1, |m| m.record(&["type", "description", "name", "in"], of));
+            components.message(7, |all| all.named(1, schemes, key));
+        }
     });
     out.bytes
 }

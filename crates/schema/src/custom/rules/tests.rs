@@ -3,7 +3,7 @@ use serde_json::json;
 
 fn said(schema: Value, value: Value) -> Vec<String> {
     let mut errors = Vec::new();
-    Rules::new(schema).check_value(&value, &FieldPath::new("spec"), &mut errors);
+    Rules::new(&schema).check_value(&value, &FieldPath::new("spec"), &mut errors);
     errors.iter().map(ToString::to_string).collect()
 }
 
@@ -83,12 +83,13 @@ fn what_fits_is_let_through() {
 #[test]
 fn what_was_there_before_is_let_through() {
     let part = json!({"type": "object", "properties": {"name": {"type": "string"}, "size": {"type": "integer", "maximum": 5}}});
-    let rules = Rules::new(json!({"properties": {"spec": {"type": "object", "maxProperties": 3, "properties": {
+    let schema = json!({"properties": {"spec": {"type": "object", "maxProperties": 3, "properties": {
         "color": {"enum": ["red"]}, "n": {"maximum": 1},
         "parts": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"], "items": part},
         "plain": {"type": "array", "items": {"type": "integer", "maximum": 5}},
         "tags": {"type": "array", "x-kubernetes-list-type": "set"},
-    }}}}));
+    }}}});
+    let rules = Rules::new(&schema);
     let old = json!({"spec": {"color": "blue", "parts": [{"name": "a", "size": 9}], "tags": ["x", "x"]}});
     for (spec, expected) in [
         (json!({"color": "blue", "n": 1}), Vec::new()),

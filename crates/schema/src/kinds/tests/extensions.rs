@@ -368,12 +368,12 @@ fn policies() {
 fn the_patterns_of_all_versions_have_one_limit() {
     let is_refused = |versions: u32, are_alike: bool| {
         let version = |number| {
-            let title = if are_alike { String::new() } else { format!("{number}") };
-            json!({"name": format!("v{number}"), "schema": {"openAPIV3Schema": {"type": "object", "title": title, "pattern": r"\pL{256}"}}})
+            let pattern = format!(r"\pL{{256}}{}", if are_alike { 0 } else { number });
+            json!({"name": format!("v{number}"), "schema": {"openAPIV3Schema": {"type": "object", "pattern": pattern}}})
         };
         let definition = json!({"spec": {"versions": (1..=versions).map(version).collect::<Vec<_>>()}});
         let errors = crate::kinds::validate_create("apiextensions.k8s.io", "CustomResourceDefinition", false, &definition);
         errors.iter().any(|error| error.to_string().contains("the patterns of all versions are too large together"))
     };
-    assert_eq!([is_refused(3, false), is_refused(100, false), is_refused(100, true)], [false, true, true]);
+    assert_eq!([is_refused(3, false), is_refused(100, false), is_refused(100, true)], [false, true, false]);
 }

@@ -446,19 +446,21 @@ fn decode(bytes: &[u8]) -> Value {
 fn every_built_in_document_is_the_same_in_protobuf() {
     let definitions = crate::openapi::described_definitions();
     let catalog = crate::catalog();
-    for (group, versions) in catalog.groups() {
-        for version in versions {
-            let document = crate::openapi::v3(group, version, &definitions, catalog.resources(), &[]);
-            let decoded = decode(&encode(&document));
-            for part in ["openapi", "info", "paths"] {
-                assert_eq!(decoded[part], document[part], "{group}/{version}: {part}");
-            }
-            let (found, expected) = (&decoded["components"]["schemas"], &document["components"]["schemas"]);
-            assert_eq!(found.as_object().unwrap().len(), expected.as_object().unwrap().len(), "{group}/{version}");
-            for (name, schema) in expected.as_object().unwrap() {
-                assert_eq!(&found[name], schema, "{group}/{version}: {name}");
-            }
+    for root in crate::openapi::v3_roots(catalog.resources()) {
+        let document = crate::openapi::v3(&root, &definitions, catalog.resources(), &[]);
+        let bytes = encode(&document);
+        let decoded = decode(&bytes);
+        for part in ["openapi", "info", "paths"] {
+            assert_eq!(decoded[part], document[part], "{root}: {part}");
         }
+        let (found, expected) = (&decoded["components"]["schemas"], &document["components"]["schemas"]);
+        assert_eq!(found.as_object().unwrap().len(), expected.as_object().unwrap().len(), "{root}");
+        for (name, schema) in expected.as_object().unwrap() {
+            assert_eq!(&found[name], schema, "{root}: {name}");
+        }
+        let security = b"\x3a\x4f\x0a\x4d\x0a\x0bBearerToken\x12\x3e\x0a\x3c\
+            \x0a\x06apiKey\x12\x1bBearer Token authentication\x1a\x0dauthorization\x22\x06header";
+        assert!(bytes.ends_with(security), "{root}");
     }
 }
 
