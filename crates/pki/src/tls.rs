@@ -166,7 +166,7 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 fn trusted(authority_pem: &str) -> Result<Trusted, Error> {
-    certificates(authority_pem, "certificate authorities").map(Trusted)
+    certificates(authority_pem, "certificate authorities").map(Trusted::new)
 }
 
 fn certificates(pem: &str, what: &str) -> Result<Vec<CertificateDer<'static>>, Error> {

@@ -22,7 +22,11 @@ use crate::inspect::parse;
 
 /// The certificates that are trusted.
 #[derive(Debug)]
-pub(crate) struct Trusted(pub Vec<CertificateDer<'static>>);
+pub(crate) struct Trusted {
+    all: Vec<CertificateDer<'static>>,
+    /// The last second of each, since 1970.
+    ends: Vec<i64>,
+}
 
 /// What a certificate is shown for.
 #[derive(Clone, Copy)]
@@ -32,6 +36,11 @@ pub(crate) enum Role {
 }
 
 impl Trusted {
+    pub fn new(all: Vec<CertificateDer<'static>>) -> Self {
+        let ends = all.iter().map(|one| parse(one).map_or(i64::MAX, |one| one.validity().not_after.timestamp())).collect();
+        Self { all, ends }
+    }
+
     /// Those that may sign for a role, for webpki, which lets all do so that it is given.
     pub fn signers(&self, role: Role) -> Result<Arc<RootCertStore>, Error> {
         let anchor = |one| {
@@ -43,15 +52,36 @@ impl Trusted {
             }
             Ok(anchor)
         };
-        self.0.iter().map(anchor).collect::<Result<_, _>>().map(Arc::new)
+        self.all.iter().map(anchor).collect::<Result<_, _>>().map(Arc::new)
+    }
+
+    /// Refuses what webpki has taken on the word of an authority that has expired: it does not look at their times. Another with the same name
+    /// and key may stand beside that one, so the chain is built once more.
+    pub fn still_vouch(
+        &self,
+        shown: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+        role: Role,
+    ) -> Result<(), rustls::Error> {
+        let lasts = |end: &i64| now.as_secs().cast_signed() <= *end;
+        if self.ends.iter().all(lasts) {
+            return Ok(());
+        }
+        let signers = self.signers(role).map_err(|_| CertificateError::BadEncoding)?;
+        let left: Vec<_> = signers.roots.iter().zip(&self.ends).filter(|(_, end)| lasts(end)).map(|(one, _)| one.clone()).collect();
+        let usage = if matches!(role, Role::Client) { webpki::KeyUsage::client_auth() } else { webpki::KeyUsage::server_auth() };
+        let shown = webpki::EndEntityCert::try_from(shown).map_err(|_| CertificateError::BadEncoding)?;
+        shown.verify_for_usage(algorithms().all, &left, intermediates, now, usage, None, None).map_err(|_| CertificateError::Expired)?;
+        Ok(())
     }
 
     /// Whether a certificate is good for a role without a chain. The hosts that it names are not looked at.
     pub fn takes(&self, der: &CertificateDer<'_>, now: UnixTime, role: Role) -> bool {
         let Some(shown) = parse(der).ok().filter(|shown| is_good(shown, now) && is_for(shown, role)) else { return false };
         let is_of_either_sort = shown.is_ca() || of_version_1(der).is_some();
-        let mut signers = self.0.iter().filter_map(|one| parse(one).ok()).filter(|one| is_good(one, now) && may_sign(one, role));
-        self.0.iter().any(|one| one == der) || (is_of_either_sort && signers.any(|signer| has_signed(&signer, &shown)))
+        let mut signers = self.all.iter().filter_map(|one| parse(one).ok()).filter(|one| is_good(one, now) && may_sign(one, role));
+        self.all.iter().any(|one| one == der) || (is_of_either_sort && signers.any(|signer| has_signed(&signer, &shown)))
     }
 }
 

@@ -149,10 +149,12 @@ impl ClientCertVerifier for Strict<dyn ClientCertVerifier> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = match self.inner.verify_client_cert(shown, intermediates, now) {
-            Err(_) if self.trusted.takes(shown, now, Role::Client) => ClientCertVerified::assertion(),
-            verdict => verdict?,
-        };
+        let chained = self.inner.verify_client_cert(shown, intermediates, now);
+        let verified =
+            match chained.and_then(|verified| self.trusted.still_vouch(shown, intermediates, now, Role::Client).map(|()| verified)) {
+                Err(_) if self.trusted.takes(shown, now, Role::Client) => ClientCertVerified::assertion(),
+                verdict => verdict?,
+            };
         self.check(shown, intermediates)?;
         Ok(verified)
     }
@@ -191,13 +193,15 @@ impl ServerCertVerifier for Strict<dyn ServerCertVerifier> {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let verified = match self.inner.verify_server_cert(shown, intermediates, name, ocsp, now) {
-            Err(_) if self.trusted.takes(shown, now, Role::Server) => {
-                rustls::client::verify_server_name(&shown.try_into()?, name)?;
-                ServerCertVerified::assertion()
-            }
-            verdict => verdict?,
-        };
+        let chained = self.inner.verify_server_cert(shown, intermediates, name, ocsp, now);
+        let verified =
+            match chained.and_then(|verified| self.trusted.still_vouch(shown, intermediates, now, Role::Server).map(|()| verified)) {
+                Err(_) if self.trusted.takes(shown, now, Role::Server) => {
+                    rustls::client::verify_server_name(&shown.try_into()?, name)?;
+                    ServerCertVerified::assertion()
+                }
+                verdict => verdict?,
+            };
         self.check(shown, intermediates)?;
         Ok(verified)
     }

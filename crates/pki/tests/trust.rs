@@ -96,6 +96,19 @@ fn an_expired_certificate_is_refused_and_a_rotated_one_is_shown() {
     handshake(server, client, "api.example").unwrap();
 }
 
+#[test]
+fn an_authority_that_has_expired_vouches_for_nobody_and_stands_in_no_other_ones_way() {
+    let (old, new) = (Authority::create("test-ca", SystemTime::now() - 2 * YEAR, YEAR).unwrap(), authority());
+    let both = [old.certificate_pem(), new.certificate_pem()].concat();
+    let profile = Profile::peer("member", vec!["m.example".into()], YEAR);
+    let signed = |by: &Authority| RotatingIdentity::new(&by.issue(&profile, SystemTime::now()).unwrap()).unwrap();
+    for (of_server, of_client, passes) in [(&new, &new, true), (&old, &new, false), (&new, &old, false)] {
+        let server = server_config(signed(of_server), &ClientAuth::Required(both.clone()), &[]).unwrap();
+        let refusal = handshake(server, client_config(&both, Some(signed(of_client)), &[]).unwrap(), "m.example").err();
+        assert_eq!(refusal, (!passes).then(|| rustls::CertificateError::Expired.into()));
+    }
+}
+
 /// A clock that has stopped.
 #[derive(Debug)]
 struct Stopped(SystemTime);
@@ -149,7 +162,6 @@ fn a_name_may_be_asked_for_beyond_the_authority() {
     }
 }
 
-/// The number by which an authority knows a certificate.
 #[test]
 fn a_client_of_the_same_authority_is_no_peer() {
     let authority = authority();
@@ -164,6 +176,7 @@ fn a_client_of_the_same_authority_is_no_peer() {
     }
 }
 
+/// The number by which an authority knows a certificate.
 fn number(identity: &Identity) -> Vec<u8> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(identity.certificate_pem.as_bytes()).unwrap();
     pem.parse_x509().unwrap().raw_serial().to_vec()
