@@ -62,17 +62,18 @@ impl Listener {
         if let Self::Tcp(listener) = self { listener.local_addr().ok() } else { None }
     }
 
-    pub async fn accept(&self) -> io::Result<Box<dyn Socket>> {
+    /// The next connection, and where it comes from: of a Unix socket only the path is known.
+    pub async fn accept(&self) -> io::Result<(Box<dyn Socket>, Address)> {
         match self {
             Self::Tcp(listener) => {
-                let (stream, _) = listener.accept().await?;
+                let (stream, from) = listener.accept().await?;
                 // Small answers must not wait for more to come.
                 let _best_effort = stream.set_nodelay(true);
                 // HTTP/1.1 has no pings, and a watch may have nothing to send for ever to a client that has gone without a word.
                 let _best_effort = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(30)));
-                Ok(Box::new(stream))
+                Ok((Box::new(stream), Address::Tcp(from)))
             }
-            Self::Unix(listener, _) => Ok(Box::new(listener.accept().await?.0)),
+            Self::Unix(listener, path) => Ok((Box::new(listener.accept().await?.0), Address::Unix(path.clone()))),
         }
     }
 }

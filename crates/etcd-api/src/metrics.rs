@@ -1,9 +1,8 @@
 //! Metrics under etcd's names, in the text format that Prometheus reads: dashboards and alerts made for etcd work.
 
 use std::fmt::{Display, Write};
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use tricorn_store::{BUCKETS, Store, TimingSnapshot, process_metrics};
+use tricorn_store::{BUCKETS, Counter, Counters, Store, TimingSnapshot, process_metrics};
 
 use crate::config::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 
@@ -86,38 +85,38 @@ const HANDLING: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
 
 #[derive(Default)]
 struct Method {
-    started: AtomicU64,
-    handled: [AtomicU64; CODES.len()],
-    buckets: [AtomicU64; HANDLING.len()],
-    micros: AtomicU64,
+    started: Counter,
+    handled: [Counter; CODES.len()],
+    buckets: [Counter; HANDLING.len()],
+    micros: Counter,
 }
 
 /// What the door counts itself.
 pub(crate) struct Metrics {
     methods: Vec<Method>,
-    sent: AtomicU64,
-    received: AtomicU64,
+    sent: Counter,
+    received: Counter,
 }
 
 impl Metrics {
     pub fn new() -> Self {
         let methods = METHODS.iter().map(|_| Method::default()).collect();
-        Self { methods, sent: AtomicU64::new(0), received: AtomicU64::new(0) }
+        Self { methods, sent: Counter::default(), received: Counter::default() }
     }
 
     pub fn sent(&self, bytes: usize) {
-        self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.sent.add(bytes as u64);
     }
 
     pub fn received(&self, bytes: usize) {
-        self.received.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.received.add(bytes as u64);
     }
 
     /// Notes a call by its path; the number is for [`Self::handled`].
     pub fn started(&self, path: &str) -> Option<usize> {
         let (service, name) = path.strip_prefix('/')?.split_once('/')?;
         let at = METHODS.iter().position(|method| method.0 == service && method.1 == name)?;
-        self.methods.get(at)?.started.fetch_add(1, Ordering::Relaxed);
+        self.methods.get(at)?.started.add(1);
         Some(at)
     }
 
@@ -130,42 +129,39 @@ impl Metrics {
     pub fn handled(&self, method: usize, code: usize, took: std::time::Duration) {
         let Some(method) = self.methods.get(method) else { return };
         if let Some(counter) = method.handled.get(code) {
-            counter.fetch_add(1, Ordering::Relaxed);
+            counter.add(1);
         }
         let seconds = took.as_secs_f64();
         if let Some(bucket) = HANDLING.iter().position(|bound| seconds <= *bound).and_then(|at| method.buckets.get(at)) {
-            bucket.fetch_add(1, Ordering::Relaxed);
+            bucket.add(1);
         }
-        method.micros.fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        method.micros.add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
     }
 
     /// Everything, as text.
     pub fn render(&self, store: &Store) -> String {
         let mut text = Text(String::with_capacity(16 << 10));
         store_metrics(&mut text, store);
+        counts(&mut text, &store.counters());
         self.call_metrics(&mut text);
-        text.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", self.sent.load(Ordering::Relaxed));
-        text.counter(
-            "etcd_network_client_grpc_received_bytes_total",
-            "Bytes received from clients.",
-            self.received.load(Ordering::Relaxed),
-        );
+        text.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", self.sent.get());
+        text.counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from clients.", self.received.get());
         text.0 += &process_metrics();
         text.0
     }
 
     fn call_metrics(&self, text: &mut Text) {
-        let called = || METHODS.iter().zip(&self.methods).filter(|(_, method)| method.started.load(Ordering::Relaxed) > 0);
+        let called = || METHODS.iter().zip(&self.methods).filter(|(_, method)| method.started.get() > 0);
         let labels =
             |(service, name, kind): &(&str, &str, &str)| format!("grpc_method=\"{name}\",grpc_service=\"{service}\",grpc_type=\"{kind}\"");
         text.head("grpc_server_started_total", "counter", "Calls begun.");
         for (names, method) in called() {
-            text.sample("grpc_server_started_total", &labels(names), method.started.load(Ordering::Relaxed));
+            text.sample("grpc_server_started_total", &labels(names), method.started.get());
         }
         text.head("grpc_server_handled_total", "counter", "Calls answered, by code.");
         for (names, method) in called() {
             for (code, counter) in CODES.iter().zip(&method.handled) {
-                let count = counter.load(Ordering::Relaxed);
+                let count = counter.get();
                 if count > 0 {
                     text.sample("grpc_server_handled_total", &format!("grpc_code=\"{code}\",{}", labels(names)), count);
                 }
@@ -173,12 +169,11 @@ impl Metrics {
         }
         text.head("grpc_server_handling_seconds", "histogram", "Time until a call was answered, or its stream ended.");
         for (names, method) in called() {
-            let count = method.handled.iter().map(|counter| counter.load(Ordering::Relaxed)).sum();
-            let buckets: Vec<(f64, u64)> =
-                HANDLING.iter().zip(&method.buckets).map(|(bound, bucket)| (*bound, bucket.load(Ordering::Relaxed))).collect();
+            let count = method.handled.iter().map(|counter| counter.get()).sum();
+            let buckets: Vec<(f64, u64)> = HANDLING.iter().zip(&method.buckets).map(|(bound, bucket)| (*bound, bucket.get())).collect();
             // Microseconds of years fit into the 53 bits.
             #[allow(clippy::cast_precision_loss)]
-            let sum = method.micros.load(Ordering::Relaxed) as f64 / 1e6;
+            let sum = method.micros.get() as f64 / 1e6;
             text.buckets("grpc_server_handling_seconds", &labels(names), &buckets, count, sum);
         }
     }
@@ -190,11 +185,9 @@ fn store_metrics(text: &mut Text, store: &Store) {
     text.gauge("etcd_server_has_leader", "1 when a leader is known.", u8::from(now.leader.is_some()));
     text.gauge("etcd_server_is_leader", "1 when this member leads.", u8::from(leads));
     text.gauge("etcd_server_is_learner", "1 when this member does not vote.", u8::from(now.is_learner));
-    text.counter("etcd_server_leader_changes_seen_total", "New leaders seen.", counters.leader_changes());
     text.gauge("etcd_server_proposals_committed_total", "Last entry known to be committed.", now.committed_index);
     text.gauge("etcd_server_proposals_applied_total", "Last entry applied here.", now.applied_index);
     text.gauge("etcd_server_proposals_pending", "Proposals without an answer.", now.pending_proposals);
-    text.counter("etcd_server_proposals_failed_total", "Proposals that failed.", counters.failed_proposals());
     // Without a bound it is a number that nobody reaches: alerts divide by it.
     let quota = if now.quota == 0 { i64::MAX.cast_unsigned() } else { now.quota };
     text.gauge("etcd_server_quota_backend_bytes", "Bytes the database may take.", quota);
@@ -213,9 +206,6 @@ fn store_metrics(text: &mut Text, store: &Store) {
     text.gauge("etcd_debugging_mvcc_current_revision", "The newest revision here.", now.revision);
     text.gauge("etcd_debugging_mvcc_compact_revision", "The last compaction.", now.compacted);
     text.gauge("etcd_debugging_mvcc_watcher_total", "Watches that are open.", now.watchers);
-    text.counter("tricorn_store_slow_watchers_total", "Times a watch fell behind and read history.", counters.slow_watchers());
-    text.counter("etcd_network_peer_sent_bytes_total", "Bytes sent to other members.", counters.peer_sent_bytes());
-    text.counter("etcd_network_peer_received_bytes_total", "Bytes received from other members.", counters.peer_received_bytes());
     let name = "etcd_network_peer_sent_failures_total";
     text.head(name, "counter", "Heartbeats of a leader that got no answer in time.");
     for (member, count) in counters.unanswered() {
@@ -225,6 +215,28 @@ fn store_metrics(text: &mut Text, store: &Store) {
     text.head(name, "histogram", "Heartbeats of a leader and their answers.");
     for (member, trips) in counters.round_trips() {
         text.timing(name, &format!("To=\"{member:x}\""), &trips);
+    }
+}
+
+fn counts(text: &mut Text, counters: &Counters) {
+    for (name, help, counter) in [
+        ("etcd_debugging_lease_granted_total", "Leases that came.", &counters.granted_leases),
+        ("etcd_debugging_lease_revoked_total", "Leases that went.", &counters.revoked_leases),
+        ("etcd_debugging_server_lease_expired_total", "Leases that ran out while this member led.", &counters.expired_leases),
+        ("etcd_mvcc_delete_total", "Deletions applied here.", &counters.deletes),
+        ("etcd_mvcc_put_total", "Puts applied here.", &counters.puts),
+        ("etcd_mvcc_range_total", "Ranges read here.", &counters.ranges),
+        ("etcd_mvcc_txn_total", "Transactions read or applied here.", &counters.txns),
+        ("etcd_network_peer_received_bytes_total", "Bytes received from other members.", &counters.peer_received_bytes),
+        ("etcd_network_peer_sent_bytes_total", "Bytes sent to other members.", &counters.peer_sent_bytes),
+        ("etcd_server_leader_changes_seen_total", "New leaders seen.", &counters.leader_changes),
+        ("etcd_server_proposals_failed_total", "Proposals that failed.", &counters.failed_proposals),
+        ("etcd_server_read_indexes_failed_total", "Rounds of readers that waited in vain.", &counters.failed_read_indexes),
+        ("etcd_server_slow_apply_total", "Batches of entries that took more than 0.1 s.", &counters.slow_applies),
+        ("etcd_server_slow_read_indexes_total", "Rounds of readers that waited more than 0.5 s.", &counters.slow_read_indexes),
+        ("tricorn_store_slow_watchers_total", "Times a watch fell behind and read history.", &counters.slow_watchers),
+    ] {
+        text.counter(name, help, counter.get());
     }
 }
 

@@ -14,7 +14,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use hyper_util::server::graceful::GracefulShutdown;
+use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
@@ -287,8 +287,8 @@ impl Door {
                 accepted = listener.accept() => accepted,
             };
             match accepted {
-                Ok(stream) => {
-                    open.spawn(door.clone().serve(stream, graceful.watcher(), permit));
+                Ok((stream, from)) => {
+                    open.spawn(door.clone().serve(stream, from, graceful.watcher(), permit));
                 }
                 Err(error) => {
                     // Out of file descriptors, most likely: let some connections end first.
@@ -304,7 +304,7 @@ impl Door {
         open.shutdown().await;
     }
 
-    async fn serve(self: Arc<Self>, stream: Box<dyn Socket>, watcher: hyper_util::server::graceful::Watcher, permit: OwnedSemaphorePermit) {
+    async fn serve(self: Arc<Self>, stream: Box<dyn Socket>, from: Address, watcher: Watcher, permit: OwnedSemaphorePermit) {
         let _open = permit;
         match &self.tls {
             None => self.converse(Mended::new(stream), None, watcher).await,
@@ -315,7 +315,7 @@ impl Door {
                 }
                 // The client is told little more than "no". Probes that only connect are not worth a word, nor is a flood.
                 Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData && self.is_worth_a_warning() => {
-                    tracing::warn!(%error, "rejected connection on client endpoint");
+                    tracing::warn!("remote-addr" = %from, %error, "rejected connection on client endpoint");
                 }
                 Ok(Err(error)) => tracing::debug!(%error, "TLS handshake with an etcd client failed"),
                 Err(_) => tracing::debug!("TLS handshake with an etcd client took too long"),
@@ -328,7 +328,7 @@ impl Door {
         warned.is_none_or(|last| last.elapsed() >= WARNING_GAP).then(|| *warned = Some(Instant::now())).is_some()
     }
 
-    async fn converse<S>(self: &Arc<Self>, stream: S, name: Option<ClientName>, watcher: hyper_util::server::graceful::Watcher)
+    async fn converse<S>(self: &Arc<Self>, stream: S, name: Option<ClientName>, watcher: Watcher)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {

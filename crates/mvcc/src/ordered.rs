@@ -27,6 +27,8 @@ pub(crate) const HELD_BYTES: usize = 190 << 20;
 
 /// Rows that are looked at without a word.
 const BREATH: usize = 256;
+/// So many of their revisions are compared in about that time.
+const COMPARISONS: usize = 32 << 10;
 
 /// Asked again and again while there is nothing to show; it may end the work.
 type GoOn<'a, E> = &'a mut dyn FnMut() -> Result<(), E>;
@@ -79,7 +81,7 @@ impl Reader<'_> {
         if bytes > self.held {
             return Ok(None);
         }
-        rows.sort_unstable_by_key(|(revision, _)| *revision);
+        sort(&mut rows, go_on)?;
         Ok(Some(rows.into_iter().map(|(_, row)| row).collect()))
     }
 
@@ -164,7 +166,7 @@ impl Reader<'_> {
         })?;
         let more = !first.is_empty();
         let mut rows = if more { first.into_vec() } else { all };
-        rows.sort_unstable_by_key(|(revision, _)| *revision);
+        sort(&mut rows, go_on)?;
         let last = rows.last().filter(|_| more).map(|(revision, _)| *revision);
         Ok((rows, last))
     }
@@ -208,6 +210,19 @@ impl Reader<'_> {
             }
         }
     }
+}
+
+/// Sorts by revision, which takes long too: `go_on` is asked meanwhile, and its refusal is told at the end.
+fn sort<T, E>(rows: &mut [(Revision, T)], go_on: GoOn<'_, E>) -> Result<(), E> {
+    let (mut compared, mut verdict) = (0_usize, Ok(()));
+    rows.sort_unstable_by(|(one, _), (other, _)| {
+        compared += 1;
+        if compared.is_multiple_of(COMPARISONS) && verdict.is_ok() {
+            verdict = go_on();
+        }
+        one.cmp(other)
+    });
+    verdict
 }
 
 /// Key and revision of the row that a cursor over superseded records stands at.

@@ -4,6 +4,31 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tricorn_mvcc::LeaseChange;
+use tricorn_proto::etcdserverpb::TxnResponse;
+use tricorn_proto::etcdserverpb::response_op::Response;
+use tricorn_proto::peer::answer::Reply;
+
+/// What etcd calls slow.
+pub(crate) const SLOW_APPLY: Duration = Duration::from_millis(100);
+pub(crate) const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
+
+/// A number that only grows.
+#[derive(Debug, Default)]
+pub struct Counter(AtomicU64);
+
+impl Counter {
+    /// Adds to it.
+    pub fn add(&self, amount: u64) {
+        self.0.fetch_add(amount, Ordering::Relaxed);
+    }
+
+    /// The sum so far.
+    #[must_use]
+    pub fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
 
 /// How long something took: totals and etcd's exponential buckets.
 #[derive(Debug, Default)]
@@ -61,16 +86,71 @@ pub struct Counters {
     round_trips: Mutex<BTreeMap<u64, TimingSnapshot>>,
     /// Heartbeats that got no answer, by the same.
     unanswered: Mutex<BTreeMap<u64, u64>>,
-    pub(crate) leader_changes: AtomicU64,
-    pub(crate) applied_commands: AtomicU64,
-    pub(crate) applied_bytes: AtomicU64,
-    pub(crate) failed_proposals: AtomicU64,
-    pub(crate) slow_watchers: AtomicU64,
-    pub(crate) peer_sent_bytes: AtomicU64,
-    pub(crate) peer_received_bytes: AtomicU64,
+    /// Times a new leader was seen.
+    pub leader_changes: Counter,
+    /// Bytes of the commands that were applied.
+    pub applied_bytes: Counter,
+    /// Proposals that got no answer.
+    pub failed_proposals: Counter,
+    /// Times a watcher fell behind and was sent to read history.
+    pub slow_watchers: Counter,
+    /// Bytes of requests sent to other members.
+    pub peer_sent_bytes: Counter,
+    /// Bytes of requests received from other members.
+    pub peer_received_bytes: Counter,
+    /// Ranges that were read here, also in transactions, and each page by itself.
+    pub ranges: Counter,
+    /// Puts that were applied, also in transactions.
+    pub puts: Counter,
+    /// The same for deletions, of however many keys.
+    pub deletes: Counter,
+    /// Transactions that were read or applied here.
+    pub txns: Counter,
+    /// Times that entries, applied together, took longer than a tenth of a second.
+    pub slow_applies: Counter,
+    /// Rounds of readers that waited longer than half a second for the leader, and for this member to have come as far.
+    pub slow_read_indexes: Counter,
+    /// Those that waited in vain.
+    pub failed_read_indexes: Counter,
+    /// Leases that came.
+    pub granted_leases: Counter,
+    /// Leases that went, for any reason.
+    pub revoked_leases: Counter,
+    /// Leases that this member has ended as leader, because their time was up.
+    pub expired_leases: Counter,
 }
 
 impl Counters {
+    /// Counts what a command has done.
+    pub(crate) fn applied(&self, applied: &tricorn_mvcc::Applied) {
+        match &applied.answer {
+            Ok(Reply::Put(_)) => self.puts.add(1),
+            Ok(Reply::DeleteRange(_)) => self.deletes.add(1),
+            Ok(Reply::Txn(answer)) => self.txn(answer),
+            _ => {}
+        }
+        for change in &applied.leases {
+            match change {
+                LeaseChange::Granted(_) => self.granted_leases.add(1),
+                LeaseChange::Revoked(_) => self.revoked_leases.add(1),
+                LeaseChange::Marked(_) => {}
+            }
+        }
+    }
+
+    /// Counts a transaction, and the branch that it has taken.
+    pub(crate) fn txn(&self, answer: &TxnResponse) {
+        self.txns.add(1);
+        for part in answer.responses.iter().filter_map(|part| part.response.as_ref()) {
+            match part {
+                Response::ResponseRange(_) => self.ranges.add(1),
+                Response::ResponsePut(_) => self.puts.add(1),
+                Response::ResponseDeleteRange(_) => self.deletes.add(1),
+                Response::ResponseTxn(inner) => self.txn(inner),
+            }
+        }
+    }
+
     pub(crate) fn round_trip(&self, member: u64, took: Duration) {
         self.round_trips.lock().entry(member).or_default().record(took);
     }
@@ -90,44 +170,4 @@ impl Counters {
     pub fn round_trips(&self) -> BTreeMap<u64, TimingSnapshot> {
         self.round_trips.lock().clone()
     }
-
-    /// Times a new leader was seen.
-    #[must_use]
-    pub fn leader_changes(&self) -> u64 {
-        self.leader_changes.load(Ordering::Relaxed)
-    }
-
-    /// Commands applied.
-    #[must_use]
-    pub fn applied_commands(&self) -> u64 {
-        self.applied_commands.load(Ordering::Relaxed)
-    }
-
-    /// Proposals that got no answer.
-    #[must_use]
-    pub fn failed_proposals(&self) -> u64 {
-        self.failed_proposals.load(Ordering::Relaxed)
-    }
-
-    /// Times a watcher fell behind and was sent to read history.
-    #[must_use]
-    pub fn slow_watchers(&self) -> u64 {
-        self.slow_watchers.load(Ordering::Relaxed)
-    }
-
-    /// Bytes of requests sent to other members.
-    #[must_use]
-    pub fn peer_sent_bytes(&self) -> u64 {
-        self.peer_sent_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Bytes of requests received from other members.
-    #[must_use]
-    pub fn peer_received_bytes(&self) -> u64 {
-        self.peer_received_bytes.load(Ordering::Relaxed)
-    }
-}
-
-pub(crate) fn add(counter: &AtomicU64, amount: u64) {
-    counter.fetch_add(amount, Ordering::Relaxed);
 }

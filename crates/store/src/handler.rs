@@ -1,7 +1,6 @@
 //! What other members may ask of this one, whatever way they reach it.
 
 use crate::corruption::LAG;
-use crate::counters::add;
 use crate::error::{Error, Result};
 use crate::host;
 use crate::identity;
@@ -61,7 +60,7 @@ impl Handler {
     pub fn append(&self, requests: BoxStream<'static, peer::AppendRequest>) -> BoxStream<'static, io::Result<peer::AppendReply>> {
         let node = self.node.clone();
         let requests = requests.scan((), move |(), request| {
-            add(&node.counters.peer_received_bytes, request.encoded_len() as u64);
+            node.counters.peer_received_bytes.add(request.encoded_len() as u64);
             let request = append_from_wire(request);
             match &request {
                 // Its entries are not the group's, and Raft would take them for the same.
@@ -109,7 +108,7 @@ impl Handler {
         let mut staged = host::blocking(move || state.stage()).await.map_err(io::Error::other)??;
         let mut loader = Loader::new(staged.engine()?.clone());
         while let Some(chunk) = chunks.next().await {
-            add(&self.node.counters.peer_received_bytes, chunk.data.len() as u64);
+            self.node.counters.peer_received_bytes.add(chunk.data.len() as u64);
             let fed = host::blocking(move || {
                 let fed = loader.feed(&chunk.data);
                 (loader, staged, fed)
@@ -131,7 +130,7 @@ impl Handler {
 
     /// Proposes for a member that does not lead.
     pub async fn forward(&self, request: peer::ForwardRequest) -> peer::Answer {
-        add(&self.node.counters.peer_received_bytes, request.command.len() as u64);
+        self.node.counters.peer_received_bytes.add(request.command.len() as u64);
         let reply = match self.propose(request.command).await {
             Ok(Attempt::Done(reply)) => reply,
             Ok(Attempt::Again) => Reply::Failure(Error::NotLeader.to_failure()),

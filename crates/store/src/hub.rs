@@ -3,7 +3,7 @@
 //! Each watcher has a bounded queue. One that does not keep up is taken off the live feed and reads history until it has
 //! caught up; it never holds up apply, and it misses nothing.
 
-use crate::counters::{Counters, add};
+use crate::counters::Counters;
 use crate::events::Events;
 use crate::interests::{Group, Interests};
 use crate::mutation::{Mutation, active};
@@ -126,7 +126,7 @@ impl Feed {
             }
             if queue.is_full() {
                 queue.live = false;
-                add(&counters.slow_watchers, 1);
+                counters.slow_watchers.add(1);
             } else {
                 queue.bytes += events.bytes();
                 queue.items.push_back(Item::Events(*revision, events.clone()));
@@ -424,7 +424,7 @@ mod tests {
         assert_eq!(told(&feed).len(), QUEUE);
         let unread = batch[QUEUE].revision;
         assert!(matches!(feed.step(), Step::CatchUp(next) if next == unread));
-        assert_eq!(counters.slow_watchers.load(Ordering::Relaxed), 1, "it fell behind once");
+        assert_eq!(counters.slow_watchers.get(), 1, "it fell behind once");
     }
 
     #[test]

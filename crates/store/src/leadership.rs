@@ -1,6 +1,5 @@
 //! Who leads, as this member sees it.
 
-use crate::counters::add;
 use crate::node::Node;
 use crate::types::Types;
 use openraft::Instant as _;
@@ -47,7 +46,7 @@ pub(crate) async fn follow(node: Arc<Node>) {
         let before = node.leadership.borrow().clone();
         if now != before {
             if now.leader.is_some() && now.leader != last_leader {
-                add(&node.counters.leader_changes, 1);
+                node.counters.leader_changes.add(1);
                 last_leader = now.leader;
             }
             tracing::info!(member = node.id, leader = ?now.leader, name = %now.leader_name, term = now.term, leading = now.is_leader, "leadership");

@@ -138,7 +138,8 @@ impl Node {
     async fn end_lease(&self, lease: Lease, term: u64) {
         let revoke = command(Op::LeaseRevoke(LeaseRevokeRequest { id: lease.id }), Some(term));
         match self.propose(&peer::Command { grants: vec![lease.grant], ..revoke }).await {
-            Ok(_) | Err(Error::Refused(tricorn_mvcc::Error::LeaseNotFound)) => {}
+            Ok(_) => self.counters.expired_leases.add(1),
+            Err(Error::Refused(tricorn_mvcc::Error::LeaseNotFound)) => {}
             Err(error) => {
                 tracing::debug!(lease = lease.id, %error, "an expired lease could not be ended yet");
                 self.state.lessor.retry(lease);

@@ -68,7 +68,7 @@ pub use auth::Credential;
 pub use config::{
     AuthConfig, AutoCompaction, Bootstrap, CorruptionChecks, InitialMember, PeerListen, PeerTls, Storage, StoreConfig, Timing,
 };
-pub use counters::{BUCKETS, Counters, TimingSnapshot};
+pub use counters::{BUCKETS, Counter, Counters, TimingSnapshot};
 pub use engine::{Disk, Engine, MemoryDisk, Purpose, RocksDisk, RocksOptions, inspect_log};
 pub use error::{Error, Result};
 pub use events::Events;

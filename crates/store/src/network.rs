@@ -1,7 +1,7 @@
 //! openraft's network on top of links.
 
 use crate::answers;
-use crate::counters::{Counters, add};
+use crate::counters::Counters;
 use crate::link::{Lane, LinkError, LinkResult, Links};
 use crate::machine::SnapshotData;
 use crate::types::{Member, SnapshotMeta, Types, VoteOf, entry_from_wire, entry_to_wire, from_wire, to_wire, vote_from_wire, vote_to_wire};
@@ -237,7 +237,7 @@ impl RaftNetworkV2<Types> for Network {
         let counters = self.counters.clone();
         let written = move |request: AppendEntriesRequest<Types>| {
             let request = append_to_wire(&request);
-            add(&counters.peer_sent_bytes, request.encoded_len() as u64);
+            counters.peer_sent_bytes.add(request.encoded_len() as u64);
             request
         };
         if self.lane == Lane::Control {
@@ -288,7 +288,7 @@ impl RaftNetworkV2<Types> for Network {
         let rows = ReceiverStream::new(chunks).scan((), move |(), chunk| {
             std::future::ready(match chunk {
                 Ok(data) => {
-                    add(&counters.peer_sent_bytes, data.len() as u64);
+                    counters.peer_sent_bytes.add(data.len() as u64);
                     Some(peer::SnapshotChunk { meta: None, data })
                 }
                 Err(error) => {

@@ -1,6 +1,6 @@
 //! One running member, and the way of a write: proposed here when this member leads, forwarded to the leader otherwise.
 
-use crate::counters::{Counters, add};
+use crate::counters::Counters;
 use crate::error::{Error, Result};
 use crate::failure::Failure;
 use crate::leadership::Leadership;
@@ -159,7 +159,7 @@ impl Node {
         let deadline = self.deadline();
         let result = self.route(&bytes, deadline).await;
         if matches!(result, Err(Error::Timeout | Error::LeaderChanged | Error::NoLeader)) {
-            add(&self.counters.failed_proposals, 1);
+            self.counters.failed_proposals.add(1);
         }
         // These change how the next request is judged here, and are rare.
         let rules = matches!(command.op, Some(Op::Auth(_) | Op::Quota(_) | Op::Alarm(_) | Op::Compact(_)));
@@ -249,7 +249,7 @@ impl Node {
         };
         let within = deadline.saturating_duration_since(Instant::now());
         let mut leadership = self.leadership.subscribe();
-        add(&self.counters.peer_sent_bytes, bytes.len() as u64);
+        self.counters.peer_sent_bytes.add(bytes.len() as u64);
         let asked = link.forward(peer::ForwardRequest { command: bytes }, within);
         tokio::pin!(asked);
         let answered = tokio::select! {

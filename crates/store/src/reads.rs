@@ -4,6 +4,7 @@
 //! The round shows that a quorum had voted for nobody newer when the readers came (Ongaro's dissertation, 6.4). A follower shows that of itself
 //! with its question, so where it and the leader are a quorum there is no round: see `docs/decisions/0016-a-question-is-an-acknowledgement.md`.
 
+use crate::counters::SLOW_READ_INDEX;
 use crate::error::{Error, Result};
 use crate::link::Lane;
 use crate::mutation::{Mutation, active};
@@ -29,7 +30,12 @@ pub(crate) type Waiter<T> = oneshot::Sender<Result<T>>;
 pub(crate) async fn serve_barriers(node: Arc<Node>, queue: mpsc::Receiver<Waiter<()>>) {
     rounds(&node, queue, || {
         let node = node.clone();
-        async move { node.barrier().await }
+        async move {
+            let begun = Instant::now();
+            let passed = node.barrier().await;
+            node.counters.slow_read_indexes.add((begun.elapsed() > SLOW_READ_INDEX).into());
+            passed.inspect_err(|_| node.counters.failed_read_indexes.add(1))
+        }
     })
     .await;
 }

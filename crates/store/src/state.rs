@@ -1,6 +1,6 @@
 //! The replicated state: applied by one thread, read by everybody.
 
-use crate::counters::{Counters, add};
+use crate::counters::{Counters, SLOW_APPLY};
 use crate::current;
 use crate::engine::{Disk, Engine, Purpose};
 use crate::error::{Error, Result};
@@ -348,7 +348,6 @@ struct Effects {
     published: Vec<Published>,
     leases: Vec<LeaseChange>,
     tokens: Vec<TokenChange>,
-    commands: u64,
 }
 
 impl Applier {
@@ -406,7 +405,7 @@ impl Applier {
     }
 
     fn apply_some(&mut self, entries: &mut std::vec::IntoIter<(EntryOf, Option<ApplyResponder<Types>>)>) -> io::Result<()> {
-        let engine = self.state.engine();
+        let (taken, engine) = (std::time::Instant::now(), self.state.engine());
         let view = engine.view()?;
         let recent = std::mem::take(&mut self.recent);
         recent.borrow_mut().is_thrifty = engine.is_thrifty();
@@ -442,7 +441,7 @@ impl Applier {
         })?;
         self.recent = recent;
         self.state.counters.commit.record(began.elapsed());
-        add(&self.state.counters.applied_commands, effects.commands);
+        self.state.counters.slow_applies.add((taken.elapsed() > SLOW_APPLY).into());
         if self.machine.compacted() > self.state.compacted() {
             if active(Mutation::WatchDroppedAtCompaction) {
                 effects.published.clear();
@@ -473,7 +472,7 @@ impl Applier {
         at: LogId,
         effects: &mut Effects,
     ) -> io::Result<tricorn_mvcc::Result<Reply>> {
-        add(&self.state.counters.applied_bytes, proposal.bytes.len() as u64);
+        self.state.counters.applied_bytes.add(proposal.bytes.len() as u64);
         let command = decode_command(proposal.bytes)?;
         let group = match command.op {
             Some(Op::Group(group)) => group,
@@ -497,11 +496,11 @@ impl Applier {
         at: LogId,
         effects: &mut Effects,
     ) -> io::Result<tricorn_mvcc::Result<Reply>> {
-        effects.commands += 1;
         let applied = self.machine.apply(pending, command, Place { term: at.leader_id.term, index: at.index });
         if let Err(tricorn_mvcc::Error::State(reason)) = &applied.answer {
             return Err(io::Error::other(format!("apply entry {at}: {reason}")));
         }
+        self.state.counters.applied(&applied);
         if !applied.events.is_empty() {
             effects.published.push(Published { revision: applied.revision, events: applied.events.into() });
         }
@@ -520,7 +519,7 @@ impl Applier {
         let done = pending.sweep(SWEEP_ROWS)?;
         pending.store(|changes| {
             self.recent.borrow_mut().written(&changes);
-            engine.write(changes, false)
+            engine.keep_house(changes)
         })?;
         self.lag = self.lag.saturating_sub(SWEEP_ROWS);
         if done {

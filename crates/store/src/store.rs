@@ -202,6 +202,7 @@ impl Store {
         if !request.serializable && !active(Mutation::StaleRead) {
             self.node().read_barrier().await?;
         }
+        self.node().counters.ranges.add(1);
         Ok(())
     }
 
@@ -294,6 +295,7 @@ impl Store {
                 reader.txn(&request)
             };
             let mut response = if is_long { self.scan(read).await? } else { self.read(read).await? };
+            self.node().counters.txn(&response);
             return complete!(self, response);
         }
         if !self.is_free() {

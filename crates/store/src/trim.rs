@@ -8,7 +8,6 @@ use crate::ticks::Ticks;
 use openraft::async_runtime::WatchReceiver;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -64,7 +63,7 @@ pub(crate) async fn drive(node: Arc<Node>, Timing { keep_entries, keep_bytes, ..
     let look = || Done {
         at: Instant::now(),
         index: node.state.applied.borrow().index,
-        applied_bytes: node.counters.applied_bytes.load(Ordering::Relaxed),
+        applied_bytes: node.counters.applied_bytes.get(),
         swept: *node.state.swept.borrow(),
     };
     // What was replayed at the start counts, too.

@@ -41,6 +41,7 @@ async fn http_shares_the_port() {
         for name in [
             "server_proposals_pending",
             "server_proposals_failed_total",
+            "server_slow_apply_total",
             "server_quota_backend_bytes",
             "network_peer_sent_bytes_total",
             "network_peer_received_bytes_total",
@@ -53,6 +54,8 @@ async fn http_shares_the_port() {
             "server_proposals_applied_total",
             "disk_wal_fsync_duration_seconds_count",
             "disk_backend_commit_duration_seconds_count",
+            "mvcc_put_total",
+            "mvcc_range_total",
             "mvcc_db_total_size_in_bytes",
             "mvcc_db_total_size_in_use_in_bytes",
             "network_client_grpc_sent_bytes_total",

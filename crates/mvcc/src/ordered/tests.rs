@@ -92,6 +92,12 @@ fn whoever_holds_all_can_be_told_to_end() {
     assert_eq!(Reader::open(&rows).unwrap().whole(&mut || Err(Error::NoSpace)), Err(Error::NoSpace));
 }
 
+#[test]
+fn a_long_sort_asks_whether_to_go_on() {
+    let mut rows: Vec<_> = (0..20_000).map(|at| (crate::record::Revision { main: at * 7919 % 20_011, sub: 0 }, ())).collect();
+    assert_eq!(super::sort(&mut rows, &mut || Err(Error::NoSpace)), Err(Error::NoSpace));
+}
+
 #[derive(Debug, Clone)]
 enum Step {
     Put(u8, Vec<u8>),

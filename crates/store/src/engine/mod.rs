@@ -43,6 +43,11 @@ pub trait Engine: Send + Sync + 'static {
     /// once [`Engine::flush`] has.
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()>;
 
+    /// The same, without `sync`, for what no client has asked for or waits for.
+    fn keep_house(&self, changes: Vec<Change>) -> io::Result<()> {
+        self.write(changes, false)
+    }
+
     /// Removes the rows from `start` up to but without `end`, as one write.
     fn delete_range(&self, table: Table, start: &[u8], end: &[u8]) -> io::Result<()>;
 

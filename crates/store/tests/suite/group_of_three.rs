@@ -234,6 +234,8 @@ async fn a_member_that_hears_no_leader_has_none_until_it_hears_one_again() {
     within(seen.wait_for(|now| now.leader.is_none())).await.unwrap();
     let refused = within(group.store(alone).range(get("k"))).await.unwrap_err();
     assert!(matches!(refused, Error::NoLeader | Error::Timeout), "{refused}");
+    let counted = group.store(alone).counters();
+    until("the read is counted", async || counted.failed_read_indexes.get() > 0 && counted.slow_read_indexes.get() > 0).await;
     group.revive(other).await;
     within(seen.wait_for(|now| now.leader.is_some())).await.unwrap();
     within(group.store(alone).put(put("k", "v"), None)).await.unwrap();

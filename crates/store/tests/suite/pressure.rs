@@ -156,14 +156,14 @@ async fn little_is_kept_for_a_watcher_that_does_not_listen_and_it_misses_nothing
         assert_eq!(revision(within(quick.next()).await), written.header.unwrap().revision);
     }
     // Of forty large changes only some are kept for it, and it is left alone from then on.
-    assert_eq!(store.counters().slow_watchers(), 1);
+    assert_eq!(store.counters().slow_watchers.get(), 1);
     for expected in 2..42 {
         assert_eq!(revision(within(slow.next()).await), expected);
     }
     // It goes on with what happens now.
     within(store.put(put("k", "now"), None)).await.unwrap();
     assert_eq!(revision(within(slow.next()).await), 42);
-    assert_eq!(store.counters().slow_watchers(), 1);
+    assert_eq!(store.counters().slow_watchers.get(), 1);
     store.shutdown().await.unwrap();
 }
 

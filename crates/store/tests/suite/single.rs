@@ -72,6 +72,8 @@ async fn puts_reads_transactions_and_watches() {
     let mut gone = store.watch(WatchOptions { key: "k1".into(), start_revision: 2, ..WatchOptions::default() });
     assert!(matches!(within(gone.next()).await.unwrap(), WatchMessage::Canceled { compact_revision: 4, .. }));
     assert!(within(gone.next()).await.is_none());
+    let counted = store.counters();
+    assert_eq!([&counted.ranges, &counted.puts, &counted.deletes, &counted.txns].map(|one| one.get()), [1, 4, 1, 2]);
     store.shutdown().await.unwrap();
 }
 
@@ -200,6 +202,9 @@ async fn an_expired_lease_takes_its_keys_along() {
     }
     assert!(value(&store, "l").await.is_none());
     assert_eq!(store.lease_keep_alive(7).await.unwrap().ttl, 0);
+    let counted = store.counters();
+    let leases = || [&counted.granted_leases, &counted.revoked_leases, &counted.expired_leases].map(|one| one.get());
+    crate::group::until("its life is counted", async || leases() == [1, 1, 1]).await;
     store.shutdown().await.unwrap();
 }
 

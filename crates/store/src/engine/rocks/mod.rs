@@ -102,11 +102,30 @@ impl RocksEngine {
         family(&self.db, table)
     }
 
+    fn batch(&self, changes: &[Change]) -> io::Result<WriteBatch> {
+        // A large batch that grows step by step is copied as often.
+        let bytes = |change: &Change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len) + ROW_BYTES;
+        let mut batch = WriteBatch::with_capacity_bytes(changes.iter().map(bytes).sum());
+        for changes in changes.chunk_by(|one, next| one.table == next.table) {
+            let Some(Change { table, .. }) = changes.first() else { continue };
+            let family = self.family(*table)?;
+            if *table == Table::CURRENT {
+                self.written.fetch_add(changes.len() as u64, Ordering::Relaxed);
+            }
+            for change in changes {
+                match &change.value {
+                    Some(value) => batch.put_cf(family, &change.key, value),
+                    None => batch.delete_cf(family, &change.key),
+                }
+            }
+        }
+        Ok(batch)
+    }
+
     fn commit(&self, batch: WriteBatch) -> io::Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         let bytes = batch.size_in_bytes() as u64;
-        self.hooks.pace.lock().written(Instant::now(), bytes);
         let pause = self.brake.after(bytes, || {
             let backlog = self.backlog();
             self.hooks.pace.lock().overdue = backlog.overdue;
@@ -214,24 +233,15 @@ impl Engine for RocksEngine {
     }
 
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
-        // A large batch that grows step by step is copied as often.
-        let bytes = |change: &Change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len) + ROW_BYTES;
-        let mut batch = WriteBatch::with_capacity_bytes(changes.iter().map(bytes).sum());
-        for changes in changes.chunk_by(|one, next| one.table == next.table) {
-            let Some(Change { table, .. }) = changes.first() else { continue };
-            let family = self.family(*table)?;
-            if *table == Table::CURRENT {
-                self.written.fetch_add(changes.len() as u64, Ordering::Relaxed);
-            }
-            for change in changes {
-                match &change.value {
-                    Some(value) => batch.put_cf(family, &change.key, value),
-                    None => batch.delete_cf(family, &change.key),
-                }
-            }
-        }
+        let batch = self.batch(&changes)?;
+        self.hooks.pace.lock().written(Instant::now(), batch.size_in_bytes() as u64);
         self.commit(batch)?;
         if sync { self.flush() } else { Ok(()) }
+    }
+
+    /// The pace does not hear of it: a compaction would pass for many clients, and have tables made in a hurry beside the few that there are.
+    fn keep_house(&self, changes: Vec<Change>) -> io::Result<()> {
+        self.commit(self.batch(&changes)?)
     }
 
     fn delete_range(&self, table: Table, start: &[u8], end: &[u8]) -> io::Result<()> {

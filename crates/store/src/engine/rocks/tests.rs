@@ -112,6 +112,18 @@ fn who_writes_few_bytes_for_much_work_may_rest_often_and_a_reader_never() {
 }
 
 #[test]
+fn housekeeping_puts_nobody_in_a_hurry() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let (engine, now) = (opened(&disk), Instant::now());
+    engine.write(past(0..1), false).unwrap();
+    engine.keep_house(gone(0..300_000)).unwrap();
+    assert!(disk.hooks.pace.lock().is_leisurely(now) && engine.get(Table::OLD, &[0; 4]).unwrap().is_none());
+    engine.write(gone(0..300_000), false).unwrap();
+    assert!(!disk.hooks.pace.lock().is_leisurely(now));
+}
+
+#[test]
 fn tables_that_have_been_merged_go_to_the_trash() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());
