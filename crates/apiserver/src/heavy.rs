@@ -1,5 +1,6 @@
 //! Work on large objects. Checking and merging one may take seconds without a pause, and other requests are not to wait for that.
 
+use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::pin::pin;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -11,6 +12,16 @@ const HEAVY_BYTES: usize = 64 << 10;
 pub(crate) fn apart<T>(work: impl FnOnce() -> T) -> T {
     let has_others = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
     if has_others { tokio::task::block_in_place(work) } else { work() }
+}
+
+/// The same for work that may make the machines of large patterns, of which one is done at a time: each takes up to a hundred megabytes, and would push
+/// those of the others out.
+pub(crate) fn alone<T>(work: impl FnOnce() -> T) -> T {
+    static TURN: Mutex<()> = Mutex::new(());
+    apart(|| {
+        let _turn = TURN.lock();
+        work()
+    })
 }
 
 /// Does work on so many bytes: [`apart`], if they are many.

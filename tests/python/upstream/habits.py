@@ -42,9 +42,10 @@ def deletions():
         yield "DELETE", f"{MAPS}/b?{query}", options
     yield "POST", MAPS, named("c")
     yield "DELETE", f"{MAPS}/c?uid=other"
-    for said in [{"deletionTimestamp": "2020-01-01T00:00:00Z"}, {"deletionGracePeriodSeconds": 1}, {"deletionTimestamp": None}]:
+    for said in [{"deletionTimestamp": "2020-01-01T00:00:00Z"}, {"deletionGracePeriodSeconds": 1}, {"deletionGracePeriodSeconds": 0}, {"deletionTimestamp": None}]:
         yield "PATCH", f"{MAPS}/c", {"metadata": said}, MERGE
         yield "PUT", f"{MAPS}/c", {"metadata": {"name": "c"} | said}
+    yield "PATCH", f"{MAPS}/c?fieldManager=a", {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c", "deletionGracePeriodSeconds": 1}}, APPLY
     yield "GET", f"{MAPS}?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true&resourceVersion=99999999"
 
 

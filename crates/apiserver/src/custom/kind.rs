@@ -117,7 +117,7 @@ impl CustomKind {
             None => kinds::validate_create(group, kind, *namespaced, new),
             Some(old) => kinds::validate_update(group, kind, new, old, None),
         };
-        custom::Rules::new(self.schema.written()).check_object(new, old, &mut errors);
+        self.schema.check(new, old, &mut errors);
         // What a Scale is made of has to fit into one.
         let at = |path: &Vec<String>| (format!(".{}", path.join(".")), path.iter().fold(new, |at, field| &at[field]));
         for (path, replicas) in self.scale.iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas]).map(at) {
@@ -306,6 +306,26 @@ mod tests {
             let found: Vec<_> =
                 table["columnDefinitions"].as_array().unwrap().iter().map(|column| json!([column["name"], column["priority"]])).collect();
             assert_eq!((json!(found), &table["rows"][0]["cells"]), (columns, &cells), "{}", endpoint.version);
+        }
+    }
+
+    #[test]
+    fn only_kinds_with_large_patterns_wait_for_their_turn() {
+        for (pattern, milliseconds, is_checked) in [("^[a-z]+$", 60_000, true), (r"^\pL{1,256}$", 200, false)] {
+            let schema = json!({"openAPIV3Schema": {"properties": {"a": {"pattern": pattern}}}});
+            let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema});
+            let kinds =
+                served(json!({"spec": {"group": "sea.example", "names": {"plural": "crowns", "kind": "Crown"}, "versions": [version]}}));
+            let wrong = || kinds[0].validate_create(&json!({"metadata": {"name": "a"}, "a": "1"})).len();
+            assert_eq!(wrong(), 1);
+            let (tell, told) = std::sync::mpsc::channel();
+            let meanwhile = std::thread::scope(|threads| {
+                crate::heavy::alone(|| {
+                    threads.spawn(|| tell.send(wrong()));
+                    told.recv_timeout(std::time::Duration::from_millis(milliseconds))
+                })
+            });
+            assert_eq!(meanwhile.is_ok(), is_checked, "{pattern}");
         }
     }
 

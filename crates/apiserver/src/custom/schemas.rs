@@ -1,9 +1,10 @@
 //! The schemas of all versions of a definition. Some operators bring hundreds of kinds, most of which never have an object: nothing is made of a
 //! schema until somebody needs it.
 
+use crate::heavy;
 use serde_json::{Map, Value, json};
 use std::sync::{Arc, LazyLock, OnceLock};
-use tricorn_meta::gvk;
+use tricorn_meta::{FieldError, gvk};
 use tricorn_schema::{Definitions, Node, Resource, Rooted, custom, openapi};
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
@@ -29,13 +30,22 @@ pub(super) struct Schema {
     place: usize,
     pub resource: Resource,
     has_defaults: OnceLock<bool>,
+    has_large_patterns: OnceLock<bool>,
     types: OnceLock<Rooted>,
     hash: OnceLock<String>,
 }
 
 impl Schema {
     pub fn new(crd: Arc<Value>, place: usize, resource: Resource) -> Self {
-        Self { crd, place, resource, has_defaults: OnceLock::new(), types: OnceLock::new(), hash: OnceLock::new() }
+        Self {
+            crd,
+            place,
+            resource,
+            has_defaults: OnceLock::new(),
+            has_large_patterns: OnceLock::new(),
+            types: OnceLock::new(),
+            hash: OnceLock::new(),
+        }
     }
 
     /// All that the definition says of this version.
@@ -55,6 +65,18 @@ impl Schema {
 
     pub fn has_defaults(&self) -> bool {
         *self.has_defaults.get_or_init(|| custom::has_defaults(self.written()))
+    }
+
+    /// Adds what the schema refuses of an object that was `old` before, if it was anything.
+    pub fn check(&self, new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+        let mut check = || custom::Rules::new(self.written()).check_object(new, old, errors);
+        if self.has_large_patterns.get() == Some(&false) {
+            return check();
+        }
+        heavy::alone(|| {
+            self.has_large_patterns.get_or_init(|| custom::has_large_patterns(self.written()));
+            check();
+        });
     }
 
     /// The type of objects, for pruning and merging.

@@ -18,6 +18,8 @@ const SHELF_BYTES: usize = 160 << 20;
 const LEAST_BYTES: usize = 16 << 10;
 /// A search in a longer text may fill a cache and begin it anew, which then says that it takes far less than it does.
 const SHORT_BYTES: usize = 256;
+/// Machines of more take long to make, as their caches do, and are larger than all that a cache can hide.
+const LARGE_BYTES: usize = 4 << 20;
 
 static SHELF: LazyLock<Shelf> = LazyLock::new(|| Shelf::new(SHELF_BYTES));
 
@@ -26,16 +28,26 @@ pub(crate) fn is_match(pattern: &str, text: &str) -> Result<bool, String> {
     SHELF.get(pattern).is_match(text)
 }
 
-/// Whether the patterns anywhere in `schemas` are small enough together. No more machines are made than it takes to tell.
+/// Whether the patterns anywhere in `schemas` are small enough for one definition.
 pub(crate) fn fit_together(schemas: &Value) -> bool {
+    fit(schemas, DEFINITION_BYTES)
+}
+
+/// Whether checking against this schema may take seconds and many megabytes, because its machines have to be made again. So may this question.
+pub fn has_large_patterns(schema: &Value) -> bool {
+    !fit(schema, LARGE_BYTES)
+}
+
+/// No more machines are made than it takes to tell.
+fn fit(schemas: &Value, room: usize) -> bool {
     let (mut seen, mut left, mut bytes) = (HashSet::new(), vec![schemas], 0);
-    while let Some(schema) = left.pop().filter(|_| bytes <= DEFINITION_BYTES) {
+    while let Some(schema) = left.pop().filter(|_| bytes <= room) {
         if let Some(pattern) = schema["pattern"].as_str().filter(|pattern| seen.insert(*pattern)) {
             bytes += SHELF.get(pattern).bytes;
         }
         left.extend(schema.as_object().into_iter().flat_map(Map::values).chain(schema.as_array().into_iter().flatten()));
     }
-    bytes <= DEFINITION_BYTES
+    bytes <= room
 }
 
 struct Machine {
@@ -54,7 +66,7 @@ impl Machine {
     fn is_match(&self, text: &str) -> Result<bool, String> {
         let regex = self.regex.as_ref().map_err(String::clone)?;
         let search = |cache: &mut Cache| regex.search_half_with(cache, &Input::new(text).earliest(true)).is_some();
-        let Some(mut learnt) = self.learnt.try_lock().ok().filter(|_| text.len() <= SHORT_BYTES) else {
+        let Some(mut learnt) = self.learnt.try_lock().ok().filter(|_| text.len() <= SHORT_BYTES || self.bytes > LARGE_BYTES) else {
             return Ok(search(&mut regex.create_cache()));
         };
         let found = search(learnt.get_or_insert_with(|| regex.create_cache()));

@@ -11,6 +11,7 @@ mod rules;
 mod shape;
 
 pub use defaults::{default, has_defaults, is_defaulted, is_pruned};
+pub use machines::has_large_patterns;
 pub use rules::Rules;
 pub(crate) use shape::each;
 pub use shape::{closed, with_own_fields};
