@@ -278,6 +278,7 @@ def reviews():
         yield "POST", f"{asks}/{SPACE}/localsubjectaccessreviews", {"spec": spec | {"user": user}}
     for kind, metadata in itertools.product(["subjectaccessreviews", f"{SPACE}/localsubjectaccessreviews"], [{"name": "a"}, {"labels": {"a": "b"}}]):
         yield "POST", f"{asks}/{kind}", {"metadata": metadata, "spec": {"user": robot, "resourceAttributes": pods}}
+    yield "POST", f"{asks}/selfsubjectaccessreviews", named("a", spec={"resourceAttributes": pods})
     for request in [
         ("POST", f"{asks}/selfsubjectaccessreviews", {"spec": {"resourceAttributes": pods}}), ("POST", f"{asks}/selfsubjectrulesreviews", {"spec": {}}),
         ("POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", {}), ("GET", f"/api/v1/{SPACE}/pods"), ("GET", f"/api/v1/{SPACE}/pods/none"),

@@ -17,7 +17,12 @@ pub async fn walk(subject: &Subject<'_>) {
             let answer = api.post(&format!("/api/v1/namespaces/{}/{plural}", subject.namespace), object).await;
             case.code("what it needs is created", &answer, 201);
         }
-        let answer = api.post(&subject.all(), &subject.object(1)).await;
+        let mut object = subject.object(1);
+        if kind.kind.ends_with("AccessReview") {
+            case.refused("one with a name", &api.post(&subject.all(), &object).await, 422, "Invalid", "must be empty");
+            object["metadata"].take();
+        }
+        let answer = api.post(&subject.all(), &object).await;
         if case.code("it is posted", &answer, 201) {
             let is_answer = answer.text("/kind") == kind.kind || answer.text("/kind") == "Status";
             case.check("the answer is of its kind", is_answer, &answer.body);
