@@ -8,6 +8,7 @@
 //! No chain is built for either: it must be in the file, or be signed by an authority that is.
 
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -18,14 +19,14 @@ use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::{ASN1Time, X509Certificate, X509Version};
 
 use crate::Error;
-use crate::inspect::parse;
+use crate::inspect::{not_after, parse};
 
 /// The certificates that are trusted.
 #[derive(Debug)]
 pub(crate) struct Trusted {
     all: Vec<CertificateDer<'static>>,
-    /// The last second of each, since 1970.
-    ends: Vec<i64>,
+    /// The last second of each that can be read.
+    ends: Vec<Option<SystemTime>>,
 }
 
 /// What a certificate is shown for.
@@ -37,7 +38,7 @@ pub(crate) enum Role {
 
 impl Trusted {
     pub fn new(all: Vec<CertificateDer<'static>>) -> Self {
-        let ends = all.iter().map(|one| parse(one).map_or(i64::MAX, |one| one.validity().not_after.timestamp())).collect();
+        let ends = all.iter().map(|one| not_after(one).ok()).collect();
         Self { all, ends }
     }
 
@@ -64,7 +65,7 @@ impl Trusted {
         now: UnixTime,
         role: Role,
     ) -> Result<(), rustls::Error> {
-        let lasts = |end: &i64| now.as_secs().cast_signed() <= *end;
+        let lasts = |end: &Option<SystemTime>| end.is_none_or(|end| SystemTime::UNIX_EPOCH + Duration::from_secs(now.as_secs()) <= end);
         if self.ends.iter().all(lasts) {
             return Ok(());
         }

@@ -364,6 +364,10 @@ mod tests {
         for root in v3_roots(catalog().resources()) {
             let document = v3(&root, &definitions, catalog().resources(), &[]);
             assert!(document["paths"][format!("/{root}/")]["get"].is_object(), "{root}");
+            if catalog().resources().any(|resource| group_version_path(&resource.group, &resource.version) == root) {
+                let schemas = document["components"]["schemas"].as_object().map_or(0, Map::len);
+                assert!(schemas > 5, "{root}: {schemas}");
+            }
             collect_references(&document, &mut |name| assert!(document["components"]["schemas"].get(name).is_some(), "{root}: {name}"));
         }
     }

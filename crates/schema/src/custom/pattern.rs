@@ -153,7 +153,7 @@ fn translated(pattern: &str) -> String {
         match letter {
             '\\' if rest.skip("Q") => regex_syntax::escape_into(rest.until(r"\E"), &mut out),
             '\\' => rest.escaped().write(&mut out),
-            // Go lets groups share a name, and nobody asks for one.
+            // Go lets groups share a name, and nobody asks for one. A name that Go refuses becomes one that the crate refuses.
             '(' if rest.skip("?P<") => {
                 let name = rest.until(">");
                 let is_word = !name.is_empty() && name.chars().all(|letter| letter == '_' || letter.is_ascii_alphanumeric());
