@@ -1,6 +1,9 @@
 //! Whether a store stays calm while it keeps house: the 99th percentile of an even load, second by second, during compaction, snapshots,
 //! defragmentation, and while a member that was away catches up.
 
+use std::fs::File;
+use std::io::{Seek, Write as _};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -23,6 +26,8 @@ const WINDOW: Duration = Duration::from_secs(1);
 /// Writes for so long before anything is disturbed, and at least for so long in each phase.
 const QUIET: Duration = Duration::from_secs(8);
 const PHASE: Duration = Duration::from_secs(5);
+/// How long the machine is measured by itself.
+const BARE: Duration = Duration::from_secs(40);
 /// The first seconds of a load are no measure of anything.
 const WARM_UP: Duration = Duration::from_secs(2);
 /// An operation that takes longer has failed, and counts as so long.
@@ -102,6 +107,31 @@ pub async fn run(cluster: &mut EtcdCluster, load: EvenLoad) -> Result<Calm> {
         writes.extend(done.context("a writer ended early")?);
     }
     Ok(judge(&phases?, &writes))
+}
+
+/// The same even load without any store, for about as long as one keeps house: each write goes over the next part of a file in `dir`, and is
+/// synced. A store cannot be calmer than its machine.
+pub async fn bare(dir: &Path, load: EvenLoad) -> Result<Calm> {
+    let (path, bytes) = (dir.join("bare"), load.value_bytes.max(1));
+    let sync_evenly = move || {
+        let mut file = File::create(&path)?;
+        let count = (WARM_UP + BARE).as_secs() * load.rate;
+        let value = value(bytes);
+        (0..count).try_for_each(|_| file.write_all(&value))?;
+        file.rewind()?;
+        nix::unistd::sync();
+        let begun = Instant::now();
+        let write = |n: u64| {
+            let due = begun + (WARM_UP + BARE).mul_f64(n as f64 / count as f64);
+            #[allow(clippy::disallowed_methods)] // not on a thread of the runtime's
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
+            file.write_all(&value).and_then(|()| file.sync_data()).map(|()| (Instant::now(), Some(due.elapsed())))
+        };
+        let writes = (0..count).map(write).collect::<std::io::Result<Vec<Write>>>()?;
+        std::fs::remove_file(&path).map(|()| (begun + WARM_UP, writes))
+    };
+    let (begun, writes) = tokio::task::spawn_blocking(sync_evenly).await?.with_context(|| format!("write in {}", dir.display()))?;
+    Ok(judge(&[("bare syncs", begun, begun, begun + BARE)], &writes))
 }
 
 /// A phase that is over: its name, its beginning, the end of its disturbance, its own end.

@@ -20,7 +20,7 @@ pub struct Args {
     /// An etcd to measure too, in turns
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Runs of each, on a new cluster; one takes about a minute
+    /// Runs of each, on a new cluster, and of bare syncs without a store; one takes about a minute
     #[arg(long, default_value_t = 3)]
     rounds: usize,
 }
@@ -48,6 +48,8 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Runs> {
             let mut cluster = EtcdCluster::start(program, verb, data.path(), MEMBERS).await.context(side)?;
             runs.push(Run { side, calm: calm::run(&mut cluster, EVEN).await.context(side)? });
         }
+        progress(&format!("no store: bare syncs, {round} of {}", args.rounds));
+        runs.push(Run { side: "none", calm: calm::bare(dir, EVEN).await? });
     }
     Ok(Runs(runs))
 }
