@@ -184,6 +184,7 @@ fn store_metrics(text: &mut Text, store: &Store) {
     let leads = now.leader == Some(now.member_id);
     text.gauge("etcd_server_has_leader", "1 when a leader is known.", u8::from(now.leader.is_some()));
     text.gauge("etcd_server_is_leader", "1 when this member leads.", u8::from(leads));
+    text.gauge("tricorn_store_is_stalled", "1 when it applies nothing though others do.", u8::from(store.leadership().borrow().is_stalled));
     text.gauge("etcd_server_is_learner", "1 when this member does not vote.", u8::from(now.is_learner));
     text.gauge("etcd_server_proposals_committed_total", "Last entry known to be committed.", now.committed_index);
     text.gauge("etcd_server_proposals_applied_total", "Last entry applied here.", now.applied_index);

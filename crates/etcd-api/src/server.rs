@@ -176,11 +176,11 @@ fn acceptor(tls: &rustls::ServerConfig) -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(tls))
 }
 
-/// gRPC's health service says "serving" while there is a leader.
+/// gRPC's health service says "serving" while there is a leader, and the member is not stalled.
 async fn report_health(shared: Shared, reporter: tonic_health::server::HealthReporter) {
     let mut leadership = shared.store.leadership();
     loop {
-        let led = leadership.borrow_and_update().leader.is_some();
+        let led = leadership.borrow_and_update().is_in_touch();
         reporter.set_service_status("", if led { ServingStatus::Serving } else { ServingStatus::NotServing }).await;
         tokio::select! {
             () = shared.stop.cancelled() => return,

@@ -45,7 +45,8 @@ impl Shared {
         Ok(self.store.for_client(credential))
     }
 
-    /// Refuses a request that a learner may not answer when this member stays one, and one that wants a leader when there is none.
+    /// Refuses a request that a learner may not answer when this member stays one, and one that wants a leader when there is none,
+    /// or when this member is stalled, which comes to the same for a client.
     pub fn screen<T: 'static>(&self, request: &Request<T>) -> Result<(), Status> {
         if !self.is_full.load(Ordering::Relaxed) && !is_for_learners(request.get_ref()) {
             match self.store.stays_learner() {
@@ -54,7 +55,7 @@ impl Shared {
                 None => {}
             }
         }
-        if requires_leader(request.metadata()) && self.store.leadership().borrow().leader.is_none() {
+        if requires_leader(request.metadata()) && !self.store.leadership().borrow().is_in_touch() {
             return Err(no_leader());
         }
         Ok(())

@@ -197,7 +197,7 @@ impl Handler {
         }
     }
 
-    /// Who is in the group.
+    /// Who is in the group, and how far this member has come.
     pub fn group(&self) -> peer::GroupReply {
         let membership = self.node.membership();
         peer::GroupReply {
@@ -205,6 +205,7 @@ impl Handler {
             membership: Some(members_to_wire(membership.membership())),
             leader: self.node.leadership.borrow().leader.unwrap_or(0),
             committed: self.node.has_applied(&membership),
+            applied: self.node.state.applied.borrow().index,
         }
     }
 }

@@ -22,6 +22,16 @@ pub struct Leadership {
     pub term: u64,
     /// This member leads, and has applied an entry of its own term: it knows everything any leader before it committed.
     pub is_leader: bool,
+    /// This member has applied nothing for seconds although others have: its disk hangs, or it is being sent a snapshot.
+    pub is_stalled: bool,
+}
+
+impl Leadership {
+    /// Whether this member learns of what is written: it has a leader, and is not stalled. Else its watchers hear nothing, whatever happens.
+    #[must_use]
+    pub fn is_in_touch(&self) -> bool {
+        self.leader.is_some() && !self.is_stalled
+    }
 }
 
 /// Keeps the channel and the lessor in step with Raft, and leads no more once Raft has stopped.
@@ -44,13 +54,13 @@ pub(crate) async fn follow(node: Arc<Node>) {
             node.state.lessor.follow()
         }
         let before = node.leadership.borrow().clone();
-        if now != before {
+        if now != (Leadership { is_stalled: false, ..before }) {
             if now.leader.is_some() && now.leader != last_leader {
                 node.counters.leader_changes.add(1);
                 last_leader = now.leader;
             }
             tracing::info!(member = node.id, leader = ?now.leader, name = %now.leader_name, term = now.term, leading = now.is_leader, "leadership");
-            node.leadership.send_replace(now.clone());
+            node.leadership.send_modify(|known| *known = Leadership { is_stalled: known.is_stalled, ..now.clone() });
         }
         let waiting = leading && !leads;
         let following = seen.current_leader.is_some() && !leading;
@@ -84,7 +94,7 @@ fn is_cut_off(node: &Node, elected: Instant) -> bool {
     acked.map_or_else(|| elected.elapsed(), |acked| acked.elapsed()) >= node.election_timeout * SILENCE
 }
 
-/// What this member says of leadership; and whether it leads as far as Raft knows, cut off or not.
+/// What this member says of leadership, but for what the watchdog adds; and whether it leads as far as Raft knows, cut off or not.
 fn observe(node: &Node, metrics: &openraft::metrics::RaftServerMetrics<Types>, silent: bool) -> (Leadership, bool) {
     let members = &metrics.membership_config;
     for (id, member) in members.nodes() {
@@ -95,5 +105,5 @@ fn observe(node: &Node, metrics: &openraft::metrics::RaftServerMetrics<Types>, s
     let leader_name = leader.and_then(|id| members.get_node(&id)).map(|member| member.name.clone()).unwrap_or_default();
     let elected = metrics.vote.committed && metrics.current_leader == Some(node.id) && metrics.state == openraft::ServerState::Leader;
     let leads = elected && node.state.applied.borrow().term == term;
-    (Leadership { leader, leader_name, term, is_leader: leads && !silent }, leads)
+    (Leadership { leader, leader_name, term, is_leader: leads && !silent, is_stalled: false }, leads)
 }

@@ -93,6 +93,9 @@ impl Store {
         if leadership.leader.is_none() {
             errors.push(Error::NoLeader.to_string());
         }
+        if leadership.is_stalled {
+            errors.push("etcdserver: stalled: this member applies nothing though others do".into());
+        }
         Status {
             member_id: node.id,
             cluster_id: node.cluster_id,

@@ -252,7 +252,7 @@ pub(crate) async fn start(config: StoreConfig) -> Result<Store> {
     let (thread, runtime) = Worker::runtime("raft").await.map_err(|error| Error::Raft(format!("start its thread: {error}")))?;
     match runtime.spawn(start_here(config)).await.unwrap_or_else(|error| Err(Error::Raft(format!("start: {error}")))) {
         Ok(store) => {
-            let watchdog = runtime.spawn(watchdog::drive(store.node().clone(), Handle::current()));
+            let watchdog = runtime.spawn(watchdog::over_runtime(store.node().clone(), Handle::current()));
             Ok(store.owning(watchdog, thread))
         }
         Err(error) => {
@@ -403,6 +403,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     }
     tasks.push(vital(&node, members::drive(node.clone())));
     tasks.push(vital(&node, removal::drive(node.clone())));
+    tasks.push(vital(&node, watchdog::over_apply(node.clone())));
     Ok(Store::new(node, handler, tasks, workers))
 }
 

@@ -348,14 +348,14 @@ impl Store {
         self.node().leadership.subscribe()
     }
 
-    /// Returns when there has been no leader for `grace`.
+    /// Returns when there has been no leader for `grace`, or this member has been stalled for so long.
     pub async fn leader_lost(&self, grace: std::time::Duration) {
         let mut leadership = self.leadership();
         loop {
-            if leadership.wait_for(|now| now.leader.is_none()).await.is_err() {
+            if leadership.wait_for(|now| !now.is_in_touch()).await.is_err() {
                 return;
             }
-            if tokio::time::timeout(grace, leadership.wait_for(|now| now.leader.is_some())).await.is_err() {
+            if tokio::time::timeout(grace, leadership.wait_for(Leadership::is_in_touch)).await.is_err() {
                 return;
             }
         }

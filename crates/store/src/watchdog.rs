@@ -1,24 +1,96 @@
-//! A member on a thread of its own could go on leading while the rest of its process stands still, and with it the work that is done only where
-//! the store leads. So it looks now and then whether that rest runs, and else lets another lead.
+//! Heartbeats wait neither for the disk nor for the rest of the process. So a member of which one of those stands still could go on leading, with
+//! every write waiting for it, and its watchers would take its silence for nothing happening. It has to notice by itself, and make way
+//! (`docs/decisions/0028-a-member-that-stands-still.md`).
 
+use crate::link::Lane;
 use crate::node::Node;
 use crate::ticks::Ticks;
+use futures::future::join_all;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
+/// Election timeouts between two looks at what has been applied.
+const LOOK: u32 = 2;
+
 /// Watches over the runtime of whoever has started the member, until that stops. It stands still when it runs nothing new for as long as a request
-/// may take.
-pub(crate) async fn drive(node: Arc<Node>, runtime: Handle) {
+/// may take, and with it the work that is done only where the store leads.
+pub(crate) async fn over_runtime(node: Arc<Node>, runtime: Handle) {
     let leads = || node.leadership.borrow().is_leader;
     let mut ticks = Ticks::every(node.request_timeout, &node.stop);
     while ticks.next().await {
         if leads() && tokio::time::timeout(node.request_timeout, runtime.spawn(async {})).await.is_err() && leads() {
             tracing::warn!("all of this server but its store stands still: another is to lead");
-            let members = node.membership();
-            let others = members.voter_ids().filter(|voter| *voter != node.id).collect();
-            if let Err(error) = node.hand_over_to_one_of(&members, &others).await {
-                tracing::warn!(%error, "leadership stays here");
-            }
+            make_way(&node, &other_voters(&node)).await;
         }
+    }
+}
+
+/// Watches over apply, until the member stops. It is stalled when it has applied nothing from one look to the next but one, although another member
+/// was further at the look between. An entry that takes long on all of them is no reason, nor is a disk that they share.
+pub(crate) async fn over_apply(node: Arc<Node>) {
+    let watch = async {
+        let mut applied = node.state.applied.subscribe();
+        loop {
+            let (index, mut further) = (applied.borrow().index, BTreeSet::new());
+            loop {
+                // Only one that is stalled is woken by an entry.
+                let is_stalled = node.leadership.borrow().is_stalled;
+                tokio::select! {
+                    biased;
+                    _ = applied.wait_for(|now| now.index != index), if is_stalled => {}
+                    () = tokio::time::sleep(node.election_timeout * LOOK) => {}
+                }
+                if applied.borrow().index != index {
+                    break;
+                }
+                if !further.is_empty() {
+                    set_stalled(&node, true);
+                    make_way(&node, &further).await;
+                }
+                further = further_than(&node, index).await;
+            }
+            set_stalled(&node, false);
+        }
+    };
+    node.stop.run_until_cancelled(watch).await;
+}
+
+fn set_stalled(node: &Node, is_stalled: bool) {
+    if node.leadership.send_if_modified(|now| std::mem::replace(&mut now.is_stalled, is_stalled) != is_stalled) {
+        let applied = node.state.applied.borrow().index;
+        if is_stalled {
+            tracing::warn!(applied, "this member applies nothing though others do: look at its disk, unless it is being sent a snapshot");
+        } else {
+            tracing::info!(applied, "this member applies entries again");
+        }
+    }
+}
+
+/// Who has applied more. A follower asks its leader: of what is committed it hears no more once its Raft waits for the disk.
+async fn further_than(node: &Node, index: u64) -> BTreeSet<u64> {
+    let leader = node.leadership.borrow().leader;
+    let asked = match leader {
+        Some(leader) if leader != node.id => BTreeSet::from([leader]),
+        Some(_) if node.log.committed_index() > index => other_voters(node),
+        _ => BTreeSet::new(),
+    };
+    let ask = async |member| {
+        let group = node.links.get(member, Lane::Control).ok()?.group(node.election_timeout).await.ok()?;
+        (group.cluster_id == node.cluster_id && group.applied > index).then_some(member)
+    };
+    join_all(asked.into_iter().map(ask)).await.into_iter().flatten().collect()
+}
+
+fn other_voters(node: &Node) -> BTreeSet<u64> {
+    node.raft.voter_ids().filter(|voter| *voter != node.id).collect()
+}
+
+/// Lets one of `heirs` lead, if this member does.
+async fn make_way(node: &Node, heirs: &BTreeSet<u64>) {
+    // Also one that has not yet applied an entry of its own term.
+    let leads = node.leadership.borrow().leader == Some(node.id);
+    if leads && let Err(error) = node.hand_over_to_one_of(&node.membership(), heirs).await {
+        tracing::warn!(%error, "leadership stays here");
     }
 }

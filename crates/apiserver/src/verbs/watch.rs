@@ -39,14 +39,14 @@ const INITIAL_CHUNK: usize = 128;
 /// Watches outlast so long a time without a leader: longer than any election.
 const NO_LEADER_GRACE: Duration = Duration::from_secs(3);
 
-/// A server that is cut off from the others hears of nothing, and its clients would take that for nothing happening. So its watches end, and none
-/// begins until it has a leader again.
+/// A server that is cut off from the others, or whose disk hangs, hears of nothing, and its clients would take that for nothing happening. So its
+/// watches end, and none begins until it is in touch again.
 pub(crate) async fn end_watches_when_cut_off(server: Arc<Server>) {
     let store = server.registry.store();
     loop {
         store.leader_lost(NO_LEADER_GRACE).await;
         server.watching.load().cancel();
-        if store.leadership().wait_for(|now| now.leader.is_some()).await.is_err() {
+        if store.leadership().wait_for(|now| now.is_in_touch()).await.is_err() {
             return;
         }
         server.watching.store(Arc::new(server.stop.child_token()));
@@ -83,7 +83,9 @@ async fn body(
     let predicate = selectors::predicate(context, endpoint)?;
     let stop = server.watching.load().child_token();
     if stop.is_cancelled() {
-        return Err(Status::service_unavailable("this server has no leader or is shutting down, and hears of no change: watch at another"));
+        return Err(Status::service_unavailable(
+            "this server has no leader, is stalled or is shutting down, and hears of no change: watch at another",
+        ));
     }
     let info = &context.info;
     let namespace = Some(info.namespace.as_str()).filter(|namespace| endpoint.namespaced && !namespace.is_empty());

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tricorn_proto::etcdserverpb::{LeaseGrantRequest, RangeRequest};
 use tricorn_proto::peer;
 use tricorn_proto::peer::append_reply::Result as Reply;
-use tricorn_store::{Bootstrap, Error, InitialMember, MemoryDisk, Store, StoreConfig, Timing, WatchMessage, WatchOptions};
+use tricorn_store::{Bootstrap, Error, InitialMember, Leadership, MemoryDisk, Store, StoreConfig, Timing, WatchMessage, WatchOptions};
 
 /// So many heartbeats, ten a second, take longer than any member waits for one before it stands for election.
 const LONG: u64 = 30;
@@ -219,6 +219,63 @@ async fn disks_that_stand_still_cost_nobody_the_leader() {
             assert!(value(group.store(n), key).await.is_some(), "{key} at {n}");
         }
     }
+    group.shutdown().await;
+}
+
+/// Its heartbeats went on, and every write of the group waited for it until somebody ended the process.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_disk_hangs_makes_way_for_a_member_whose_disk_does_not() {
+    let group = Group::of_three(false, Timing { request: Duration::from_secs(20), ..calm() }).await;
+    let leader = group.leader().await;
+    let (stuck, sound) = ((leader + 1) % 3, (leader + 2) % 3);
+    within(group.store(leader).put(put("before", "v"), None)).await.unwrap();
+    group.seats[leader].hands.log.set(Some(Trouble::Stuck));
+    for n in [leader, stuck] {
+        group.seats[n].hands.state.set(Some(Trouble::Stuck));
+    }
+    // Nobody knows what becomes of the write that meets it.
+    until("writes go on", async || group.store(sound).put(put("k", "v"), None).await.is_ok()).await;
+    assert!(group.store(sound).leadership().borrow().is_leader);
+    for n in [leader, stuck] {
+        within(group.store(n).leader_lost(Duration::ZERO)).await;
+    }
+    group.seats.iter().for_each(|seat| seat.hands.let_go());
+    for n in 0..3 {
+        within(group.store(n).leadership().wait_for(Leadership::is_in_touch)).await.unwrap();
+        assert!(value(group.store(n), "before").await.is_some() && value(group.store(n), "k").await.is_some(), "at {n}");
+    }
+    group.shutdown().await;
+}
+
+/// An entry may take long on all of them, and another leader would be no quicker.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_is_stalled_only_while_another_is_further() {
+    let group = Group::of_three(false, Timing { request: Duration::from_secs(30), ..calm() }).await;
+    let leader = group.leader().await;
+    let (store, late) = (group.store(leader).clone(), (leader + 1) % 3);
+    // Each tells the group its addresses by an entry.
+    for n in 0..3 {
+        within(group.store(n).settled()).await;
+    }
+    for n in 0..3 {
+        group.store(n).read_index().await.unwrap();
+    }
+    group.seats.iter().for_each(|seat| seat.hands.state.set(Some(Trouble::Stuck)));
+    let seen = [0, 1, 2].map(|n| group.store(n).leadership());
+    let writing = tokio::spawn(async move { store.put(put("k", "v"), None).await });
+    let answered = || group.store(leader).counters().round_trips().get(&group.store(late).member_id()).map_or(0, |trips| trips.count);
+    let before = answered();
+    until("the watchdog has looked four times", async || answered() >= before + LONG * 3).await;
+    assert!(seen.iter().all(|seen| !seen.has_changed().unwrap()));
+
+    (0..3).filter(|n| *n != late).for_each(|n| group.seats[n].hands.let_go());
+    within(writing).await.unwrap().unwrap();
+    let mut leadership = group.store(late).leadership();
+    assert!(within(leadership.wait_for(|now| now.is_stalled)).await.unwrap().leader.is_some());
+    assert!(group.store(late).status().errors.concat().contains("stalled"));
+    group.seats[late].hands.let_go();
+    within(leadership.wait_for(Leadership::is_in_touch)).await.unwrap();
+    assert!(group.store(leader).leadership().borrow().is_leader);
     group.shutdown().await;
 }
 
