@@ -1,66 +1,23 @@
-//! Requests that have begun and are not yet whole. Each has a limit to its size, but one connection carries thousands: so they share some room,
-//! and none may take long. Streams on which clients go on sending have no deadline, and so a room apart: to fill it keeps no request out.
+//! Requests that have begun and are not yet whole. They share some room, and none may take long. Streams on which clients go on sending have no
+//! deadline, and so a room apart: to fill it keeps no request out.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
-use tricorn_store::Error;
 
-use crate::error::status_of;
+use crate::room::{Claim, Room};
 
 /// A request must have come in after this long.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// So much of each takes no room, as its headers take none: usual requests get through whatever others hold.
-const FREE_BYTES: usize = 16 << 10;
 
 /// Whether the client of a call goes on sending for as long as it likes.
 pub(crate) fn is_endless(path: &str) -> bool {
     ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive", "/watch", "/lease/keepalive"].iter().any(|end| path.ends_with(end))
-}
-
-/// Bytes of memory that callers share.
-#[derive(Clone)]
-pub(crate) struct Room(Arc<Semaphore>);
-
-impl Room {
-    pub fn new(bytes: usize) -> Self {
-        Self(Arc::new(Semaphore::new(bytes)))
-    }
-
-    /// The share of one caller, which is nothing yet.
-    pub fn claim(&self) -> Claim {
-        Claim { room: self.clone(), covered: FREE_BYTES, taken: None }
-    }
-}
-
-/// A share of a room. It only grows until it is dropped, as the buffer does that it stands for.
-pub(crate) struct Claim {
-    room: Room,
-    covered: usize,
-    taken: Option<OwnedSemaphorePermit>,
-}
-
-impl Claim {
-    /// Makes it enough for so many bytes, or says "too many requests".
-    pub fn cover(&mut self, bytes: usize) -> Result<(), Status> {
-        if bytes > self.covered {
-            let more = u32::try_from(bytes - self.covered).ok().and_then(|more| self.room.0.clone().try_acquire_many_owned(more).ok());
-            let more = more.ok_or_else(|| status_of(&Error::TooManyRequests))?;
-            match &mut self.taken {
-                Some(taken) => taken.merge(more),
-                None => self.taken = Some(more),
-            }
-            self.covered = bytes;
-        }
-        Ok(())
-    }
 }
 
 /// A request's body. It ends with an error when it finds no room or is late. It does not wait for room: what it left unread would fill the
@@ -110,6 +67,7 @@ impl<B: Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static> + U
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::room::FREE_BYTES;
     use futures::StreamExt;
     use http_body_util::BodyExt;
     use tonic::Code;
@@ -127,6 +85,6 @@ mod tests {
         assert_eq!(stalled(FREE_BYTES + 1).frame().await.unwrap().unwrap_err().message(), "etcdserver: too many requests");
         let begun = tokio::time::Instant::now();
         assert_eq!(holder.collect().await.unwrap_err().code(), Code::DeadlineExceeded);
-        assert_eq!((begun.elapsed(), room.0.available_permits()), (PATIENCE, 100));
+        assert_eq!((begun.elapsed(), room.left()), (PATIENCE, 100));
     }
 }

@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes};
 use hyper::body::{Body, Frame, SizeHint};
 use tonic::Status;
 
-use crate::arriving::Claim;
+use crate::room::Claim;
 use crate::unary::{PREFIX, check};
 
 /// A request's body. It ends with an error when a message in it says that it has more than `largest` bytes, or than its claim can cover.

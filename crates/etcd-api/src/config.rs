@@ -45,6 +45,8 @@ pub struct EtcdApiConfig {
     pub max_arriving_bytes: usize,
     /// The same for streams of watches and keep-alives, each of which counts with its largest message until it ends.
     pub max_streaming_bytes: usize,
+    /// Bytes that answers to reads may have together until they are taken, beside one of any size; further large ones wait for their turn.
+    pub max_leaving_bytes: usize,
     /// Requests and streams under way at once on one connection.
     pub max_concurrent_streams: u32,
     /// How long a connection may be quiet before its client is asked whether it is there, if ever.
@@ -78,6 +80,7 @@ impl Default for EtcdApiConfig {
             max_request_bytes: 1_572_864,
             max_arriving_bytes: 512 << 20,
             max_streaming_bytes: 128 << 20,
+            max_leaving_bytes: 256 << 20,
             max_concurrent_streams: 10_000,
             ping_interval: Some(Duration::from_secs(30)),
             ping_timeout: Duration::from_secs(20),

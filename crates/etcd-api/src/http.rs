@@ -61,7 +61,7 @@ async fn version() -> Response {
 }
 
 async fn metrics(State(endpoints): State<Endpoints>) -> Response {
-    let text = endpoints.metrics.render(&endpoints.shared.store);
+    let text = endpoints.metrics.render(&endpoints.shared);
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 

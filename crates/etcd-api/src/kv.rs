@@ -10,6 +10,7 @@ use tricorn_proto::etcdserverpb::{
     RangeStreamResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
 use tricorn_store::Store;
+use tricorn_store::mvcc::is_read_only;
 
 use crate::error::status_of;
 use crate::shared::{Shared, answer};
@@ -21,7 +22,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 impl Kv for Shared {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let store = self.admit(&request)?;
-        answer(store.range(request.into_inner()).await)
+        self.leaving.read(&store, request.into_inner(), async |store, request| store.range(request).await).await
     }
 
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;
@@ -43,6 +44,9 @@ impl Kv for Shared {
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let store = self.admit(&request)?;
+        if is_read_only(request.get_ref()) {
+            return self.leaving.read(&store, request.into_inner(), async |store, request| store.txn(request, None).await).await;
+        }
         answer(store.txn(request.into_inner(), None).await)
     }
 

@@ -5,6 +5,7 @@ use std::fmt::{Display, Write};
 use tricorn_store::{BUCKETS, Counter, Counters, Store, TimingSnapshot, process_metrics};
 
 use crate::config::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
+use crate::shared::Shared;
 
 /// Service, method and kind of every call that is counted. Others are not: a client must not be able to invent names.
 const METHODS: &[(&str, &str, &str)] = &[
@@ -139,13 +140,14 @@ impl Metrics {
     }
 
     /// Everything, as text.
-    pub fn render(&self, store: &Store) -> String {
+    pub fn render(&self, Shared { store, leaving, .. }: &Shared) -> String {
         let mut text = Text(String::with_capacity(16 << 10));
         store_metrics(&mut text, store);
         counts(&mut text, &store.counters());
         self.call_metrics(&mut text);
         text.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", self.sent.get());
         text.counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from clients.", self.received.get());
+        text.counter("tricorn_store_read_waits_total", "Times a read had to wait for room for its answer.", leaving.waits.get());
         text.0 += &process_metrics();
         text.0
     }

@@ -25,7 +25,7 @@ use tonic::Code;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tower::ServiceExt;
-use tower::util::MapRequestLayer;
+use tower::util::{MapRequestLayer, MapResponseLayer};
 use tricorn_proto::etcdserverpb::auth_server::AuthServer;
 use tricorn_proto::etcdserverpb::cluster_server::ClusterServer;
 use tricorn_proto::etcdserverpb::kv_server::KvServer;
@@ -36,17 +36,20 @@ use tricorn_proto::v3electionpb::election_server::ElectionServer;
 use tricorn_proto::v3lockpb::lock_server::LockServer;
 use tricorn_store::{Store, outbox};
 
-use crate::arriving::{Arriving, Room, is_endless};
+use crate::arriving::{Arriving, is_endless};
 use crate::authority::Mended;
 use crate::bounded::Bounded;
+use crate::compressed;
 use crate::config::EtcdApiConfig;
 use crate::counted::Counted;
 use crate::error::ServeError;
 use crate::gateway;
 use crate::gateway::pages::{self, Pages};
 use crate::http::{Endpoints, routes, unknown};
+use crate::leaving::{self, Leaving};
 use crate::listener::{Address, Listener, Socket};
 use crate::metrics::Metrics;
+use crate::room::Room;
 use crate::shared::{ClientName, Shared};
 use crate::unary::{Call, Either};
 use crate::watch::WatchDoor;
@@ -94,6 +97,7 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
         store,
         tokens: config.tokens.clone(),
         config: config.clone(),
+        leaving: Arc::new(Leaving::new(config.max_leaving_bytes)),
         stop: shutdown.clone(),
         background: TaskTracker::new(),
         is_full: Arc::default(),
@@ -106,13 +110,14 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
     // tonic answers what it does not know by itself; ours tells gRPC and HTTP apart.
     let services = grpc_routes(&shared).add_service(health).into_axum_router().reset_fallback();
     let largest = largest_message(&config);
-    let of_streams = Room::new(config.max_streaming_bytes);
-    let room = of_streams.clone();
+    let [room, of_streams] = [config.max_arriving_bytes, config.max_streaming_bytes].map(Room::new);
+    let rooms = (room.clone(), of_streams.clone());
     let bound = MapRequestLayer::new(move |request: Request<Body>| {
-        let claim = is_endless(request.uri().path()).then(|| room.claim());
-        request.map(|body| Body::new(Bounded::new(body, largest, claim)))
+        let of_stream = is_endless(request.uri().path()).then_some(&rooms.1);
+        let request = compressed::plain(request, largest, of_stream.unwrap_or(&rooms.0));
+        request.map(|body| Body::new(Bounded::new(body, largest, of_stream.map(Room::claim))))
     });
-    let services = counting(services.layer(bound), metrics.clone());
+    let services = counting(services.layer((bound, MapResponseLayer::new(leaving::kept))), metrics.clone());
     let most_ops = shared.store.limits().all_ops();
     let gateway = if config.gateway { gateway::routes(&services, largest, most_ops, &of_streams) } else { Ok(Router::new()) };
     let http = gateway.map_err(ServeError::Gateway)?.merge(endpoints.clone());
@@ -121,7 +126,6 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
     let tls = config.tls.as_ref().map(|tls| acceptor(tls));
     // Who reaches the port for metrics, which anybody may, takes no client's place.
     let [of_clients, of_metrics] = [(); 2].map(|()| Arc::new(Semaphore::new(config.max_connections)));
-    let room = Room::new(config.max_arriving_bytes);
     let (mut addresses, mut metrics_addresses) = (Vec::new(), Vec::new());
     for (service, app, all) in [
         (Service::Clients, clients, &config.listen),

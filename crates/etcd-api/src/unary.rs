@@ -14,14 +14,17 @@ use hyper::body::{Body, Frame, SizeHint};
 use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
+use tricorn_proto::etcdserverpb::RangeRequest;
 use tricorn_proto::etcdserverpb::kv_server::Kv;
 
 use crate::arriving::Arriving;
-use crate::error::status_of;
-use crate::shared::Shared;
+use crate::leaving::Share;
+use crate::shared::{Shared, answer};
 
 /// The byte that says whether a message is compressed, and its length.
 pub(crate) const PREFIX: usize = 5;
+/// The header that says how messages are compressed.
+pub(crate) const ENCODING: &str = "grpc-encoding";
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// The calls that go the short way.
@@ -44,7 +47,7 @@ impl Call {
             _ => return None,
         };
         let headers = request.headers();
-        let plain = headers.get("grpc-encoding").is_none_or(|encoding| encoding == "identity");
+        let plain = headers.get(ENCODING).is_none_or(|encoding| encoding == "identity");
         let usual = request.method() == Method::POST && headers.get(CONTENT_TYPE).is_some_and(|kind| kind == GRPC);
         (plain && usual).then_some(call)
     }
@@ -57,14 +60,19 @@ impl Call {
             let message = read(&mut body, largest).await?;
             match self {
                 Self::Range => {
-                    let request = assembled(parts, message)?;
-                    let store = shared.admit(&request)?;
-                    let (found, kvs) = store.range_encoded(request.into_inner()).await.map_err(|error| status_of(&error))?;
-                    framed(found, kvs)
+                    let request = assembled::<RangeRequest>(parts, message)?;
+                    let (store, request) = (shared.admit(&request)?, request.into_inner());
+                    if request.range_end.is_empty() {
+                        return framed(answer(store.range(request).await)?, Vec::new());
+                    }
+                    let read = shared.leaving.read(&store, request, async |store, request| store.range_encoded(request).await);
+                    let mut found = read.await?;
+                    let kvs = std::mem::take(&mut found.get_mut().1);
+                    framed(found.map(|(found, _)| found), kvs)
                 }
-                Self::Put => framed(shared.put(assembled(parts, message)?).await?.into_inner(), Vec::new()),
-                Self::DeleteRange => framed(shared.delete_range(assembled(parts, message)?).await?.into_inner(), Vec::new()),
-                Self::Txn => framed(shared.txn(assembled(parts, message)?).await?.into_inner(), Vec::new()),
+                Self::Put => framed(shared.put(assembled(parts, message)?).await?, Vec::new()),
+                Self::DeleteRange => framed(shared.delete_range(assembled(parts, message)?).await?, Vec::new()),
+                Self::Txn => framed(shared.txn(assembled(parts, message)?).await?, Vec::new()),
             }
         };
         match answered.await {
@@ -87,14 +95,20 @@ fn assembled<M: Message + Default>(parts: Parts, message: Bytes) -> Result<tonic
 }
 
 /// An answer out of a message and further fields of it, encoded already.
-fn framed<M: Message>(message: M, rest: Vec<Bytes>) -> Result<Answer, Status> {
+fn framed<M: Message>(response: tonic::Response<M>, mut rest: Vec<Bytes>) -> Result<Answer, Status> {
+    let (_, message, extensions) = response.into_parts();
     let length = message.encoded_len();
     let rest_length: usize = rest.iter().map(Bytes::len).sum();
     let mut out = BytesMut::with_capacity(PREFIX + length);
     out.put_u8(0);
     out.put_u32(u32::try_from(length + rest_length).map_err(|_| Status::resource_exhausted("the answer is larger than 4 GiB"))?);
     message.encode(&mut out).map_err(|error| Status::internal(error.to_string()))?;
-    Ok(Answer { message: Some(out.freeze()), rest: rest.into_iter(), ended: false })
+    let mut message = out.freeze();
+    if let Some(share) = extensions.get::<Share>() {
+        let last = rest.last_mut().unwrap_or(&mut message);
+        *last = share.keeping(std::mem::take(last));
+    }
+    Ok(Answer { message: Some(message), rest: rest.into_iter(), ended: false })
 }
 
 /// Reads the one message of a request. Where there is none to be had, that is said in the words of tonic, and in those of Go's gRPC when it
@@ -134,7 +148,7 @@ pub(crate) fn check(mut whole: &[u8], largest: usize) -> Result<Option<usize>, S
     if length > largest { Err(too_large(length, largest)) } else { Ok(Some(length)) }
 }
 
-fn too_large(found: usize, largest: usize) -> Status {
+pub(crate) fn too_large(found: usize, largest: usize) -> Status {
     Status::resource_exhausted(format!("grpc: received message larger than max ({found} vs. {largest})"))
 }
 

@@ -107,7 +107,7 @@ impl<'v> Reader<'v> {
             let start = if first == 0 { &request.key } else { &earlier.pieces[first].first };
             let end = earlier.pieces.get(behind).map_or(&request.range_end, |next| &next.first);
             self.visit(Span::new(start, end), self.revision, &mut |key, record| {
-                pieces.put(key, &record, self.view).map(ControlFlow::Continue)
+                self.encode(&mut pieces, key, &record).map(ControlFlow::Continue)
             })?;
         }
         Ok(Some(Answer::new(request, self.revision, pieces.finish())))
@@ -175,6 +175,30 @@ mod tests {
             run(&mut machine, &mut rows, put(key, vec![0; 8 << 10]));
         }
         assert_eq!(anew(&third, &ask(&rows, &answers, &range(1, 101))), 1);
+    }
+
+    #[test]
+    fn the_meter_hears_of_an_answer_while_it_grows_and_of_one_that_is_used_again() {
+        let ((mut rows, mut machine), answers) = (filled(8 << 10), Answers::default());
+        let metered = |rows: &Pending<'_>, room: usize| {
+            let most = Arc::new(Mutex::new(0));
+            let told = most.clone();
+            let meter = move |bytes| {
+                *told.lock() = bytes;
+                bytes <= room
+            };
+            let answer = Reader::open(rows).unwrap().reusing(&answers).metered(Some(&meter)).range_encoded(&range(1, 101));
+            (answer.map(|(_, pieces)| pieces.iter().map(Bytes::len).sum::<usize>()), *most.lock())
+        };
+        let (refused, most) = metered(&rows, 100 << 10);
+        assert!(refused == Err(crate::Error::Abandoned) && most < 200 << 10, "{most} bytes were read");
+        for _ in 0..3 {
+            let (bytes, most) = metered(&rows, usize::MAX);
+            assert_eq!(bytes, Ok(most));
+        }
+        (1..=10).for_each(|key| run(&mut machine, &mut rows, put(key, vec![0; 1 << 20])));
+        let (refused, most) = metered(&rows, 1 << 20);
+        assert!(refused == Err(crate::Error::Abandoned) && most < 3 << 20, "{most} bytes were read");
     }
 
     #[test]

@@ -151,7 +151,7 @@ pub enum Error {
         /// The term of the entry.
         term: u64,
     },
-    /// Nobody waits for the answer any more.
+    /// Nobody waits for the answer any more, or has room for it.
     #[error("context canceled")]
     Abandoned,
     /// The rows could not be read, or are not what they should be.

@@ -42,6 +42,6 @@ pub use import::{Import, bump};
 pub use lease::Lease;
 pub use machine::{Applied, LeaseChange, Machine, Place, takes_space};
 pub use pending::{APART_BYTES, Change, Pending};
-pub use read::Reader;
+pub use read::{Meter, Reader};
 pub use span::Span;
 pub use table::{Cursor, Table, View};

@@ -60,13 +60,20 @@ impl Reader<'_> {
         } else {
             let mut out = Pieces::new(self.piece_bytes);
             let (response, pieces) =
-                (self.find(&plan, |key, record| out.put(key, &record.or_bare(request.keys_only), self.view))?, out.finish());
+                (self.find(&plan, |key, record| self.encode(&mut out, key, &record.or_bare(request.keys_only)))?, out.finish());
             if let Some(answers) = answers.filter(|_| !response.more) {
                 answers.note(request, self.revision, &pieces);
             }
             (response, pieces)
         };
+        self.afford(pieces.iter().map(|piece| piece.bytes.len()).sum())?;
         Ok((response, pieces.into_iter().map(|piece| piece.bytes).collect()))
+    }
+
+    /// Adds a key to an answer. Its meter is asked with each new piece.
+    pub(crate) fn encode(&self, out: &mut Pieces, key: &[u8], record: &Record<'_>) -> Result<()> {
+        out.put(key, record, self.view)?;
+        if out.keys == 1 { self.afford(out.bytes) } else { Ok(()) }
     }
 }
 
@@ -75,7 +82,7 @@ impl Pieces {
         Self { piece_bytes, ..Self::default() }
     }
 
-    pub fn put(&mut self, key: &[u8], record: &Record<'_>, view: &dyn View) -> Result<()> {
+    fn put(&mut self, key: &[u8], record: &Record<'_>, view: &dyn View) -> Result<()> {
         if self.piece.len() >= self.piece_bytes {
             self.close();
         }

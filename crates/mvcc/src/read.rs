@@ -60,7 +60,11 @@ pub struct Reader<'v> {
     pub(crate) counts: Option<&'v Counts>,
     pub(crate) answers: Option<&'v Answers>,
     pub(crate) abandoned: Option<&'v AtomicBool>,
+    pub(crate) meter: Option<&'v Meter>,
 }
+
+/// Is told, as an answer grows, how many bytes it has by now, and says whether there is room for them.
+pub type Meter = dyn Fn(usize) -> bool + Send + Sync;
 
 pub(crate) fn counter(view: &dyn View, name: &[u8], unset: i64) -> Result<i64> {
     match view.get(Table::META, name)? {
@@ -76,7 +80,17 @@ pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
 
 impl<'v> Reader<'v> {
     pub(crate) fn new(view: &'v dyn View, revision: i64, compacted: i64) -> Self {
-        Self { view, revision, compacted, held: HELD_BYTES, piece_bytes: PIECE_BYTES, counts: None, answers: None, abandoned: None }
+        Self {
+            view,
+            revision,
+            compacted,
+            held: HELD_BYTES,
+            piece_bytes: PIECE_BYTES,
+            counts: None,
+            answers: None,
+            abandoned: None,
+            meter: None,
+        }
     }
 
     /// Reads the counters that belong to `view`.
@@ -94,6 +108,16 @@ impl<'v> Reader<'v> {
     #[must_use]
     pub fn until(self, abandoned: &'v AtomicBool) -> Self {
         Self { abandoned: Some(abandoned), ..self }
+    }
+
+    /// Gives up a range or a transaction, with [`Error::Abandoned`], once `meter` has no room for its answer.
+    #[must_use]
+    pub fn metered(self, meter: Option<&'v Meter>) -> Self {
+        Self { meter, ..self }
+    }
+
+    pub(crate) fn afford(&self, bytes: usize) -> Result<()> {
+        if self.meter.is_none_or(|meter| meter(bytes)) { Ok(()) } else { Err(Error::Abandoned) }
     }
 
     pub(crate) fn still_wanted(&self) -> Result<()> {
@@ -239,6 +263,7 @@ impl<'v> Reader<'v> {
         let mut response = self.find(&plan, |key, record| {
             let next = record.or_bare(keys_only).to_key_value(key, self.view)?;
             room.take(&next.key, &next.value)?;
+            self.afford(room.taken)?;
             found.push(next);
             if plan.is_crowded(found.len()) {
                 plan.sort(&mut found);

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tricorn_mvcc::{Access, Reader, has_ranges, is_read_only, is_serializable};
+use tricorn_mvcc::{Access, Meter, Reader, has_ranges, is_read_only, is_serializable};
 use tricorn_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     ResponseHeader, TxnRequest, TxnResponse,
@@ -53,6 +53,7 @@ pub struct Store {
     inner: Arc<Inner>,
     /// The client that uses it; none: the cluster itself, which may do everything.
     pub(crate) client: Option<Arc<Credential>>,
+    meter: Option<Arc<Meter>>,
 }
 
 struct Inner {
@@ -90,7 +91,7 @@ pub(crate) use complete;
 impl Store {
     pub(crate) fn new(node: Arc<Node>, handler: Arc<Handler>, tasks: Vec<JoinHandle<()>>, workers: Vec<Worker>) -> Self {
         let inner = Inner { node, handler, tasks: Mutex::new(tasks), workers: Mutex::new(workers) };
-        Self { inner: Arc::new(inner), client: None }
+        Self { inner: Arc::new(inner), client: None, meter: None }
     }
 
     /// One more task and one more thread to end with it, each after the others.
@@ -173,6 +174,12 @@ impl Store {
         has_them
     }
 
+    /// The same store for one read, whose answer grows only as long as `meter` has room for it: see [`Reader::metered`]. Writes, pages and
+    /// ranges of one key do not ask.
+    pub fn metered(&self, meter: impl Fn(usize) -> bool + Send + Sync + 'static) -> Self {
+        Self { meter: Some(Arc::new(meter)), ..self.clone() }
+    }
+
     /// Reads keys: the newest committed state, or, when the request is serializable, what this member has.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
         self.before_range(&request).await?;
@@ -237,8 +244,9 @@ impl Store {
         &self,
         ask: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (state, caller) = (self.node().state.clone(), self.caller().await?);
-        self.node().noticed(host::blocking(move || state.read_as(caller.as_ref(), ask)).await.map_err(|_| Error::Stopped)?)
+        let (state, caller, meter) = (self.node().state.clone(), self.caller().await?, self.meter.clone());
+        let read = move || state.read_as(caller.as_ref(), |reader, access| ask(&reader.metered(meter.as_deref()), access));
+        self.node().noticed(host::blocking(read).await.map_err(|_| Error::Stopped)?)
     }
 
     /// The same where they may be many. It waits for a place, and ends when nobody waits for it any more: a client whose patience is shorter

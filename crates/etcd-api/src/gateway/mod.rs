@@ -33,9 +33,9 @@ use json::Splitter;
 use raw::Raw;
 use refusal::{chunk, refused};
 
-use crate::arriving::{Claim, Room};
 use crate::error::status_of;
 use crate::kv::has_pages;
+use crate::room::{Claim, Room};
 
 /// Where the paths begin. The older name is a fact of etcd's API as well.
 const BASES: [&str; 2] = ["/v3", "/v3beta"];
@@ -114,7 +114,8 @@ impl Call {
         {
             return Ok(stream_refused(status));
         }
-        let messages = Messages { messages: called?.into_inner(), deadline };
+        let (_, messages, mut extensions) = called?.into_parts();
+        let messages = Messages { messages, deadline, _share: extensions.remove() };
         if self.method.is_server_streaming() {
             return Ok(Lines::new(self.method.output(), messages).into_response().await);
         }

@@ -1,11 +1,20 @@
 //! Ranges that nobody should have to hold at once.
 
-use crate::support::{Clients, Ours, Theirs, within};
+use crate::support::{Clients, Ours, Theirs, get, within};
+use bytes::Bytes;
 use futures::StreamExt;
+use http_body_util::Full;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
+use tokio::net::TcpStream;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
+use tricorn_proto::etcdserverpb::range_request::SortOrder;
+use tricorn_proto::etcdserverpb::request_op::Request;
 use tricorn_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
+    TxnRequest,
 };
 use tricorn_proto::mvccpb::KeyValue;
 
@@ -32,6 +41,62 @@ async fn a_stream_is_cut_by_bytes_whatever_was_there_before() {
     assert!(chunks.len() < 30, "{} chunks", chunks.len());
     assert_eq!(chunks.into_iter().flat_map(|chunk| chunk.kvs).collect::<Vec<_>>(), whole.kvs);
     ours.stop().await;
+}
+
+/// Asks on a connection of its own, and takes nothing of the answer but its head.
+async fn untaken(ours: &Ours, call: &str, kind: &str, message: &[u8]) -> impl Sized + use<> {
+    let socket = TokioIo::new(TcpStream::connect(ours.address).await.unwrap());
+    let (mut sender, connection) =
+        http2::Builder::new(TokioExecutor::new()).initial_stream_window_size(1000).handshake(socket).await.unwrap();
+    let connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let body = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat();
+    let request = http::Request::post(format!("http://t/etcdserverpb.KV/{call}")).header("content-type", kind);
+    let response = within(sender.send_request(request.body(Full::new(Bytes::from(body))).unwrap())).await.unwrap();
+    assert_eq!(response.headers().get("grpc-status"), None);
+    (response, sender, connection)
+}
+
+async fn read_waits(ours: &Ours) -> u64 {
+    let (_, metrics) = get(ours.address, "/metrics").await;
+    metrics.lines().find_map(|line| line.strip_prefix("tricorn_store_read_waits_total ")?.parse().ok()).unwrap()
+}
+
+#[tokio::test]
+async fn answers_that_are_not_taken_make_large_reads_wait_and_nothing_else() {
+    let put = |n: usize| PutRequest { key: format!("s/{n:02}").into(), value: vec![b'x'; 30_000].into(), ..PutRequest::default() };
+    let all = RangeRequest { key: "s/".into(), range_end: "s0".into(), ..RangeRequest::default() };
+    let sorted = RangeRequest { sort_order: SortOrder::Descend.into(), ..all.clone() };
+    let txn = TxnRequest { success: vec![RequestOp { request: Some(Request::RequestRange(all.clone())) }], ..TxnRequest::default() };
+    // The second kind goes the long way through the server.
+    for (kind, form) in ["application/grpc", "application/grpc+proto"].into_iter().flat_map(|kind| [0, 1, 2].map(|form| (kind, form))) {
+        // Room for one answer and a half.
+        let ours = Ours::start(|config| config.max_leaving_bytes = 1_800_000).await;
+        for n in 0..40 {
+            ours.store.put(put(n), None).await.unwrap();
+        }
+        let mut held = Vec::new();
+        for _ in 0..2 {
+            held.push(match form {
+                0 => untaken(&ours, "Range", kind, &all.encode_to_vec()).await,
+                1 => untaken(&ours, "Range", kind, &sorted.encode_to_vec()).await,
+                _ => untaken(&ours, "Txn", kind, &txn.encode_to_vec()).await,
+            });
+        }
+        assert_eq!(read_waits(&ours).await, 1, "{kind}, {form}: the second has the place outside of the room");
+        let mut kv = ours.clients().await.kv;
+        let (mut client, request) = (kv.clone(), all.clone());
+        let third = tokio::spawn(async move { client.range(request).await });
+        within(async { while read_waits(&ours).await < 2 {} }).await;
+        kv.put(put(40)).await.unwrap();
+        for small in [RangeRequest { keys_only: true, ..all.clone() }, RangeRequest { key: put(0).key, ..RangeRequest::default() }] {
+            within(kv.range(small)).await.unwrap();
+        }
+        assert!(!third.is_finished(), "{kind}, {form}");
+        held.remove(form % 2);
+        assert_eq!(within(third).await.unwrap().unwrap().into_inner().kvs.len(), 41, "it is read when its turn has come");
+        drop(held);
+        ours.stop().await;
+    }
 }
 
 /// Earlier answers are used again, and must not show through any kind of change.

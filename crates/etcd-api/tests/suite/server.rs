@@ -7,6 +7,7 @@ use crate::support::{Ours, get, within};
 use futures::StreamExt;
 use prost::Message;
 use tonic::Code;
+use tonic::codec::CompressionEncoding::Gzip;
 use tricorn_etcd_api::Address;
 use tricorn_proto::etcdserverpb::range_request::SortTarget;
 use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
@@ -375,6 +376,29 @@ async fn what_is_too_large_is_refused_as_by_etcd() {
     let length = large.encoded_len();
     let refused = clients.auth.user_add(large).await.unwrap_err();
     assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, words(length).as_str()));
+    ours.stop().await;
+}
+
+/// etcd 3.5 takes them, Debian's does not.
+#[tokio::test]
+async fn requests_may_be_compressed_and_count_with_what_they_hold() {
+    let ours = Ours::start(|config| config.max_arriving_bytes = 1_000_000).await;
+    let clients = ours.clients().await;
+    let (mut kv, mut watch) = (clients.kv.send_compressed(Gzip), clients.watch.send_compressed(Gzip));
+    let asks = futures::stream::iter([watching("a", 0), watching("k", 0)]).chain(futures::stream::pending());
+    let mut stream = watch.watch(asks).await.unwrap().into_inner();
+    for _ in 0..2 {
+        assert!(within(stream.message()).await.unwrap().unwrap().created);
+    }
+    let put = |bytes: usize| PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..PutRequest::default() };
+    kv.put(put(900_000)).await.unwrap();
+    let told = within(stream.message()).await.unwrap().unwrap().events.remove(0).kv.unwrap();
+    assert_eq!(told.value, put(900_000).value);
+    assert_eq!(kv.range(RangeRequest { key: "k".into(), ..RangeRequest::default() }).await.unwrap().into_inner().kvs, [told]);
+    assert_eq!(kv.put(put(1_100_000)).await.unwrap_err().message(), "etcdserver: too many requests");
+    let refused = kv.put(put(2_200_000)).await.unwrap_err();
+    let words = "grpc: received message after decompression larger than max 2097152";
+    assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, words));
     ours.stop().await;
 }
 
