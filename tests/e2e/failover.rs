@@ -1,5 +1,6 @@
 //! Servers and workers are taken away while people work.
 
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -8,6 +9,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::ResourceExt;
 use kube::api::{Api, ListParams, ObjectMeta, Patch, PatchParams, PostParams, WatchEvent};
 use parking_lot::Mutex;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tricorn_e2e::{Lab, binary, run, until};
 use tricorn_testbed::{cut, heal, kill, start};
 
@@ -270,4 +272,46 @@ spec:
 async fn etcdctl_is_there() {
     // The tests above stand on it: its absence should say so, and not look like a fault of ours.
     run("etcdctl", &["version"], &[]).await.ok();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_disk_hangs_makes_way_and_sends_its_clients_elsewhere() {
+    let Some(lab) = Lab::start(|config| config.workers = 0).await else { return };
+    let guard = lab.watch_over();
+    let leader = lab.leader().await;
+    let other = if leader == "s1" { "s2" } else { "s1" };
+    let at = async |server: &str, line: &str| {
+        let kubeconfig = lab.cluster.kubeconfig();
+        let address = format!("https://172.30.0.1{}:6443", server.trim_start_matches('s'));
+        lab.on(other, &format!("kubectl --kubeconfig={} --server={address} {line}", kubeconfig.display())).await
+    };
+    let host = async || lab.status().await.hosts.into_iter().find(|host| host.name == leader).unwrap();
+    let mut hold = tokio::process::Command::new("python3");
+    hold.arg(Lab::repository().join("tests/python/hold.py")).args([&host().await.pid.unwrap().to_string(), "apply", "raft-log"]);
+    let mut hold = hold.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let said = BufReader::new(hold.stdout.take().unwrap()).lines().next_line().await.unwrap().unwrap();
+    if said != "held" {
+        return eprintln!("skipped: threads cannot be held here: {said}");
+    }
+    let mut tries = 0;
+    until("a write is acknowledged", SOON, async || {
+        tries += 1;
+        let ran = at(other, &format!("create configmap try-{tries}")).await;
+        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
+    })
+    .await;
+    assert_eq!(host().await.state, "stalled");
+    at(&leader, "get --raw /readyz").await.fails(1, &["[-]etcd failed"]);
+    until("it takes no watch", SOON, async || {
+        let ran = at(&leader, "get --raw /api/v1/configmaps?watch=1&resourceVersion=0&timeoutSeconds=1").await;
+        if ran.err.contains("watch at another") { Ok(()) } else { Err(ran.err) }
+    })
+    .await;
+
+    drop(hold);
+    lab.caught_up().await;
+    at(&leader, &format!("get configmap try-{tries}")).await.ok();
+    at(&leader, "get --raw /api/v1/configmaps?watch=1&resourceVersion=0&timeoutSeconds=1").await.ok();
+    drop(guard);
+    lab.down().await;
 }

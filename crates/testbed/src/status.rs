@@ -42,7 +42,8 @@ pub struct HostStatus {
     pub netns: String,
     /// The machine's number of its main process.
     pub pid: Option<i32>,
-    /// running, paused, starting, failed or off; "silent" for a server that runs and does not answer.
+    /// running, paused, starting, failed or off; "silent" for a server that runs and does not answer, "stalled" for one that applies nothing
+    /// though others do.
     pub state: String,
     /// The index of the last log entry that a server has applied.
     pub applied: Option<u64>,
@@ -55,6 +56,7 @@ struct Answer {
     term: u64,
     revision: i64,
     applied: u64,
+    is_stalled: bool,
 }
 
 /// Looks at the cluster of `file`.
@@ -73,6 +75,9 @@ pub async fn status(file: &StateFile) -> Result<Status> {
         match answer {
             Some(answer) => {
                 shown.applied = Some(answer.applied);
+                if answer.is_stalled {
+                    "stalled".clone_into(&mut shown.state);
+                }
                 whole.revision = whole.revision.max(answer.revision);
                 if answer.term >= whole.term {
                     whole.term = answer.term;
@@ -127,5 +132,6 @@ async fn ask(host: &HostRecord, access: Option<&ApiAccess>) -> Option<Answer> {
         term: said.get("term")?.as_u64()?,
         revision: said.get("revision")?.as_i64()?,
         applied: said.get("applied")?.as_u64()?,
+        is_stalled: said["stalled"] == true,
     })
 }

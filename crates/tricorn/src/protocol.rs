@@ -100,6 +100,9 @@ pub struct ServerStatus {
     pub applied: u64,
     /// It follows and does not vote yet.
     pub learner: bool,
+    /// It applies nothing though others do.
+    #[serde(default)]
+    pub stalled: bool,
     /// The version it runs.
     pub version: String,
 }

@@ -178,14 +178,15 @@ type Shared = State<Arc<Desk>>;
 async fn status(State(desk): Shared, Extension(user): Extension<UserInfo>) -> Answer<ServerStatus> {
     need(&user, &[MONITORING, SERVER_JOINERS], "see the status of servers")?;
     let status = desk.store.status();
-    let leader = desk.store.leadership().borrow().leader_name.clone();
+    let leadership = desk.store.leadership().borrow().clone();
     Ok(Json(ServerStatus {
         name: desk.name.clone(),
-        leader,
+        leader: leadership.leader_name,
         term: status.term,
         revision: status.revision,
         applied: status.applied_index,
         learner: status.is_learner,
+        stalled: leadership.is_stalled,
         version: crate::cli::VERSION.to_owned(),
     }))
 }
