@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use kube::api::{Api, ListParams, ObjectMeta, Patch, PatchParams, PostParams, WatchEvent};
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tricorn_e2e::{Lab, binary, run, until};
+use tricorn_e2e::{Lab, Ran, binary, run, until};
 use tricorn_testbed::{cut, heal, kill, start};
 
 const SOON: Duration = Duration::from_secs(60);
@@ -90,15 +90,17 @@ impl Fault {
     }
 }
 
+/// Runs kubectl on `host` against that one server, whatever the others could answer.
+async fn kubectl_at(lab: &Lab, host: &str, server: &str, line: &str) -> Ran {
+    let (kubeconfig, number) = (lab.cluster.kubeconfig(), server.trim_start_matches('s'));
+    lab.on(host, &format!("kubectl --kubeconfig={} --server=https://172.30.0.1{number}:6443 {line}", kubeconfig.display())).await
+}
+
 /// What a server tells within a second of ConfigMaps that were made behind a revision, if that is anything: their revisions and names.
 async fn watched(lab: &Lab, server: &str, from: i64) -> Vec<(i64, String)> {
-    let line = format!(
-        "kubectl --kubeconfig={} --server=https://172.30.0.1{}:6443 get --raw /api/v1/namespaces/default/configmaps?watch=1&timeoutSeconds=1&resourceVersion={from}",
-        lab.cluster.kubeconfig().display(),
-        server.trim_start_matches('s'),
-    );
+    let line = format!("get --raw /api/v1/namespaces/default/configmaps?watch=1&timeoutSeconds=1&resourceVersion={from}");
     let told = until(&format!("{server} tells of something behind {from}"), SOON, async || {
-        let ran = lab.on("w1", &line).await;
+        let ran = kubectl_at(lab, "w1", server, &line).await;
         if ran.code == Some(0) && !ran.out.is_empty() { Ok(ran.out) } else { Err(ran.err) }
     })
     .await;
@@ -280,11 +282,7 @@ async fn a_leader_whose_disk_hangs_makes_way_and_sends_its_clients_elsewhere() {
     let guard = lab.watch_over();
     let leader = lab.leader().await;
     let other = if leader == "s1" { "s2" } else { "s1" };
-    let at = async |server: &str, line: &str| {
-        let kubeconfig = lab.cluster.kubeconfig();
-        let address = format!("https://172.30.0.1{}:6443", server.trim_start_matches('s'));
-        lab.on(other, &format!("kubectl --kubeconfig={} --server={address} {line}", kubeconfig.display())).await
-    };
+    let at = async |server: &str, line: &str| kubectl_at(&lab, other, server, line).await;
     let host = async || lab.status().await.hosts.into_iter().find(|host| host.name == leader).unwrap();
     let mut hold = tokio::process::Command::new("python3");
     hold.arg(Lab::repository().join("tests/python/hold.py")).args([&host().await.pid.unwrap().to_string(), "apply", "raft-log"]);
