@@ -14,10 +14,10 @@ use tricorn_registry::{Listing, Object};
 
 const COMPONENTS: [&str; 3] = ["scheduler", "controller-manager", "etcd-0"];
 
-/// One component, or all. Scheduler and controllers run where the store leads: all of them are well while there is a leader.
+/// One component, or all. Scheduler and controllers run where the store leads: all of them are well while this server hears from there.
 pub(crate) fn serve(server: &Server, context: &Context, endpoint: &Arc<Endpoint>) -> Answer {
-    let has_leader = server.registry.store().leadership().borrow().leader.is_some();
-    let (healthy, message) = if has_leader { ("True", "ok") } else { ("False", "the store has no leader") };
+    let is_in_touch = server.registry.store().leadership().borrow().is_in_touch();
+    let (healthy, message) = if is_in_touch { ("True", "ok") } else { ("False", "this server's store has no leader, or is stalled") };
     let conditions = json!([{"type": "Healthy", "status": healthy, "message": message}]);
     let selected = selectors::predicate(context, endpoint)?;
     let mut objects = Vec::new();

@@ -17,11 +17,12 @@ use tonic::Status;
 use crate::room::{Claim, Room};
 use crate::unary::{ENCODING, PREFIX, too_large};
 
-/// The request as it would be without gzip; any other as it is. A message has at most `largest` bytes, before and after.
+pub(crate) fn is_gzip(request: &Request<Body>) -> bool {
+    request.headers().get(ENCODING).is_some_and(|encoding| encoding == "gzip")
+}
+
+/// Such a request as it would be without gzip. A message has at most `largest` bytes, before and after, and has room before it is passed on.
 pub(crate) fn plain(mut request: Request<Body>, largest: usize, room: &Room) -> Request<Body> {
-    if request.headers().get(ENCODING).is_none_or(|encoding| encoding != "gzip") {
-        return request;
-    }
     request.headers_mut().remove(ENCODING);
     request.map(|body| {
         let messages = Messages { body, came: BytesMut::new(), largest, claim: room.claim() };

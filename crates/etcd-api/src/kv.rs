@@ -21,8 +21,12 @@ const CHUNK_BYTES: usize = 1 << 20;
 #[tonic::async_trait]
 impl Kv for Shared {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        let store = self.admit(&request)?;
-        self.leaving.read(&store, request.into_inner(), async |store, request| store.range(request).await).await
+        let (store, request) = (self.admit(&request)?, request.into_inner());
+        // One key is no larger than a request, and waits behind no herd.
+        if request.range_end.is_empty() {
+            return answer(store.range(request).await);
+        }
+        self.leaving.read(&store, request, async |store, request| store.range(request).await).await
     }
 
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;

@@ -114,7 +114,9 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
     let rooms = (room.clone(), of_streams.clone());
     let bound = MapRequestLayer::new(move |request: Request<Body>| {
         let of_stream = is_endless(request.uri().path()).then_some(&rooms.1);
-        let request = compressed::plain(request, largest, of_stream.unwrap_or(&rooms.0));
+        if compressed::is_gzip(&request) {
+            return compressed::plain(request, largest, of_stream.unwrap_or(&rooms.0));
+        }
         request.map(|body| Body::new(Bounded::new(body, largest, of_stream.map(Room::claim))))
     });
     let services = counting(services.layer((bound, MapResponseLayer::new(leaving::kept))), metrics.clone());

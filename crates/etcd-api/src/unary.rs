@@ -19,7 +19,7 @@ use tricorn_proto::etcdserverpb::kv_server::Kv;
 
 use crate::arriving::Arriving;
 use crate::leaving::Share;
-use crate::shared::{Shared, answer};
+use crate::shared::Shared;
 
 /// The byte that says whether a message is compressed, and its length.
 pub(crate) const PREFIX: usize = 5;
@@ -61,10 +61,10 @@ impl Call {
             match self {
                 Self::Range => {
                     let request = assembled::<RangeRequest>(parts, message)?;
-                    let (store, request) = (shared.admit(&request)?, request.into_inner());
-                    if request.range_end.is_empty() {
-                        return framed(answer(store.range(request).await)?, Vec::new());
+                    if request.get_ref().range_end.is_empty() {
+                        return framed(shared.range(request).await?, Vec::new());
                     }
+                    let (store, request) = (shared.admit(&request)?, request.into_inner());
                     let read = shared.leaving.read(&store, request, async |store, request| store.range_encoded(request).await);
                     let mut found = read.await?;
                     let kvs = std::mem::take(&mut found.get_mut().1);
