@@ -1,11 +1,11 @@
-//! Compiles the classes that RocksDB wants in C++: see `src/engine/rocks/hooks.rs`.
+//! Compiles the classes that RocksDB wants in C++: see `hooks.rs` and `haste.rs` in `src/engine/rocks`.
 
 use std::path::PathBuf;
 
-const SOURCE: &str = "src/engine/rocks/hooks.cc";
+const SOURCES: [&str; 2] = ["src/engine/rocks/hooks.cc", "src/engine/rocks/haste.cc"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("cargo::rerun-if-changed={SOURCE}");
+    SOURCES.iter().for_each(|source| println!("cargo::rerun-if-changed={source}"));
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
     if std::env::var_os("ROCKSDB_LIB_DIR").is_some() {
         return Err("unset ROCKSDB_LIB_DIR: the store's classes fit only the RocksDB that is built with them".into());
@@ -14,5 +14,5 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut build = cc::Build::new();
     // As RocksDB itself is compiled, which also brings the standard library.
     build.cpp(true).std("c++20").define("NDEBUG", "1").cpp_link_stdlib(None);
-    Ok(build.include(headers).file(SOURCE).try_compile("hooks")?)
+    Ok(build.include(headers).files(SOURCES).try_compile("hooks")?)
 }

@@ -175,7 +175,7 @@ pub(crate) async fn drive(node: Arc<Node>, moment: Moment, period: Duration) {
 impl Node {
     /// The checksum of what this member holds up to a revision; see [`hash`].
     pub async fn hash_kv(&self, revision: i64, turn: impl Send + 'static) -> Result<KvHash> {
-        self.noticed(hash(&self.state, revision, turn).await)
+        hash(&self.state, revision, turn).await
     }
 
     /// What all members hold at a revision that was there once `index` had been applied.
@@ -261,7 +261,7 @@ mod tests {
     /// Turns a bit of a value behind the member's back.
     fn damage(disk: &MemoryDisk, key: &'static str) {
         let state = disk.open(current::FIRST, Purpose::State).unwrap();
-        let mut row = state.get(Table::CURRENT, key.as_bytes()).unwrap().unwrap().to_vec();
+        let mut row = state.peek(Table::CURRENT, key.as_bytes()).unwrap().unwrap().to_vec();
         *row.last_mut().unwrap() ^= 1;
         let change = Change { table: Table::CURRENT, key: Bytes::from_static(key.as_bytes()), value: Some(row.into()) };
         state.write(vec![change], true).unwrap();

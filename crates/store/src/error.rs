@@ -99,6 +99,11 @@ impl Error {
         Self::Disk { operation: operation.into(), reason: error.to_string() }
     }
 
+    /// Whether a read has failed for the rows themselves, and not for what was asked.
+    pub(crate) fn is_of_reading(&self) -> bool {
+        matches!(self, Self::Refused(tricorn_mvcc::Error::State(_)) | Self::Disk { .. })
+    }
+
     /// The form that travels between members.
     pub(crate) fn to_failure(&self) -> Failure {
         let kind = |kind: u32| Failure { kind, ..Failure::default() };

@@ -170,7 +170,7 @@ impl RaftStateMachine<Types> for StateMachine {
         if self.state.position()?.applied.is_none() {
             return Ok(None);
         }
-        let (head, chunks) = snapshot::send(self.state.engine(), self.cluster_id, snapshot::stream_rows, None).await?;
+        let (head, chunks) = snapshot::send(&self.state, self.cluster_id, snapshot::stream_rows, None).await?;
         Ok(Some(Snapshot { meta: head.position.meta(), snapshot: SnapshotData::Outgoing(chunks) }))
     }
 }

@@ -203,14 +203,15 @@ impl Store {
         if let Err(error) = self.node().read_barrier().await {
             tracing::warn!(%error, "a snapshot is sent though this member may be behind its group");
         }
-        let sent = snapshot::send(self.node().state.engine(), self.node().cluster_id, form, Some(place)).await;
+        let sent = snapshot::send(&self.node().state, self.node().cluster_id, form, Some(place)).await;
         let (head, chunks) = sent.map_err(|error| Error::disk("read the state for a snapshot", &error))?;
         // By a state that is no older than the one that is sent: this member may only now have heard that there are users.
         self.read(|_, access| access.root()).await?;
         Ok(SnapshotStream { revision: head.revision, chunks })
     }
 
-    /// Gives back the space that deleted and compacted rows still take, in the background of everything else.
+    /// Gives back the space that deleted and compacted rows still take, in the background of everything else. A member that comes upon
+    /// damage in that [fails](Store::failure).
     pub async fn defragment(&self) -> Result<()> {
         self.require_root().await?;
         let node = self.node().clone();

@@ -65,6 +65,8 @@ pub(crate) struct Node {
     pub max_apply_gap: u64,
     /// Places for clients' reads of many rows.
     pub scans: Arc<Semaphore>,
+    /// And for those of few.
+    pub lookups: Arc<Semaphore>,
     /// Places for snapshots that go to clients.
     pub snapshots: Arc<Semaphore>,
     /// The one place for a defragmentation.
@@ -231,14 +233,6 @@ impl Node {
         if !self.stop.is_cancelled() {
             self.failure.note(reason);
         }
-    }
-
-    /// A member that cannot read its own state takes part no more: it would answer some and not others, for ever.
-    pub fn noticed<T>(&self, read: Result<T>) -> Result<T> {
-        if let Err(error @ (Error::Refused(tricorn_mvcc::Error::State(_)) | Error::Disk { .. })) = &read {
-            self.fail(error);
-        }
-        read
     }
 
     /// Has the leader apply it.

@@ -5,7 +5,7 @@
 
 use crate::engine::Engine;
 use crate::host::{self, Host};
-use crate::state::Position;
+use crate::state::{Position, State};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -78,15 +78,25 @@ pub(crate) type Form = fn(&dyn Engine, u64, Announce, Pass<'_>) -> io::Result<()
 /// Streams the state as it stands now. Returns once it is known what the snapshot covers; the rest is read by a
 /// thread of its own as fast as the receiver takes it, and which has `place` for so long.
 pub(crate) async fn send(
-    engine: Arc<dyn Engine>,
+    state: &State,
     cluster_id: u64,
     form: Form,
     place: Option<OwnedSemaphorePermit>,
 ) -> io::Result<(Head, mpsc::Receiver<io::Result<Bytes>>)> {
     let (chunks, receiver) = mpsc::channel(4);
     let (head_known, head) = tokio::sync::oneshot::channel();
+    let (engine, failure) = (state.engine(), state.failure.clone());
+    let read = move |pass: Pass<'_>| {
+        let Err(error) = form(engine.as_ref(), cluster_id, head_known, pass) else { return };
+        // See `State::noticed`. A leader would try again for ever, and whom it sends the state would never have it.
+        if let Some(unreadable @ tricorn_mvcc::Error::State(_)) = error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            failure.note(unreadable);
+        }
+        // Nobody left to tell when the receiver is gone.
+        let _gone = pass(Err(error));
+    };
     if Host::current().is_some() {
-        send_later(engine.as_ref(), cluster_id, form, head_known, chunks);
+        send_later(read, chunks);
     } else {
         // The runtime knows of it, and waits for it before the process ends.
         let reading = tokio::task::spawn_blocking(move || {
@@ -111,10 +121,7 @@ pub(crate) async fn send(
                 begun = Instant::now();
                 sent
             };
-            if let Err(error) = form(engine.as_ref(), cluster_id, head_known, &mut pass) {
-                // Nobody left to tell when the receiver is gone.
-                let _gone = pass(Err(error));
-            }
+            read(&mut pass);
         });
         drop(reading);
     }
@@ -146,19 +153,16 @@ fn while_taken(mut read: mpsc::Receiver<io::Result<Bytes>>) -> mpsc::Receiver<io
 }
 
 /// What the thread does, for a host without threads: everything is read at once, and sent bit by bit.
-fn send_later(engine: &dyn Engine, cluster_id: u64, form: Form, head_known: Announce, chunks: mpsc::Sender<io::Result<Bytes>>) {
-    let mut read = Vec::new();
-    let mut pass = |chunk: io::Result<Bytes>| {
+fn send_later(read: impl FnOnce(Pass<'_>), chunks: mpsc::Sender<io::Result<Bytes>>) {
+    let mut all = Vec::new();
+    read(&mut |chunk| {
         if !chunk.as_ref().is_ok_and(Bytes::is_empty) {
-            read.push(chunk);
+            all.push(chunk);
         }
         Ok(())
-    };
-    if let Err(error) = form(engine, cluster_id, head_known, &mut pass) {
-        read.push(Err(error));
-    }
+    });
     drop(host::spawn(async move {
-        for chunk in read {
+        for chunk in all {
             host::disk_pause().await;
             if chunks.send(chunk).await.is_err() {
                 return;

@@ -59,6 +59,11 @@ impl Node {
         }
         let engine = self.state.engine();
         let done = host::blocking(move || engine.reclaim()).await.map_err(|_| Error::Stopped)?;
+        if let Err(error) = &done
+            && error.kind() == std::io::ErrorKind::InvalidData
+        {
+            self.fail(error);
+        }
         done.map_err(|error| Error::disk("give space back", &error))
     }
 

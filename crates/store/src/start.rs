@@ -5,7 +5,6 @@ use crate::corruption::Moment;
 use crate::counters::Counters;
 use crate::engine::{Disk, Purpose, RocksDisk};
 use crate::error::{Error, Result};
-use crate::failure::Failure;
 use crate::grpc::{self, GrpcTransport};
 use crate::handler::Handler;
 use crate::identity::{FORMAT, Identity};
@@ -305,7 +304,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     }
     // Not sooner: others who start at the same time would wait for answers here.
     let listeners = listen(std::mem::replace(&mut config.peer_listen, PeerListen::Nowhere)).await?;
-    let failure = Failure::default();
+    let failure = state.failure.clone();
     let (log, log_worker) = Log::open(log, counters.clone(), failure.clone()).await.map_err(unusable)?;
     let pristine = log.is_pristine();
     let networks = Networks { links: links.clone(), counters: counters.clone() };
@@ -362,6 +361,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         barriers,
         indices,
         scans: Arc::new(Semaphore::new(crate::store::SCANS)),
+        lookups: Arc::new(Semaphore::new(crate::store::LOOKUPS)),
         snapshots: Arc::new(Semaphore::new(crate::maintenance::SNAPSHOTS)),
         marking: RwLock::default(),
         proposals,

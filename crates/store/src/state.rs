@@ -4,6 +4,7 @@ use crate::counters::{Counters, SLOW_APPLY};
 use crate::current;
 use crate::engine::{Disk, Engine, Purpose};
 use crate::error::{Error, Result};
+use crate::failure::Failure;
 use crate::hub::{Hub, Published};
 use crate::lessor::Lessor;
 use crate::mutation::{Mutation, active};
@@ -20,7 +21,7 @@ use openraft::EntryPayload;
 use openraft::storage::ApplyResponder;
 use parking_lot::Mutex;
 use prost::Message;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -62,6 +63,8 @@ struct Current {
 /// What readers see.
 pub(crate) struct State {
     pub disk: Arc<dyn Disk>,
+    /// The member's.
+    pub failure: Failure,
     /// Taken for as long as a snapshot comes in or waits to be put in use: another one would lie in the same place.
     staging: Arc<Semaphore>,
     remover: Remover,
@@ -164,6 +167,7 @@ impl State {
             compacted: AtomicI64::new(machine.compacted()),
             current: ArcSwap::from_pointee(Current { name, engine }),
             disk,
+            failure: Failure::default(),
             staging: Arc::new(Semaphore::new(1)),
             remover,
             lessor,
@@ -186,12 +190,15 @@ impl State {
         self.compacted.load(Ordering::Acquire)
     }
 
-    /// A range of one key, when that is all there is to it. What cannot be read is left for a view to tell.
-    pub fn latest(&self, request: &RangeRequest) -> Option<RangeResponse> {
+    /// A range of one key, when that is all there is to it. Fails as [`Engine::peek`] does.
+    pub fn latest(&self, request: &RangeRequest) -> io::Result<Option<RangeResponse>> {
         // In this order: a row that is not newer than the revision was the latest at that revision.
         let revision = self.applied.borrow().revision;
         let engine = self.engine();
-        Reader::latest(request, revision, |table, key| engine.get(table, key).ok()?)
+        let failed = Cell::new(None);
+        let peek = |table, key: &[u8]| engine.peek(table, key).map_err(|error| failed.set(Some(error))).ok()?;
+        let found = Reader::latest(request, revision, peek);
+        failed.into_inner().map_or(Ok(found), Err)
     }
 
     /// About the bytes that the state takes, never less; exact when that would be more than `enough`.
@@ -207,20 +214,27 @@ impl State {
 
     /// Asks something of the rows as they stand now.
     pub fn read<T>(&self, ask: impl FnOnce(&Reader<'_>) -> tricorn_mvcc::Result<T>) -> Result<T> {
-        let engine = self.engine();
-        let view = engine.view().map_err(|error| Error::disk("read the state", &error))?;
-        let reader = Reader::open(view.as_ref())?;
-        Ok(ask(&reader)?)
+        self.noticed(self.read_as(|engine| engine.view(), None, |reader, _| ask(reader)))
     }
 
-    /// The same for a caller, with what it may do to these very rows.
+    /// A member that cannot read its own state takes part no more: it would answer some and not others, and be counted on until the day when it is needed.
+    pub fn noticed<T>(&self, read: Result<T>) -> Result<T> {
+        read.inspect_err(|error| {
+            if error.is_of_reading() {
+                self.failure.note(error);
+            }
+        })
+    }
+
+    /// Asks for a caller, with what it may do to these very rows. `look` is [`Engine::view`] or [`Engine::glance`]; a failure is not [noticed](Self::noticed).
     pub fn read_as<T>(
         &self,
+        look: fn(&dyn Engine) -> io::Result<Box<dyn View + '_>>,
         caller: Option<&peer::Caller>,
         ask: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T>,
     ) -> Result<T> {
         let engine = self.engine();
-        let view = engine.view().map_err(|error| Error::disk("read the state", &error))?;
+        let view = look(engine.as_ref()).map_err(|error| Error::disk("read the state", &error))?;
         let reader = Reader::open(view.as_ref())?.counting(&self.counts).reusing(&self.answers);
         let auth = if caller.is_some() { reader.auth_state()? } else { AuthState::default() };
         let access = if auth.enabled { Access::of(caller, auth, view.as_ref(), &mut self.rights.lock())? } else { Access::unlimited() };
@@ -743,7 +757,7 @@ mod tests {
             let (state, _) = open_on(Arc::new(RocksDisk::new(dir.path(), RocksOptions { is_thrifty, ..RocksOptions::default() })));
             let put = Op::Put(PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..PutRequest::default() });
             Applier::new(state.clone()).unwrap().apply(batch_of(0, put)).unwrap();
-            let record = state.engine().get(Table::CURRENT, b"k").unwrap().unwrap();
+            let record = state.engine().peek(Table::CURRENT, b"k").unwrap().unwrap();
             let found = state.read(|reader| reader.range(&RangeRequest { key: "k".into(), ..RangeRequest::default() })).unwrap();
             assert_eq!((record.len() < bytes, found.kvs[0].value.len()), (is_apart, bytes), "{is_thrifty}");
         }

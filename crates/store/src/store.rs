@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tricorn_mvcc::{Access, Meter, Reader, has_ranges, is_read_only, is_serializable};
 use tricorn_proto::etcdserverpb::{
@@ -35,6 +35,8 @@ use tricorn_proto::peer::command::Op;
 
 /// Clients' reads of many rows that run at once. Raft has its slow work done by the same threads.
 pub(crate) const SCANS: usize = 64;
+/// And those of few rows: each takes a thread, and a disk gains little from more at once.
+pub(crate) const LOOKUPS: usize = 32;
 
 /// Says, once it is dropped, that nobody waits any more.
 #[derive(Default)]
@@ -73,6 +75,11 @@ impl Drop for Inner {
             drop(host::spawn(async move { raft.shutdown().await }));
         }
     }
+}
+
+fn read_range(request: &RangeRequest, reader: &Reader<'_>, access: &Access) -> tricorn_mvcc::Result<RangeResponse> {
+    access.read(&request.key, &request.range_end)?;
+    reader.range(request)
 }
 
 pub(crate) fn unexpected<T>() -> Result<T> {
@@ -174,8 +181,8 @@ impl Store {
         has_them
     }
 
-    /// The same store for one read, whose answer grows only as long as `meter` has room for it: see [`Reader::metered`]. Writes, pages and
-    /// ranges of one key do not ask.
+    /// The same store for one read, whose answer grows only as long as `meter` has room for it: see [`Reader::metered`]. Writes and pages do
+    /// not ask, nor need a range of one key.
     pub fn metered(&self, meter: impl Fn(usize) -> bool + Send + Sync + 'static) -> Self {
         Self { meter: Some(Arc::new(meter)), ..self.clone() }
     }
@@ -183,24 +190,28 @@ impl Store {
     /// Reads keys: the newest committed state, or, when the request is serializable, what this member has.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
         self.before_range(&request).await?;
-        let single = request.range_end.is_empty();
-        if self.is_free()
-            && single
-            && let Some(mut response) = self.node().state.latest(&request)
-        {
-            return complete!(self, response);
-        }
-        let read = move |reader: &Reader<'_>, access: &Access| {
-            access.read(&request.key, &request.range_end)?;
-            reader.range(&request)
-        };
-        // One key is found sooner than another thread.
-        let mut response = if single {
-            self.node().noticed(self.node().state.read_as(self.caller().await?.as_ref(), read))?
+        let mut response = if request.range_end.is_empty() {
+            self.one_key(request).await?
         } else {
-            self.scan(read).await?
+            self.scan(move |reader, access| read_range(&request, reader, access)).await?
         };
         complete!(self, response)
+    }
+
+    /// One key is found sooner than another thread, if it is in memory. Heartbeats may be waiting for this thread: so it never goes to the disk.
+    async fn one_key(&self, request: RangeRequest) -> Result<RangeResponse> {
+        let state = &self.node().state;
+        let glance = |reader: &Reader<'_>, access: &Access| read_range(&request, reader, access);
+        match if self.is_free() { state.latest(&request) } else { Ok(None) } {
+            Ok(Some(found)) => return Ok(found),
+            Ok(None) => match state.read_as(|engine| engine.glance(), self.caller().await?.as_ref(), glance) {
+                Err(error) if error.is_of_reading() => {}
+                answer => return answer,
+            },
+            Err(_) => {}
+        }
+        // Here it shows whether it was only not in memory, or is damaged.
+        self.read(move |reader, access| read_range(&request, reader, access)).await
     }
 
     /// Refuses a range that makes no sense, and waits until this member knows what it must not miss.
@@ -213,11 +224,8 @@ impl Store {
         Ok(())
     }
 
-    /// The same, with the keys as they go over the wire: see [`Reader::range_encoded`].
+    /// The same for many keys, with those as they go over the wire: see [`Reader::range_encoded`].
     pub async fn range_encoded(&self, request: RangeRequest) -> Result<(RangeResponse, Vec<Bytes>)> {
-        if request.range_end.is_empty() {
-            return Ok((self.range(request).await?, Vec::new()));
-        }
         self.before_range(&request).await?;
         let read = move |reader: &Reader<'_>, access: &Access| {
             access.read(&request.key, &request.range_end)?;
@@ -244,27 +252,36 @@ impl Store {
         &self,
         ask: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (state, caller, meter) = (self.node().state.clone(), self.caller().await?, self.meter.clone());
-        let read = move || state.read_as(caller.as_ref(), |reader, access| ask(&reader.metered(meter.as_deref()), access));
-        self.node().noticed(host::blocking(read).await.map_err(|_| Error::Stopped)?)
+        self.read_in(&self.node().lookups, ask).await
     }
 
-    /// The same where they may be many. It waits for a place, and ends when nobody waits for it any more: a client whose patience is shorter
-    /// than a range would otherwise add one more with each try.
+    /// The same where they may be many.
     pub(crate) async fn scan<T: Send + 'static>(
         &self,
         ask: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
     ) -> Result<T> {
+        self.read_in(&self.node().scans, ask).await
+    }
+
+    /// A read waits for one of `places`, and ends when nobody waits for it any more: a client whose patience is shorter than a range would
+    /// otherwise add one more with each try.
+    async fn read_in<T: Send + 'static>(
+        &self,
+        places: &Arc<Semaphore>,
+        ask: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
+    ) -> Result<T> {
         // A token may be waited for, and anybody can make one up: not with a place.
         self.caller().await?;
-        let place = self.node().scans.clone().acquire_owned().await.map_err(|_| Error::Stopped)?;
+        let place = places.clone().acquire_owned().await.map_err(|_| Error::Stopped)?;
+        let (state, caller, meter) = (self.node().state.clone(), self.caller().await?, self.meter.clone());
         let waiting = Waiting::default();
         let abandoned = waiting.0.clone();
-        self.read(move |reader, access| {
+        let read = move || {
             let _place = place;
-            ask(&reader.until(&abandoned), access)
-        })
-        .await
+            let ask = |reader: &Reader<'_>, access: &Access| ask(&reader.metered(meter.as_deref()).until(&abandoned), access);
+            state.noticed(state.read_as(|engine| engine.view(), caller.as_ref(), ask))
+        };
+        host::blocking(read).await.map_err(|_| Error::Stopped)?
     }
 
     pub(crate) async fn command(&self, op: Op, fence: Option<u64>) -> Result<peer::Command> {

@@ -23,9 +23,14 @@ pub trait Engine: Send + Sync + 'static {
     /// Rows as they stand now; later writes do not show.
     fn view(&self) -> io::Result<Box<dyn View + '_>>;
 
-    /// One row as it stands now, whatever that is for others: cheaper than a view.
-    fn get(&self, table: Table, key: &[u8]) -> io::Result<Option<Bytes>> {
-        Ok(self.view()?.get(table, key)?)
+    /// The same for a thread that must not wait for the disk: to read what is not in memory fails. Once a view has read it, it may be.
+    fn glance(&self) -> io::Result<Box<dyn View + '_>> {
+        self.view()
+    }
+
+    /// One row of a glance, as it stands now whatever that is for others: cheaper still.
+    fn peek(&self, table: Table, key: &[u8]) -> io::Result<Option<Bytes>> {
+        Ok(self.glance()?.get(table, key)?)
     }
 
     /// Hands `each` the keys of a table from `start` on, in their order, until it fails. An engine that can leaves their values unread.
@@ -57,7 +62,7 @@ pub trait Engine: Send + Sync + 'static {
     /// Bytes on disk and in memory, about.
     fn size(&self) -> u64;
 
-    /// Gives space back that deleted rows still take.
+    /// Gives space back that deleted rows still take. Damage that it finds is [`io::ErrorKind::InvalidData`].
     fn reclaim(&self) -> io::Result<()>;
 
     /// Whether it keeps few rows in memory for now, and who stands on it should too.

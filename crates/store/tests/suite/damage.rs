@@ -7,7 +7,7 @@ use rand::{Rng, SeedableRng};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tricorn_store::{PeerListen, Storage, Store, StoreConfig, Timing};
+use tricorn_store::{PeerListen, Storage, Store, StoreConfig, Timing, WatchMessage, WatchOptions};
 
 /// One blow to one file.
 #[derive(Debug, Clone, Copy)]
@@ -37,7 +37,7 @@ pub fn files(dir: &Path) -> Vec<PathBuf> {
 /// What RocksDB writes for people, and never reads.
 fn is_note(path: &Path) -> bool {
     let name = path.file_name().unwrap().to_string_lossy();
-    name.starts_with("LOG") || name == "LOCK" || name == "IDENTITY"
+    name == "LOCK" || name == "IDENTITY"
 }
 
 fn strike(path: &Path, blow: Blow, dice: &mut impl Rng) {
@@ -155,6 +155,74 @@ async fn damage_is_refused_or_does_not_matter() {
     assert!(whole > 0 && refused > 0, "{whole} did not matter, {refused} were refused");
 }
 
+/// The same with nothing left to merge; and its files of one kind, as they lie in it.
+async fn tidied(dir: &Path, extension: &str) -> Vec<PathBuf> {
+    written(dir).await;
+    let store = Store::start(StoreConfig::new("a", dir)).await.unwrap();
+    within(store.defragment()).await.unwrap();
+    store.shutdown().await.unwrap();
+    let of_kind = files(dir).into_iter().filter(|file| file.extension().is_some_and(|kind| kind == extension));
+    of_kind.map(|file| file.strip_prefix(dir).unwrap().to_owned()).collect()
+}
+
+/// Turns a bit so many sixteenths into a file.
+fn flip(path: &Path, sixteenths: usize) {
+    let mut bytes = fs::read(path).unwrap();
+    let at = bytes.len() * sixteenths / 16;
+    bytes[at] ^= 4;
+    fs::write(path, bytes).unwrap();
+}
+
+/// A member with a flipped bit in a filter, or in a table of overwritten rows, had seemed well. It ended when another had been given up for lost.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_damaged_table_outlasts_a_defragmentation() {
+    let origin = tempfile::tempdir().unwrap();
+    let mut found = 0;
+    for table in tidied(origin.path(), "sst").await {
+        for sixteenths in (1..16).step_by(2) {
+            let place = tempfile::tempdir().unwrap();
+            copy(origin.path(), place.path());
+            flip(&place.path().join(&table), sixteenths);
+            let Ok(store) = within(Store::start(StoreConfig::new("a", place.path()))).await else { continue };
+            let is_well = within(store.defragment()).await.is_ok();
+            if !is_well {
+                assert!(within(store.failure()).await.to_string().contains("Corruption"));
+                found += 1;
+            }
+            let _failed = within(store.shutdown()).await;
+            assert!(!is_well || !place.path().join(&table).exists(), "{} at {sixteenths}/16", table.display());
+        }
+    }
+    assert!(found > 0);
+}
+
+/// They had only told whoever asked, and the member went on being counted on.
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshots_and_watches_that_come_upon_damage_end_their_member() {
+    let origin = tempfile::tempdir().unwrap();
+    let values = tidied(origin.path(), "blob").await;
+    for reader in ["snapshot", "database", "watch"] {
+        let place = tempfile::tempdir().unwrap();
+        copy(origin.path(), place.path());
+        values.iter().for_each(|file| flip(&place.path().join(file), 8));
+        let store = Store::start(StoreConfig::new("a", place.path())).await.unwrap();
+        within(store.read_index()).await.unwrap();
+        assert!(store.status().errors.is_empty());
+        if reader == "watch" {
+            let mut watcher =
+                store.watch(WatchOptions { key: "k".into(), range_end: "l".into(), start_revision: 1, ..WatchOptions::default() });
+            while !matches!(within(watcher.next()).await.unwrap(), WatchMessage::Canceled { .. }) {}
+        } else {
+            let mut sent = if reader == "snapshot" { store.snapshot().await } else { store.database().await };
+            while let Ok(sent) = &mut sent
+                && within(sent.chunks.recv()).await.unwrap().is_ok()
+            {}
+        }
+        assert!(within(store.failure()).await.to_string().contains("Corruption"), "{reader}");
+        let _failed = within(store.shutdown()).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_undamaged_directory_serves_everything() {
     let origin = tempfile::tempdir().unwrap();
@@ -181,10 +249,7 @@ async fn a_corrupt_block_is_named_and_its_member_is_made_anew_from_its_peers() {
     let Storage::Dir { path, .. } = &group.seats[hit].storage else { panic!("its disk is in memory") };
     let tables = files(path).into_iter().filter(|file| file.extension().is_some_and(|kind| kind == "sst"));
     let table = tables.max_by_key(|file| fs::metadata(file).unwrap().len()).unwrap();
-    let mut bytes = fs::read(&table).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    fs::write(&table, bytes).unwrap();
+    flip(&table, 8);
     // It comes upon the damage when it starts, or when somebody wants to know all that it holds.
     let reason = match within(Store::start(group.config(hit, PeerListen::Nowhere))).await {
         Err(error) => error.to_string(),

@@ -222,6 +222,41 @@ async fn disks_that_stand_still_cost_nobody_the_leader() {
     group.shutdown().await;
 }
 
+/// Each was read by the thread that was asked, which in `tricorn etcd` is the one that sends heartbeats. This test has only one, too.
+#[tokio::test]
+async fn gets_that_wait_for_the_disk_hold_up_nobody_else() {
+    let group = Group::of_three(false, Timing { request: Duration::from_secs(20), ..calm() }).await;
+    let leader = group.leader().await;
+    let store = group.store(leader).clone();
+    // Apply reads, too: no entry is to come.
+    for n in 0..3 {
+        within(group.store(n).settled()).await;
+    }
+    within(store.put(put("k", "v"), None)).await.unwrap();
+    let (term, reads) = (store.status().term, group.seats[leader].hands.reads.clone());
+    reads.set(Some(Trouble::Stuck));
+    // Where the only thread is stuck, no deadline of its own would end the test.
+    let (over, waited) = std::sync::mpsc::channel::<()>();
+    let rescuer = std::thread::spawn({
+        let reads = reads.clone();
+        move || (waited.recv_timeout(Duration::from_secs(30)), reads.set(None)).0
+    });
+    let mut gets = JoinSet::new();
+    for key in ["k", "none"].repeat(100) {
+        let store = store.clone();
+        gets.spawn(async move { store.range(RangeRequest { key: key.into(), ..RangeRequest::default() }).await.unwrap().count });
+    }
+    let follower = group.store((leader + 1) % 3).member_id();
+    let answered = || store.counters().round_trips().get(&follower).map_or(0, |trips| trips.count);
+    let before = answered();
+    until("heartbeats go on", async || answered() >= before + LONG).await;
+    assert!(gets.try_join_next().is_none());
+    over.send(()).unwrap();
+    assert_eq!(within(gets.join_all()).await.iter().sum::<i64>(), 100);
+    assert!(rescuer.join().unwrap().is_ok() && store.status().term == term);
+    group.shutdown().await;
+}
+
 /// Its heartbeats went on, and every write of the group waited for it until somebody ended the process.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_hangs_makes_way_for_a_member_whose_disk_does_not() {

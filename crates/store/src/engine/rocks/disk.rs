@@ -2,11 +2,12 @@
 
 use super::brake::MOST_FILES;
 use super::hooks::Hooks;
-use super::{RocksEngine, failed};
+use super::{RocksEngine, failed, haste};
 use crate::engine::wal::Wal;
 use crate::engine::{Disk, Engine, Purpose, private_dir, sync_dir};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompactionStyle, DBCompressionType, Env, Options, UniversalCompactOptions,
+    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompactionStyle, DBCompressionType, Env, InfoLogger, LogLevel, Options,
+    UniversalCompactOptions,
 };
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -106,15 +107,24 @@ fn removed(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// Starts the thread that merges tables, for all engines of the process, unless it is there. It has the priority of whoever starts it.
-fn merging_gives_way() -> io::Result<Env> {
+fn merging_gives_way() -> io::Result<()> {
     let start = || {
         // SAFETY: `nice` takes a number and touches no memory. On Linux it concerns the calling thread alone, which ends here.
         unsafe { libc::nice(MERGING_NICE) };
-        let mut env = Env::new().map_err(failed)?;
-        env.set_background_threads(1);
-        Ok(env)
+        Env::new().map(|mut env| env.set_background_threads(1)).map_err(failed)
     };
     std::thread::Builder::new().spawn(start)?.join().map_err(|_| io::Error::other("the thread that merges tables could not be started"))?
+}
+
+/// Has RocksDB speak through our log, as `rocksdb`. To a file of its own it writes while it holds its lock: where the disk hangs, so would
+/// everybody who only wants a view or a size. Its warnings are of writes that wait, or of merges that were called off; what fails, callers are told.
+fn logger() -> InfoLogger {
+    let least = if tracing::enabled!(target: "rocksdb", tracing::Level::DEBUG) { LogLevel::Info } else { LogLevel::Warn };
+    InfoLogger::new_callback_logger(least, |level, line| match level {
+        LogLevel::Error | LogLevel::Fatal => tracing::warn!(target: "rocksdb", "{}", line.trim_end()),
+        LogLevel::Warn => tracing::info!(target: "rocksdb", "{}", line.trim_end()),
+        LogLevel::Debug | LogLevel::Info | LogLevel::Header => tracing::debug!(target: "rocksdb", "{}", line.trim_end()),
+    })
 }
 
 /// So many new files of a table are due to be merged. That is done less often, and with more at a time, than RocksDB would: a read that has to look
@@ -151,12 +161,12 @@ impl RocksDisk {
     pub(super) fn database(&self) -> io::Result<Options> {
         // Room that was set aside for a file and is not needed would be given back as that of a removed one is. For the other, see `BURST_BYTES`.
         let mut options = Options::default().get_options_from_string("allow_fallocate=false;strict_bytes_per_sync=true").map_err(failed)?;
-        options.set_env(&merging_gives_way()?);
+        merging_gives_way()?;
+        haste::allow(&mut options);
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_max_background_jobs(2);
-        options.set_keep_log_file_num(2);
-        options.set_max_log_file_size(8 << 20);
+        options.set_info_logger(logger());
         options.set_max_manifest_file_size(8 << 20);
         options.set_max_open_files(512);
         options.set_bytes_per_sync(BURST_BYTES);

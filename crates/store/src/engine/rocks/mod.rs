@@ -4,6 +4,7 @@ mod blobs;
 mod brake;
 mod disk;
 mod effort;
+mod haste;
 mod hooks;
 mod litter;
 mod mover;
@@ -11,6 +12,7 @@ mod pace;
 #[cfg(test)]
 mod tests;
 mod thrift;
+mod verify;
 mod view;
 
 pub use disk::{RocksDisk, RocksOptions};
@@ -31,7 +33,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use thrift::Thrift;
 use tricorn_mvcc::{Change, Error, Result, Table, View};
-use view::RocksView;
+use view::{Reach, RocksView};
 
 /// So often it is looked whether what merges move and the buffers still suit, as long as anything is written.
 const LOOK: Duration = Duration::from_secs(1);
@@ -205,6 +207,22 @@ impl RocksEngine {
         }
     }
 
+    /// Reads those of some files that are still in use, at the pace of merges.
+    fn verify(&self, files: &verify::Tables) -> io::Result<()> {
+        for (name, bytes) in verify::tables(&self.db)?.intersection(files) {
+            self.mover.goes_on()?;
+            // Not while the pace is held.
+            let rest = self.hooks.pace.lock().rest(Instant::now(), *bytes);
+            crate::host::nap(rest);
+            if let Err(damage) = verify::file(&self.db.path().join(name))
+                && verify::tables(&self.db)?.contains(&(name.clone(), *bytes))
+            {
+                return Err(damage);
+            }
+        }
+        Ok(())
+    }
+
     fn of_table(&self, table: Table, property: &str) -> Option<u64> {
         of_table(&self.db, table, property)
     }
@@ -223,13 +241,17 @@ impl Drop for RocksEngine {
 
 impl Engine for RocksEngine {
     fn view(&self) -> io::Result<Box<dyn View + '_>> {
-        Ok(Box::new(RocksView::of(self)))
+        Ok(Box::new(RocksView::of(self, Reach::Disk)))
     }
 
-    fn get(&self, table: Table, key: &[u8]) -> io::Result<Option<Bytes>> {
+    fn glance(&self) -> io::Result<Box<dyn View + '_>> {
+        Ok(Box::new(RocksView::of(self, Reach::Memory)))
+    }
+
+    fn peek(&self, table: Table, key: &[u8]) -> io::Result<Option<Bytes>> {
         let family = self.family(table)?;
         self.thrift.read(1);
-        Ok(self.db.get_cf(family, key).map_err(failed)?.map(Bytes::from))
+        Ok(haste::without_waiting(|| self.db.get_cf(family, key)).map_err(failed)?.map(Bytes::from))
     }
 
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
@@ -264,7 +286,8 @@ impl Engine for RocksEngine {
 
     fn reclaim(&self) -> io::Result<()> {
         self.hooks.pace.lock().defragmenting = Some(Instant::now());
-        let merged = self.mover.merge_all();
+        // RocksDB does not say that a merge has met damage, and does not read what needs none.
+        let merged = verify::tables(&self.db).and_then(|before| self.mover.merge_all().and_then(|()| self.verify(&before)));
         self.hooks.pace.lock().defragmenting = None;
         merged
     }

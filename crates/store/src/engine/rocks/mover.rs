@@ -57,6 +57,11 @@ impl Mover {
         }
         self.move_while(&mut share, Blobs::are_worth_moving)?;
         // RocksDB does not say that it has left off.
+        self.goes_on()
+    }
+
+    /// Fails once all merging has been ended.
+    pub fn goes_on(&self) -> io::Result<()> {
         if self.has_ceased.load(Ordering::Relaxed) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
     }
 

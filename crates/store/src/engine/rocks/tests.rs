@@ -4,7 +4,9 @@
 use super::disk::{FILE_BYTES, MANY_DEAD, MERGING_NICE, PAST_RUNS, listed, removable};
 use super::*;
 use crate::engine::{Disk, Purpose, trash};
-use rocksdb::{ColumnFamilyDescriptor, DBCompactionStyle};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use nix::sys::statfs::{EXT4_SUPER_MAGIC, fstatfs};
+use rocksdb::{ColumnFamilyDescriptor, DBCompactionStyle, InfoLogger, LogLevel, Options};
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -102,7 +104,7 @@ fn who_writes_few_bytes_for_much_work_may_rest_often_and_a_reader_never() {
     };
     engine.write(past(0..3200), true).unwrap();
     let read = chances(&|| {
-        assert!(engine.get(Table::OLD, &[0; 4]).unwrap().is_some());
+        assert!(engine.view().unwrap().get(Table::OLD, &[0; 4]).unwrap().is_some());
         engine.view().unwrap().scan(Table::OLD, &[], None).unwrap().skip_to(&[0, 0, 9]).unwrap();
     });
     engine.write(gone(0..3200), false).unwrap();
@@ -118,7 +120,7 @@ fn housekeeping_puts_nobody_in_a_hurry() {
     let (engine, now) = (opened(&disk), Instant::now());
     engine.write(past(0..1), false).unwrap();
     engine.keep_house(gone(0..300_000)).unwrap();
-    assert!(disk.hooks.pace.lock().is_leisurely(now) && engine.get(Table::OLD, &[0; 4]).unwrap().is_none());
+    assert!(disk.hooks.pace.lock().is_leisurely(now) && engine.view().unwrap().get(Table::OLD, &[0; 4]).unwrap().is_none());
     engine.write(gone(0..300_000), false).unwrap();
     assert!(!disk.hooks.pace.lock().is_leisurely(now));
 }
@@ -220,8 +222,12 @@ fn littered(disk: &RocksDisk) -> RocksEngine {
 
 /// An engine whose insides can be looked at.
 fn opened(disk: &RocksDisk) -> RocksEngine {
+    opened_with(disk, &disk.database().unwrap())
+}
+
+fn opened_with(disk: &RocksDisk, options: &Options) -> RocksEngine {
     let families = Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), disk.family(table).unwrap()));
-    RocksEngine::new(DB::open_cf_descriptors(&disk.database().unwrap(), disk.root.join("state"), families).unwrap(), disk)
+    RocksEngine::new(DB::open_cf_descriptors(options, disk.root.join("state"), families).unwrap(), disk)
 }
 
 /// Reads what is left of the keys of [`littered`].
@@ -260,7 +266,7 @@ fn an_engine_that_is_closed_while_it_merges_for_readers_can_be_opened_at_once() 
     engine.tidy_after(litter::STEP);
     assert!(engine.tidying.lock().is_some());
     drop(engine);
-    assert_eq!(disk.open("state", Purpose::State).unwrap().get(Table::CURRENT, &[0, 0, 0, 1]).unwrap().unwrap()[..], [2]);
+    assert_eq!(disk.open("state", Purpose::State).unwrap().view().unwrap().get(Table::CURRENT, &[0, 0, 0, 1]).unwrap().unwrap()[..], [2]);
 }
 
 #[tokio::test]
@@ -298,7 +304,14 @@ fn many_large_values_lie_still_until_some_are_dead_and_give_their_room_back_then
     engine.write(all.iter().step_by(2).map(|row| Change { value: None, ..row.clone() }).collect(), true).unwrap();
     engine.reclaim().unwrap();
     assert!(engine.size() < whole / 100 * 55, "{} of {whole} bytes are left", engine.size());
-    assert!(all.iter().skip(1).step_by(2).all(|row| engine.get(row.table, &row.key).unwrap().is_some_and(|value| value.len() == 64 << 10)));
+    assert!(
+        all.iter().skip(1).step_by(2).all(|row| engine
+            .view()
+            .unwrap()
+            .get(row.table, &row.key)
+            .unwrap()
+            .is_some_and(|value| value.len() == 64 << 10))
+    );
 }
 
 #[tokio::test]
@@ -313,7 +326,7 @@ async fn large_values_give_their_room_back_without_a_defragmentation_though_some
     engine.write(all.iter().filter(|row| !live(row)).map(|row| Change { value: None, ..row.clone() }).collect(), true).unwrap();
     // Nothing is flushed any more, and writes are the occasion to look.
     until_merged(|| engine.write(Vec::new(), false).map(|()| engine.size()).unwrap(), |size| *size < whole / 3).await;
-    assert!(all.iter().filter(live).all(|row| engine.get(row.table, &row.key).unwrap() == row.value));
+    assert!(all.iter().filter(live).all(|row| engine.view().unwrap().get(row.table, &row.key).unwrap() == row.value));
 }
 
 #[tokio::test]
@@ -333,7 +346,9 @@ async fn dead_values_give_their_room_back_behind_old_files_in_which_all_live() {
     *engine.looked.lock() = None;
     engine.write(Vec::new(), false).unwrap();
     until_merged(|| engine.mover.blobs().bytes, |bytes| *bytes < 850 << 16).await;
-    assert!(lasting.iter().chain(brief.iter().step_by(100)).all(|row| engine.get(row.table, &row.key).unwrap() == row.value));
+    assert!(
+        lasting.iter().chain(brief.iter().step_by(100)).all(|row| engine.view().unwrap().get(row.table, &row.key).unwrap() == row.value)
+    );
 }
 
 #[test]
@@ -349,7 +364,7 @@ fn large_values_that_an_earlier_build_kept_under_their_keys_are_read_and_go_when
 
     let engine = opened(&disk);
     engine.reclaim().unwrap();
-    assert!(rows.iter().all(|row| engine.get(Table::CURRENT, &row.key).unwrap() == row.value));
+    assert!(rows.iter().all(|row| engine.view().unwrap().get(Table::CURRENT, &row.key).unwrap() == row.value));
     engine.write(rows.into_iter().map(|row| Change { table: Table::CURRENT, value: None, ..row }).collect(), true).unwrap();
     engine.reclaim().unwrap();
     assert!(engine.size() < 2_500_000, "{} bytes are left", engine.size());
@@ -399,7 +414,14 @@ fn an_engine_that_a_crash_has_left_half_removed_is_found_again() {
 #[tokio::test]
 async fn the_last_reader_of_a_merged_file_leaves_its_removal_to_others() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let (mut options, (tell, removers)) = (disk.database().unwrap(), std::sync::mpsc::channel());
+    options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Info, move |_, line| {
+        if line.contains("table_file_deletion") {
+            let _over = tell.send(std::thread::current().id());
+        }
+    }));
+    let engine = opened_with(&disk, &options);
     let tables = || files_of(dir.path(), "sst").count();
     engine.write(past(0..100), true).unwrap();
     let view = engine.view().unwrap();
@@ -411,11 +433,42 @@ async fn the_last_reader_of_a_merged_file_leaves_its_removal_to_others() {
     until_merged(tables, |tables| *tables == 1).await;
     drop(view);
     drop(engine);
-    // A line of RocksDB's log names its thread after the time.
-    let log = fs::read_to_string(dir.path().join("state/LOG")).unwrap();
-    let last = log.lines().rfind(|line| line.contains("table_file_deletion")).unwrap();
-    let own = fs::read_link("/proc/thread-self").unwrap();
-    assert!(!own.ends_with(last.split(' ').nth(1).unwrap()), "{last}");
+    assert_ne!(removers.try_iter().last().unwrap(), std::thread::current().id());
+}
+
+#[test]
+fn a_glance_fails_for_what_is_not_in_memory_and_is_never_wrong() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, rows) = (RocksDisk::new(dir.path(), RocksOptions::default()), [past(0..1), large(0..1)].concat());
+    // Whether a peek, a get and a scan have found a row.
+    let finds = |engine: &RocksEngine, Change { table, key, value }: &Change| {
+        let glance = engine.glance().unwrap();
+        let scanned = glance.scan(*table, key, None).map(|rows| rows.row().map(|(_, value)| Bytes::copy_from_slice(value)));
+        let found = [engine.peek(*table, key).ok(), glance.get(*table, key).ok(), scanned.ok()];
+        found.map(|found| found.inspect(|found| assert_eq!(found, value)).is_some())
+    };
+    let engine = opened(&disk);
+    engine.write(rows.clone(), false).unwrap();
+    assert!(rows.iter().all(|row| finds(&engine, row) == [true; 3]));
+    engine.flush().unwrap();
+    drop(engine);
+
+    let (engine, [short, large]) = (opened(&disk), [&rows[0], &rows[1]]);
+    assert_eq!(finds(&engine, large), [false; 3], "its file is not open");
+    assert!(rows.iter().all(|row| engine.view().unwrap().get(row.table, &row.key).unwrap() == row.value));
+    assert_eq!(finds(&engine, short), [true; 3]);
+    assert!(!dir.path().join("state/LOG").exists());
+
+    // A large value is in no cache but the kernel's, which may let it go at any time, and be quick to fetch it: so each is tried often.
+    let values = fs::File::open(files_of(dir.path(), "blob").next().unwrap()).unwrap();
+    if fstatfs(&values).unwrap().filesystem_type() != EXT4_SUPER_MAGIC {
+        return eprintln!("skipped the kernel's cache: it is known only of ext4 that it can be asked, and emptied");
+    }
+    let evict = || posix_fadvise(&values, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).is_ok();
+    let fetch = || engine.view().unwrap().get(large.table, &large.key).is_ok();
+    assert!((0..50).any(|_| fetch() && evict() && engine.peek(large.table, &large.key).is_err()));
+    assert!((0..50).any(|_| fetch() && evict() && engine.glance().unwrap().get(large.table, &large.key).is_err()));
+    assert!((0..50).any(|_| fetch() && finds(&engine, large) == [true, true, false]));
 }
 
 #[test]
@@ -427,7 +480,7 @@ fn the_cache_keeps_nothing_of_files_that_are_gone() {
     for _ in 0..10 {
         let rows: Vec<_> = past(0..2000).into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect();
         engine.write(rows.clone(), true).unwrap();
-        assert!(rows.iter().all(|row| engine.get(row.table, &row.key).unwrap() == row.value));
+        assert!(rows.iter().all(|row| engine.view().unwrap().get(row.table, &row.key).unwrap() == row.value));
         engine.reclaim().unwrap();
     }
     assert!(disk.cache.get_usage() < 6_000_000, "{} bytes are kept", disk.cache.get_usage());
@@ -464,7 +517,7 @@ fn a_thrifty_engine_takes_memory_when_it_is_much_read_or_large() {
     let cache_mib = |engine: &RocksEngine| engine.of_table(Table::CURRENT, "rocksdb.block-cache-capacity").unwrap() >> 20;
     (1..thrift::MANY_ROWS / 5000).for_each(|_| range(&read, &[0]));
     assert_eq!(cache_mib(&read), 4);
-    (0..5000).for_each(|_| drop(read.get(Table::CURRENT, b"a")));
+    (0..5000).for_each(|_| drop(read.peek(Table::CURRENT, b"a")));
     assert_eq!((cache_mib(&read), read.is_thrifty()), (256, true));
 
     let buffers_six_megabytes = || {

@@ -1,8 +1,8 @@
 //! Reading RocksDB as it stood at one moment.
 
-use super::RocksEngine;
+use super::{RocksEngine, haste};
 use bytes::Bytes;
-use rocksdb::{DBRawIterator, ReadOptions, Snapshot};
+use rocksdb::{DBRawIterator, ReadOptions, ReadTier, Snapshot};
 use std::cell::Cell;
 use tricorn_mvcc::{Cursor, Error, Result, Table, View};
 
@@ -13,9 +13,17 @@ fn unreadable(error: rocksdb::Error) -> Error {
     Error::State(error.into_string())
 }
 
+/// How far a view goes for a row. It fails for one that is further away.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    Memory,
+    Disk,
+}
+
 /// One moment of an engine.
 pub(super) struct RocksView<'a> {
     engine: &'a RocksEngine,
+    reach: Reach,
     for_one_row: ReadOptions,
     snapshot: Snapshot<'a>,
     /// Rows of [`Table::CURRENT`] that ranges have gone through.
@@ -23,10 +31,10 @@ pub(super) struct RocksView<'a> {
 }
 
 impl<'a> RocksView<'a> {
-    pub fn of(engine: &'a RocksEngine) -> Self {
+    pub fn of(engine: &'a RocksEngine, reach: Reach) -> Self {
         let (snapshot, mut for_one_row) = (engine.db.snapshot(), ReadOptions::default());
         for_one_row.set_snapshot(&snapshot);
-        Self { engine, for_one_row, snapshot, read: Cell::new(0) }
+        Self { engine, reach, for_one_row, snapshot, read: Cell::new(0) }
     }
 }
 
@@ -41,7 +49,9 @@ impl Drop for RocksView<'_> {
 
 impl View for RocksView<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        let found = self.engine.db.get_pinned_cf_opt(self.engine.family(table)?, key, &self.for_one_row).map_err(unreadable)?;
+        let family = self.engine.family(table)?;
+        let get = || self.engine.db.get_pinned_cf_opt(family, key, &self.for_one_row);
+        let found = if self.reach == Reach::Memory { haste::without_waiting(get) } else { get() }.map_err(unreadable)?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -49,6 +59,10 @@ impl View for RocksView<'_> {
         // A whole table would push out of the cache what clients read.
         let is_whole = start.is_empty() && end.is_none();
         let mut options = ReadOptions::default();
+        if self.reach == Reach::Memory {
+            // An iterator reads ahead, too: it is kept from files altogether.
+            options.set_read_tier(ReadTier::BlockCache);
+        }
         options.fill_cache(!is_whole);
         if let Some(end) = end {
             options.set_iterate_upper_bound(end);

@@ -1,4 +1,4 @@
-//! A disk in memory on which a test has its hands: writes stand still, or fail, for as long as the test wants.
+//! A disk in memory on which a test has its hands: writes stand still, or fail, and reads stand still, for as long as the test wants.
 
 use parking_lot::{Condvar, Mutex};
 use std::io;
@@ -54,6 +54,8 @@ impl Hand {
 pub struct Hands {
     pub log: Arc<Hand>,
     pub state: Arc<Hand>,
+    /// While this has trouble, nothing of the state is in memory.
+    pub reads: Arc<Hand>,
 }
 
 impl Hands {
@@ -66,6 +68,7 @@ impl Hands {
     pub fn let_go(&self) {
         self.log.set(None);
         self.state.set(None);
+        self.reads.set(None);
     }
 }
 
@@ -76,11 +79,11 @@ struct HeldDisk {
 
 impl Disk for HeldDisk {
     fn open(&self, name: &str, purpose: Purpose) -> io::Result<Arc<dyn Engine>> {
-        let hand = match purpose {
-            Purpose::Log => &self.hands.log,
-            Purpose::State => &self.hands.state,
+        let (hand, reads) = match purpose {
+            Purpose::Log => (self.hands.log.clone(), Arc::default()),
+            Purpose::State => (self.hands.state.clone(), self.hands.reads.clone()),
         };
-        Ok(Arc::new(HeldEngine { engine: self.disk.open(name, purpose)?, hand: hand.clone() }))
+        Ok(Arc::new(HeldEngine { engine: self.disk.open(name, purpose)?, hand, reads }))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -104,15 +107,20 @@ impl Disk for HeldDisk {
     }
 }
 
-/// Only writes are held: they have threads of their own to wait in.
 struct HeldEngine {
     engine: Arc<dyn Engine>,
     hand: Arc<Hand>,
+    reads: Arc<Hand>,
 }
 
 impl Engine for HeldEngine {
     fn view(&self) -> io::Result<Box<dyn View + '_>> {
+        self.reads.pass(false)?;
         self.engine.view()
+    }
+
+    fn glance(&self) -> io::Result<Box<dyn View + '_>> {
+        if self.reads.trouble.lock().is_some() { Err(io::ErrorKind::WouldBlock.into()) } else { self.engine.view() }
     }
 
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
