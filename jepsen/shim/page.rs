@@ -6,3 +6,4 @@ pub const SYNC_DELAY_MICROS: usize = 0;
 pub const SYNC_ERROR: usize = 1;
 pub const WRITE_ERROR: usize = 2;
 pub const CLOCK_OFFSET_NANOS: usize = 3;
+pub const HANGS: usize = 4;

@@ -1,11 +1,11 @@
-//! Stands between a member and the C library, to be loaded before it (LD_PRELOAD): slow and failing disks, a clock that is wrong.
+//! Stands between a member and the C library, to be loaded before it (LD_PRELOAD): slow, hanging and failing disks, a clock that is wrong.
 //!
 //! What to do is read from a page that the harness writes and that all of a member's processes map: see `page.rs`. Compiled by `build.rs`
 //! as a library of its own; it must never allocate or look at the time where it stands in for the clock.
 
 mod page;
 
-use page::{CLOCK_OFFSET_NANOS, PAGE, SYNC_DELAY_MICROS, SYNC_ERROR, WRITE_ERROR};
+use page::{CLOCK_OFFSET_NANOS, HANGS, PAGE, SYNC_DELAY_MICROS, SYNC_ERROR, WRITE_ERROR};
 use std::ffi::{CStr, OsStr, c_char, c_int, c_long, c_void};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ unsafe extern "C" {
 
 /// Not mapped yet, or the page. A process that has no page to map gets this one, where everything is zero.
 static MAPPED: AtomicPtr<AtomicI64> = AtomicPtr::new(std::ptr::null_mut());
-static NOTHING: [AtomicI64; 4] = [const { AtomicI64::new(0) }; 4];
+static NOTHING: [AtomicI64; PAGE / 8] = [const { AtomicI64::new(0) }; PAGE / 8];
 
 fn page() -> *mut AtomicI64 {
     let mapped = MAPPED.load(Ordering::Acquire);
@@ -62,7 +62,7 @@ fn page() -> *mut AtomicI64 {
 }
 
 fn setting(place: usize) -> i64 {
-    // SAFETY: the page holds at least four aligned numbers, wherever it came from, and stays.
+    // SAFETY: the page holds aligned numbers at all places that `page.rs` names, wherever it came from, and stays.
     unsafe { (*page().add(place)).load(Ordering::Relaxed) }
 }
 
@@ -105,18 +105,30 @@ fn is_data(fd: c_int) -> bool {
     data().is_some_and(|data| link.is_ok_and(|path| path.starts_with(data)))
 }
 
+fn sleep(micros: i64) {
+    let time = Timespec { seconds: micros / 1_000_000, nanos: (micros % 1_000_000 * 1000) as c_long };
+    // SAFETY: a time on our stack, and no wish to know what is left of it.
+    unsafe { nanosleep(&time, std::ptr::null_mut()) };
+}
+
+fn hang(fd: c_int) {
+    while setting(HANGS) != 0 && is_data(fd) {
+        sleep(10_000);
+    }
+}
+
 fn before_sync(fd: c_int) -> Option<isize> {
+    hang(fd);
     let delay = setting(SYNC_DELAY_MICROS);
     if delay > 0 && is_data(fd) {
-        let time = Timespec { seconds: delay / 1_000_000, nanos: (delay % 1_000_000 * 1000) as c_long };
-        // SAFETY: a time on our stack, and no wish to know what is left of it.
-        unsafe { nanosleep(&time, std::ptr::null_mut()) };
+        sleep(delay);
     }
     let error = setting(SYNC_ERROR);
     (error != 0 && is_data(fd)).then(|| fail(error))
 }
 
 fn before_write(fd: c_int) -> Option<isize> {
+    hang(fd);
     let error = setting(WRITE_ERROR);
     (error != 0 && is_data(fd)).then(|| fail(error))
 }

@@ -12,6 +12,7 @@ pub mod logs;
 pub mod nemesis;
 pub mod report;
 pub mod run;
+mod scene;
 pub mod shim;
 pub mod target;
 pub mod workload;

@@ -52,6 +52,9 @@ enum Command {
         /// How long, in seconds.
         #[arg(long, default_value_t = 30)]
         seconds: u64,
+        /// In the place of a time: each fault once and briefly, as `make test` does with `--seed 1 --processes 3`.
+        #[arg(long, conflicts_with = "seconds")]
+        short: bool,
         /// What the dice are thrown with; drawn when it is not given.
         #[arg(long)]
         seed: Option<u64>,
@@ -239,11 +242,12 @@ fn need_root(common: &Common) -> Result<()> {
 async fn command(jepsen: Jepsen) -> Result<bool> {
     let draw = |seed: Option<u64>| seed.unwrap_or_else(rand::random);
     match jepsen.command {
-        Command::Run { common, workload, nemesis, seconds, seed } => {
+        Command::Run { common, workload, nemesis, seconds, short, seed } => {
             need_root(&common)?;
             let mut passed = true;
             for workload in workloads(&workload)? {
                 let plan = common.plan(workload, faults(&nemesis)?, seconds, draw(seed))?;
+                let plan = if short { Plan { pace: Pace::SHORT, time: Duration::ZERO, ..plan } } else { plan };
                 // Who asks for all means those that can be done.
                 for fault in plan.faults.iter().filter(|_| nemesis != "all") {
                     if let Some(why) = nemesis::unfit(fault.as_ref(), &plan.group, plan.workload.as_ref()) {

@@ -6,9 +6,10 @@ use crate::history::Recorder;
 use crate::logs;
 use crate::nemesis::{self, Fault, Pace};
 use crate::report::{self, RunInfo};
+use crate::scene;
 use crate::target::{ApiGroup, ENDPOINTS, Endpoints, Group, GroupOptions, System};
 use crate::workload::{Actor, Needs, Workload};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::path::{Path, PathBuf};
@@ -80,6 +81,10 @@ pub async fn run(plan: Plan, folder: &Path) -> Result<Outcome> {
     let faults: Vec<Arc<dyn Fault>> = plan.faults.iter().filter(fits).cloned().collect();
     let worked = work(&plan, &group, &faults, &recorder).await;
     let history = recorder.history();
+    let worked = match worked {
+        Err(error) => Err(anyhow!("{error:#}\n{}", scene::describe(group.as_ref(), &history).await)),
+        done => done,
+    };
     // Whoever reads the summary should know whether an upgrade led to anything new.
     let upgraded = group.builds().filter(|_| faults.iter().any(|fault| fault.name() == nemesis::UPGRADE));
     let target = upgraded.map_or_else(|| group.program().to_owned(), |builds| format!("{} and {builds}", group.program()));

@@ -5,7 +5,7 @@
 mod page;
 
 use anyhow::{Context, Result};
-use page::{CLOCK_OFFSET_NANOS, PAGE, SYNC_DELAY_MICROS, SYNC_ERROR, WRITE_ERROR};
+use page::{CLOCK_OFFSET_NANOS, HANGS, PAGE, SYNC_DELAY_MICROS, SYNC_ERROR, WRITE_ERROR};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -68,6 +68,11 @@ impl Shim {
         self.set(SYNC_DELAY_MICROS, i64::try_from(by.as_micros()).unwrap_or(i64::MAX))
     }
 
+    /// No write or sync of the disk returns, or all that have waited do.
+    pub fn hang(&self, hangs: bool) -> Result<()> {
+        self.set(HANGS, hangs.into())
+    }
+
     /// Each sync of the disk fails, or none any more.
     pub fn fail_sync(&self, error: Option<DiskError>) -> Result<()> {
         self.set(SYNC_ERROR, DiskError::number(error))
@@ -88,7 +93,7 @@ impl Shim {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
-    use std::process::Command;
+    use std::process::{Command, Stdio};
 
     fn run(shim: &Shim, script: &str) -> String {
         let output = Command::new("sh").args(["-c", script]).envs(shim.environment()).output().unwrap();
@@ -108,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_can_be_full_slow_and_broken() {
+    fn a_disk_can_be_full_slow_and_broken_and_can_hang() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().canonicalize().unwrap().join("data");
         std::fs::create_dir(&data).unwrap();
@@ -126,5 +131,11 @@ mod tests {
         let begun = std::time::Instant::now();
         assert!(run(&shim, &script).contains("4096 bytes"));
         assert!(begun.elapsed() >= Duration::from_millis(300));
+        shim.slow_sync(Duration::ZERO).unwrap();
+        shim.hang(true).unwrap();
+        assert_eq!(run(&shim, &format!("timeout 0.3 sh -c 'echo a > {}/g'; echo $?", data.display())), "124\n");
+        let mut waiting = Command::new("sh").args(["-c", &script]).envs(shim.environment()).stdout(Stdio::null()).spawn().unwrap();
+        shim.hang(false).unwrap();
+        assert!(waiting.wait().unwrap().success());
     }
 }

@@ -9,7 +9,7 @@ use super::processes::no_shim;
 use super::{Company, Fault, some};
 use crate::check::damage::{CORRUPT, Damage, named};
 use crate::kv::Request;
-use crate::target::{Group, GroupOptions, Membership as _, System};
+use crate::target::{Client, Group, GroupOptions, Membership as _, System};
 use crate::workload::Needs;
 use anyhow::{Context, Result, bail};
 use async_trait::async_trait;
@@ -97,12 +97,17 @@ fn damage(path: &Path, length: u64, rng: &mut StdRng) -> Result<String> {
     Ok(format!("flipping a bit at each of {places:?} of {length} bytes"))
 }
 
+/// A snapshot reads all values, and to defragment checks every table: its filter too, and one whose rows are all overwritten.
+async fn reads_all(client: &Client) -> bool {
+    client.snapshot_bytes().await.is_ok() && client.ask(&Request::Defragment).await.is_ok()
+}
+
 /// Whether a member has ended by itself, or answers, after some time; if `whole`, after it has read everything it holds.
 async fn decided(group: &Group, name: &str, whole: bool) -> Result<(bool, bool)> {
     let deadline = Instant::now() + UNDECIDED;
     loop {
         let ended = group.file().read()?.host(name)?.last_exit.is_some();
-        let answers = !ended && group.answers(name).await.is_ok() && (!whole || group.client(name).snapshot_bytes().await.is_ok());
+        let answers = !ended && group.answers(name).await.is_ok() && (!whole || reads_all(&group.client(name)).await);
         if ended || answers || Instant::now() > deadline {
             return Ok((ended, answers));
         }

@@ -1,4 +1,4 @@
-//! Disks that are slow, full or broken.
+//! Disks that are slow, full or broken, or that hang.
 
 use super::processes::{no_shim, well, with_shims};
 use super::{Company, Fault, leader, majority, some};
@@ -20,6 +20,8 @@ enum Disk {
     Full,
     /// Syncs fail on one member. What was written is there all the same: the kernel loses nothing, as it would when the power goes.
     BrokenSync,
+    /// No write or sync returns on one member, whose process lives on. The others must do without it.
+    Hung,
 }
 
 #[async_trait]
@@ -29,6 +31,7 @@ impl Fault for Disk {
             Self::Slow => "slow-disk",
             Self::Full => "full-disk",
             Self::BrokenSync => "broken-sync",
+            Self::Hung => "hung-disk",
         }
     }
 
@@ -56,12 +59,18 @@ impl Fault for Disk {
                 with_shims(group, std::slice::from_ref(&one), |shim| shim.fail_sync(Some(DiskError::Broken)))?;
                 Ok(json!({ "members": [one] }))
             }
+            Self::Hung => {
+                with_shims(group, std::slice::from_ref(&one), |shim| shim.hang(true))?;
+                let others: Vec<String> = group.names().into_iter().filter(|name| *name != one).collect();
+                Ok(json!({ "members": [one], "majority": (others.len() >= majority(group)).then_some(others) }))
+            }
         }
     }
 
     async fn end(&self, group: &dyn System) -> Result<()> {
         match self {
             Self::Slow => return with_shims(group, &group.hosts(), |shim| shim.slow_sync(Duration::ZERO)),
+            Self::Hung => return with_shims(group, &group.hosts(), |shim| shim.hang(false)),
             Self::Full => with_shims(group, &group.hosts(), |shim| shim.fail_write(None))?,
             Self::BrokenSync => with_shims(group, &group.hosts(), |shim| shim.fail_sync(None))?,
         }
@@ -75,5 +84,5 @@ impl Fault for Disk {
 }
 
 pub(super) fn all() -> Vec<Arc<dyn Fault>> {
-    vec![Arc::new(Disk::Slow), Arc::new(Disk::Full), Arc::new(Disk::BrokenSync)]
+    vec![Arc::new(Disk::Slow), Arc::new(Disk::Full), Arc::new(Disk::BrokenSync), Arc::new(Disk::Hung)]
 }
