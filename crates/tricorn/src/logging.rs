@@ -14,7 +14,7 @@ const VARIABLE: &str = "TRICORN_LOG";
 /// The variable that says how: `json`, or anything else for people.
 const FORMAT: &str = "TRICORN_LOG_FORMAT";
 /// Libraries that say at "info" what only their authors want to know; openraft warns at each try to reach a member that is away.
-const QUIET: &str = "openraft=error,h2=warn,hyper=warn,tower=warn,rustls=warn,kube=warn";
+const QUIET: &str = "openraft=error,h2=warn,hyper=warn,tower=warn,rustls=warn,kube=warn,rocksdb=warn";
 
 /// What the command line says of the log. The variables count more.
 #[derive(Default)]
