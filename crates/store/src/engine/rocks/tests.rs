@@ -415,10 +415,11 @@ fn an_engine_that_a_crash_has_left_half_removed_is_found_again() {
 async fn the_last_reader_of_a_merged_file_leaves_its_removal_to_others() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());
-    let (mut options, (tell, removers)) = (disk.database().unwrap(), std::sync::mpsc::channel());
+    let (mut options, remover) = (disk.database().unwrap(), Arc::new(Mutex::new(None)));
+    let last = remover.clone();
     options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Info, move |_, line| {
         if line.contains("table_file_deletion") {
-            let _over = tell.send(std::thread::current().id());
+            *last.lock() = Some(std::thread::current().id());
         }
     }));
     let engine = opened_with(&disk, &options);
@@ -433,7 +434,7 @@ async fn the_last_reader_of_a_merged_file_leaves_its_removal_to_others() {
     until_merged(tables, |tables| *tables == 1).await;
     drop(view);
     drop(engine);
-    assert_ne!(removers.try_iter().last().unwrap(), std::thread::current().id());
+    assert_ne!(remover.lock().unwrap(), std::thread::current().id());
 }
 
 #[test]
