@@ -11,6 +11,15 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+trait Rows: Engine {
+    /// A row as it stands now, from the disk if need be.
+    fn row(&self, table: Table, key: &[u8]) -> Option<Bytes> {
+        self.view().unwrap().get(table, key).unwrap()
+    }
+}
+
+impl<E: Engine + ?Sized> Rows for E {}
+
 /// Rows of history, of a kilobyte each that cannot be compressed.
 fn past(rows: Range<u32>) -> Vec<Change> {
     let value = || (0..125).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect::<Vec<u8>>();
@@ -104,7 +113,7 @@ fn who_writes_few_bytes_for_much_work_may_rest_often_and_a_reader_never() {
     };
     engine.write(past(0..3200), true).unwrap();
     let read = chances(&|| {
-        assert!(engine.view().unwrap().get(Table::OLD, &[0; 4]).unwrap().is_some());
+        assert!(engine.row(Table::OLD, &[0; 4]).is_some());
         engine.view().unwrap().scan(Table::OLD, &[], None).unwrap().skip_to(&[0, 0, 9]).unwrap();
     });
     engine.write(gone(0..3200), false).unwrap();
@@ -120,7 +129,7 @@ fn housekeeping_puts_nobody_in_a_hurry() {
     let (engine, now) = (opened(&disk), Instant::now());
     engine.write(past(0..1), false).unwrap();
     engine.keep_house(gone(0..300_000)).unwrap();
-    assert!(disk.hooks.pace.lock().is_leisurely(now) && engine.view().unwrap().get(Table::OLD, &[0; 4]).unwrap().is_none());
+    assert!(disk.hooks.pace.lock().is_leisurely(now) && engine.row(Table::OLD, &[0; 4]).is_none());
     engine.write(gone(0..300_000), false).unwrap();
     assert!(!disk.hooks.pace.lock().is_leisurely(now));
 }
@@ -266,7 +275,7 @@ fn an_engine_that_is_closed_while_it_merges_for_readers_can_be_opened_at_once() 
     engine.tidy_after(litter::STEP);
     assert!(engine.tidying.lock().is_some());
     drop(engine);
-    assert_eq!(disk.open("state", Purpose::State).unwrap().view().unwrap().get(Table::CURRENT, &[0, 0, 0, 1]).unwrap().unwrap()[..], [2]);
+    assert_eq!(disk.open("state", Purpose::State).unwrap().row(Table::CURRENT, &[0, 0, 0, 1]).unwrap()[..], [2]);
 }
 
 #[tokio::test]
@@ -304,14 +313,7 @@ fn many_large_values_lie_still_until_some_are_dead_and_give_their_room_back_then
     engine.write(all.iter().step_by(2).map(|row| Change { value: None, ..row.clone() }).collect(), true).unwrap();
     engine.reclaim().unwrap();
     assert!(engine.size() < whole / 100 * 55, "{} of {whole} bytes are left", engine.size());
-    assert!(
-        all.iter().skip(1).step_by(2).all(|row| engine
-            .view()
-            .unwrap()
-            .get(row.table, &row.key)
-            .unwrap()
-            .is_some_and(|value| value.len() == 64 << 10))
-    );
+    assert!(all.iter().skip(1).step_by(2).all(|row| engine.row(row.table, &row.key).is_some_and(|value| value.len() == 64 << 10)));
 }
 
 #[tokio::test]
@@ -326,7 +328,7 @@ async fn large_values_give_their_room_back_without_a_defragmentation_though_some
     engine.write(all.iter().filter(|row| !live(row)).map(|row| Change { value: None, ..row.clone() }).collect(), true).unwrap();
     // Nothing is flushed any more, and writes are the occasion to look.
     until_merged(|| engine.write(Vec::new(), false).map(|()| engine.size()).unwrap(), |size| *size < whole / 3).await;
-    assert!(all.iter().filter(live).all(|row| engine.view().unwrap().get(row.table, &row.key).unwrap() == row.value));
+    assert!(all.iter().filter(live).all(|row| engine.row(row.table, &row.key) == row.value));
 }
 
 #[tokio::test]
@@ -346,9 +348,7 @@ async fn dead_values_give_their_room_back_behind_old_files_in_which_all_live() {
     *engine.looked.lock() = None;
     engine.write(Vec::new(), false).unwrap();
     until_merged(|| engine.mover.blobs().bytes, |bytes| *bytes < 850 << 16).await;
-    assert!(
-        lasting.iter().chain(brief.iter().step_by(100)).all(|row| engine.view().unwrap().get(row.table, &row.key).unwrap() == row.value)
-    );
+    assert!(lasting.iter().chain(brief.iter().step_by(100)).all(|row| engine.row(row.table, &row.key) == row.value));
 }
 
 #[test]
@@ -364,7 +364,7 @@ fn large_values_that_an_earlier_build_kept_under_their_keys_are_read_and_go_when
 
     let engine = opened(&disk);
     engine.reclaim().unwrap();
-    assert!(rows.iter().all(|row| engine.view().unwrap().get(Table::CURRENT, &row.key).unwrap() == row.value));
+    assert!(rows.iter().all(|row| engine.row(Table::CURRENT, &row.key) == row.value));
     engine.write(rows.into_iter().map(|row| Change { table: Table::CURRENT, value: None, ..row }).collect(), true).unwrap();
     engine.reclaim().unwrap();
     assert!(engine.size() < 2_500_000, "{} bytes are left", engine.size());
@@ -456,7 +456,7 @@ fn a_glance_fails_for_what_is_not_in_memory_and_is_never_wrong() {
 
     let (engine, [short, large]) = (opened(&disk), [&rows[0], &rows[1]]);
     assert_eq!(finds(&engine, large), [false; 3], "its file is not open");
-    assert!(rows.iter().all(|row| engine.view().unwrap().get(row.table, &row.key).unwrap() == row.value));
+    assert!(rows.iter().all(|row| engine.row(row.table, &row.key) == row.value));
     assert_eq!(finds(&engine, short), [true; 3]);
     assert!(!dir.path().join("state/LOG").exists());
 
@@ -481,7 +481,7 @@ fn the_cache_keeps_nothing_of_files_that_are_gone() {
     for _ in 0..10 {
         let rows: Vec<_> = past(0..2000).into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect();
         engine.write(rows.clone(), true).unwrap();
-        assert!(rows.iter().all(|row| engine.view().unwrap().get(row.table, &row.key).unwrap() == row.value));
+        assert!(rows.iter().all(|row| engine.row(row.table, &row.key) == row.value));
         engine.reclaim().unwrap();
     }
     assert!(disk.cache.get_usage() < 6_000_000, "{} bytes are kept", disk.cache.get_usage());
