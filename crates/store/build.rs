@@ -1,11 +1,12 @@
-//! Compiles the classes that RocksDB wants in C++: see `hooks.rs` and `haste.rs` in `src/engine/rocks`.
+//! Compiles the classes that RocksDB wants in C++: see `hooks.rs`, `haste.rs` and `scrub.rs` in `src/engine/rocks`.
 
 use std::path::PathBuf;
 
-const SOURCES: [&str; 2] = ["src/engine/rocks/hooks.cc", "src/engine/rocks/haste.cc"];
+const SOURCES: [&str; 3] = ["src/engine/rocks/hooks.cc", "src/engine/rocks/haste.cc", "src/engine/rocks/scrub.cc"];
+const HEADER: &str = "src/engine/rocks/handles.h";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    SOURCES.iter().for_each(|source| println!("cargo::rerun-if-changed={source}"));
+    SOURCES.iter().chain([&HEADER]).for_each(|source| println!("cargo::rerun-if-changed={source}"));
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
     if std::env::var_os("ROCKSDB_LIB_DIR").is_some() {
         return Err("unset ROCKSDB_LIB_DIR: the store's classes fit only the RocksDB that is built with them".into());

@@ -1,5 +1,7 @@
 //! Servers and workers are taken away while people work.
 
+use std::collections::BTreeSet;
+use std::os::unix::fs::FileExt;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +13,7 @@ use kube::api::{Api, ListParams, ObjectMeta, Patch, PatchParams, PostParams, Wat
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tricorn_e2e::{Lab, Ran, binary, run, until};
-use tricorn_testbed::{cut, heal, kill, start};
+use tricorn_testbed::{ClusterConfig, cut, heal, kill, start};
 
 const SOON: Duration = Duration::from_secs(60);
 /// Writes go on within this long after the leader is gone.
@@ -310,6 +312,42 @@ async fn a_leader_whose_disk_hangs_makes_way_and_sends_its_clients_elsewhere() {
     lab.caught_up().await;
     at(&leader, &format!("get configmap try-{tries}")).await.ok();
     at(&leader, "get --raw /api/v1/configmaps?watch=1&resourceVersion=0&timeoutSeconds=1").await.ok();
+    drop(guard);
+    lab.down().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_files_rot_is_mended_and_nobody_has_to_do_anything() {
+    let scrubbing = |config: &mut ClusterConfig| {
+        (config.workers, config.restart) = (0, true);
+        config.server_args.push("--scrub-interval=2s".into());
+    };
+    let Some(lab) = Lab::start(scrubbing).await else { return };
+    let guard = lab.watch_over();
+    let leader = lab.leader().await;
+    let writer = Writer::start(lab.client().await, "rot");
+    let pki = lab.cluster.dir().join("pki");
+    let keys = format!("--cacert {0}/ca.crt --cert {0}/etcd-client.crt --key {0}/etcd-client.key", pki.display());
+    let etcdctl = format!("env ETCDCTL_API=3 etcdctl --endpoints https://172.30.0.1{}:2379 {keys}", &leader[1..]);
+    // So that it has tables.
+    lab.on(&leader, &format!("{etcdctl} --command-timeout 25s defrag")).await.ok();
+    let state = lab.cluster.dir().join(&leader).join("state-1");
+    for path in std::fs::read_dir(&state).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.extension().is_some_and(|kind| kind == "sst") {
+            std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"rotten", 20).unwrap();
+        }
+    }
+
+    until("its state is replaced", SOON, async || if state.exists() { Err("it is still there") } else { Ok(()) }).await;
+    lab.caught_up().await;
+    let acknowledged = writer.end().await;
+    let listed = until("it serves", SOON, async || {
+        let ran = kubectl_at(&lab, &leader, &leader, "get configmaps -o name").await;
+        if ran.code == Some(0) { Ok(ran.out) } else { Err(ran.err) }
+    })
+    .await;
+    let listed: BTreeSet<&str> = listed.lines().filter_map(|line| line.strip_prefix("configmap/")).collect();
+    assert!(!acknowledged.is_empty() && acknowledged.iter().all(|name| listed.contains(name.as_str())));
     drop(guard);
     lab.down().await;
 }

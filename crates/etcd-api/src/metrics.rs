@@ -187,6 +187,7 @@ fn store_metrics(text: &mut Text, store: &Store) {
     text.gauge("etcd_server_has_leader", "1 when a leader is known.", u8::from(now.leader.is_some()));
     text.gauge("etcd_server_is_leader", "1 when this member leads.", u8::from(leads));
     text.gauge("tricorn_store_is_stalled", "1 when it applies nothing though others do.", u8::from(store.leadership().borrow().is_stalled));
+    text.gauge("tricorn_store_is_damaged", "1 when its state is known to be damaged.", u8::from(now.is_damaged));
     text.gauge("etcd_server_is_learner", "1 when this member does not vote.", u8::from(now.is_learner));
     text.gauge("etcd_server_proposals_committed_total", "Last entry known to be committed.", now.committed_index);
     text.gauge("etcd_server_proposals_applied_total", "Last entry applied here.", now.applied_index);
@@ -232,6 +233,8 @@ fn counts(text: &mut Text, counters: &Counters) {
         ("etcd_mvcc_txn_total", "Transactions read or applied here.", &counters.txns),
         ("etcd_network_peer_received_bytes_total", "Bytes received from other members.", &counters.peer_received_bytes),
         ("etcd_network_peer_sent_bytes_total", "Bytes sent to other members.", &counters.peer_sent_bytes),
+        ("tricorn_store_scrubs_total", "Scrubs that have read all files of the state, or found damage.", &counters.scrubs),
+        ("tricorn_store_scrubbed_bytes_total", "Bytes that were read for that.", &counters.scrubbed_bytes),
         ("etcd_server_leader_changes_seen_total", "New leaders seen.", &counters.leader_changes),
         ("etcd_server_proposals_failed_total", "Proposals that failed.", &counters.failed_proposals),
         ("etcd_server_read_indexes_failed_total", "Rounds of readers that waited in vain.", &counters.failed_read_indexes),

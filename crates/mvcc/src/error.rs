@@ -154,19 +154,32 @@ pub enum Error {
     /// Nobody waits for the answer any more, or has room for it.
     #[error("context canceled")]
     Abandoned,
-    /// The rows could not be read, or are not what they should be.
+    /// A command that only a later version knows. Its member cannot go on: others have not passed over it.
+    #[error("etcdserver: a command without an operation that this version knows")]
+    UnknownCommand,
+    /// The rows are not what they should be, or are lost.
     #[error("etcdserver: state: {0}")]
     State(String),
+    /// The rows could not be read now, though they may be sound.
+    #[error("etcdserver: state: {0}")]
+    Unreadable(String),
 }
 
 impl From<Error> for std::io::Error {
-    /// For hosts: what they read and write is rows, and trouble with those is trouble with the disk.
+    /// For hosts: what they read and write is rows, and trouble with those is trouble with the disk. [`Error::State`] is
+    /// [`InvalidData`](std::io::ErrorKind::InvalidData).
     fn from(error: Error) -> Self {
-        Self::other(error)
+        if matches!(error, Error::State(_)) { Self::new(std::io::ErrorKind::InvalidData, error) } else { Self::other(error) }
     }
 }
 
 impl Error {
+    /// Whether it is this member's own, and no answer: another may not have met it.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        matches!(self, Self::State(_) | Self::Unreadable(_) | Self::UnknownCommand)
+    }
+
     /// The status code that goes with the text.
     #[must_use]
     pub fn code(&self) -> Code {
@@ -202,7 +215,7 @@ impl Error {
             Self::PermissionDenied => Code::PermissionDenied,
             Self::InvalidAuthToken => Code::Unauthenticated,
             Self::NoPasswordUser | Self::PasswordTooLong | Self::Abandoned => Code::Unknown,
-            Self::State(_) => Code::Internal,
+            Self::State(_) | Self::Unreadable(_) | Self::UnknownCommand => Code::Internal,
             Self::Corrupt => Code::DataLoss,
         }
     }

@@ -140,7 +140,7 @@ impl Machine {
         } else {
             pending.count(REVISION, revision);
             self.revision = revision;
-            answer.map_err(|error| Error::State(format!("a command failed half way: {error}")))
+            answer.map_err(|error| if error.is_local() { error } else { Error::State(format!("a command failed half way: {error}")) })
         };
         let answer = answer.and_then(|reply| too_large.map_or(Ok(reply), Err));
         Applied { answer, events, revision, leases, tokens }
@@ -182,7 +182,7 @@ impl Machine {
             Some(Op::Quota(request)) => Ok(Reply::Quota(self.set_quota(writer.pending, *request))),
             Some(Op::Auth(command)) => self.change_auth(writer.pending, command, place, effects).map(Reply::Auth),
             // The host takes groups apart.
-            Some(Op::Group(_)) | None => Err(Error::State("a command without an operation".into())),
+            Some(Op::Group(_)) | None => Err(Error::UnknownCommand),
         }
     }
 

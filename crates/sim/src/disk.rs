@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
 use tricorn_proto::peer;
-use tricorn_store::{Disk, Engine, MemoryDisk, Purpose};
+use tricorn_store::{Disk, Engine, MemoryDisk, Purpose, Steps};
 
 /// What is said of damaged rows.
 pub const DAMAGE: &str = "simulated: block checksum mismatch";
@@ -19,6 +19,8 @@ pub const DAMAGE: &str = "simulated: block checksum mismatch";
 const LOG: &str = "raft";
 /// The file that names the engine that holds the state.
 const CURRENT: &str = "state.current";
+/// The file in which a member notes that its state is damaged.
+const NOTED: &str = "damaged";
 const VOTE: &[u8] = b"vote";
 const PURGED: &[u8] = b"purged";
 const POSITION: &[u8] = b"raft";
@@ -30,8 +32,16 @@ struct Faults {
     fail_sync_in: u64,
     /// What could not be synced is not there afterwards.
     loses_failed: bool,
-    /// Reads of this engine find damage.
-    damaged: Option<String>,
+    /// The last damage. No crash takes it away.
+    damage: Option<Damage>,
+}
+
+/// Rows of one engine whose checksums do not match.
+#[derive(Clone)]
+struct Damage {
+    engine: String,
+    /// Only a scrub finds it.
+    is_hidden: bool,
 }
 
 struct Inner {
@@ -65,7 +75,9 @@ impl SimDisk {
     #[must_use]
     pub fn crash(&self, keep: impl FnMut(&str, usize) -> usize) -> Self {
         let inner = &self.inner;
-        Self::on(inner.memory.crash_keeping(keep), inner.member, inner.tower.clone())
+        let left = Self::on(inner.memory.crash_keeping(keep), inner.member, inner.tower.clone());
+        left.inner.faults.lock().damage.clone_from(&inner.faults.lock().damage);
+        left
     }
 
     /// Index and term of every entry that a log begun here would find, behind what has been purged.
@@ -99,11 +111,33 @@ impl SimDisk {
         faults.loses_failed = loses;
     }
 
-    /// Damages the rows of the log, or of the state that is in use, so that whoever reads them is told.
-    pub fn damage(&self, state: bool) {
-        let current = self.inner.memory.read(CURRENT).ok().flatten();
-        let of = current.as_deref().map(named).filter(|_| state).unwrap_or(LOG);
-        self.inner.faults.lock().damaged = Some(of.into());
+    /// Damages the rows of the log, so that whoever reads them is told.
+    pub fn damage_log(&self) {
+        self.inner.faults.lock().damage = Some(Damage { engine: LOG.into(), is_hidden: false });
+    }
+
+    /// Damages those of the state that is in use, if there is one.
+    pub fn damage_state(&self, is_hidden: bool) {
+        if let Some(engine) = self.inner.current() {
+            self.inner.faults.lock().damage = Some(Damage { engine, is_hidden });
+        }
+    }
+
+    /// Whether the state that is in use is damaged.
+    #[must_use]
+    pub fn is_rotten(&self) -> bool {
+        self.inner.current().is_some_and(|engine| self.inner.damage_of(&engine).is_some())
+    }
+}
+
+impl Inner {
+    /// The engine that holds the state.
+    fn current(&self) -> Option<String> {
+        Some(named(&self.memory.read(CURRENT).ok()??).to_owned())
+    }
+
+    fn damage_of(&self, engine: &str) -> Option<Damage> {
+        self.faults.lock().damage.clone().filter(|damage| damage.engine == engine)
     }
 }
 
@@ -127,6 +161,12 @@ impl Disk for SimDisk {
 
     fn replace(&self, file: &str, content: &[u8]) -> io::Result<()> {
         self.inner.memory.replace(file, content)?;
+        if file == NOTED && !content.is_empty() {
+            // Else a member that loses what it has synced would be mended, and nobody would know.
+            let how = || format!("s{} notes: {}", self.inner.member, String::from_utf8_lossy(content));
+            let was_damaged = self.inner.faults.lock().damage.is_some();
+            self.inner.tower.check(was_damaged, "only damage is mended", how);
+        }
         if file == CURRENT {
             let position = self.inner.positions.lock().get(named(content)).cloned();
             if let Some(meta) = position.filter(|meta| meta.last.is_some()) {
@@ -205,8 +245,7 @@ impl SimEngine {
         let meta = changes.iter().find(|change| change.table == Table::META && change.key.as_ref() == POSITION)?;
         let meta = peer::SnapshotMeta::decode(meta.value.clone()?).ok()?;
         self.disk.positions.lock().insert(self.name.clone(), meta.clone());
-        let current = self.disk.memory.read(CURRENT).ok().flatten()?;
-        if named(&current) != self.name || meta.last.is_none() {
+        if self.disk.current()? != self.name || meta.last.is_none() {
             return None;
         }
         let revision = changes.iter().find(|change| change.table == Table::META && change.key.as_ref() == b"revision");
@@ -227,8 +266,7 @@ impl SimEngine {
 impl Engine for SimEngine {
     fn view(&self) -> io::Result<Box<dyn View + '_>> {
         let view = self.engine.view()?;
-        let damaged = self.disk.faults.lock().damaged.as_ref() == Some(&self.name);
-        Ok(if damaged { Box::new(Damaged) } else { view })
+        Ok(if self.disk.damage_of(&self.name).is_some_and(|damage| !damage.is_hidden) { Box::new(Damaged) } else { view })
     }
 
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
@@ -273,9 +311,13 @@ impl Engine for SimEngine {
     fn reclaim(&self) -> io::Result<()> {
         self.engine.reclaim()
     }
+
+    fn scrub(&self) -> Steps {
+        Box::new(self.disk.damage_of(&self.name).map(|_| Err(Error::State(DAMAGE.into()).into())).into_iter())
+    }
 }
 
-/// Rows whose checksums do not match.
+/// What a reader sees of [`Damage`].
 struct Damaged;
 
 impl View for Damaged {

@@ -189,28 +189,17 @@ impl SimLink {
         });
         arrivals
     }
-}
 
-/// Tells when the connection has broken.
-async fn breaks(wire: Wire) {
-    while !wire.broken() {
-        sleep(LOOK).await;
-    }
-}
-
-#[async_trait]
-impl Link for SimLink {
-    async fn append(
+    /// Brings back what the other answers, in order, and then an error: the connection has ended, or broken.
+    fn answers<T: Send + 'static>(
         &self,
-        requests: BoxStream<'static, peer::AppendRequest>,
-    ) -> LinkResult<BoxStream<'static, LinkResult<peer::AppendReply>>> {
-        let door = self.connect().await?;
-        let (open, gone) = oneshot::channel::<()>();
-        let arrivals = UnboundedReceiverStream::new(self.send(requests, gone));
-        let (sent, mut on_the_way) = mpsc::unbounded_channel::<(Instant, LinkResult<peer::AppendReply>)>();
+        door: Door,
+        ask: impl FnOnce(Arc<Handler>) -> BoxStream<'static, std::io::Result<T>> + Send + 'static,
+    ) -> UnboundedReceiverStream<LinkResult<T>> {
+        let (sent, mut on_the_way) = mpsc::unbounded_channel::<(Instant, LinkResult<T>)>();
         let (wire, link) = (self.back(), self.back());
         drop(door.host.spawn(async move {
-            let mut replies = door.handler.append(arrivals.boxed());
+            let mut replies = ask(door.handler);
             let mut last = Instant::now();
             while let Some(reply) = replies.next().await {
                 last = link.arrival(last);
@@ -241,7 +230,28 @@ impl Link for SimLink {
             }
             let _gone = arrived.send(Err(error(false, false, "connection reset")));
         });
-        let replies = UnboundedReceiverStream::new(replies).map(move |reply| {
+        UnboundedReceiverStream::new(replies)
+    }
+}
+
+/// Tells when the connection has broken.
+async fn breaks(wire: Wire) {
+    while !wire.broken() {
+        sleep(LOOK).await;
+    }
+}
+
+#[async_trait]
+impl Link for SimLink {
+    async fn append(
+        &self,
+        requests: BoxStream<'static, peer::AppendRequest>,
+    ) -> LinkResult<BoxStream<'static, LinkResult<peer::AppendReply>>> {
+        let door = self.connect().await?;
+        let (open, gone) = oneshot::channel::<()>();
+        let arrivals = UnboundedReceiverStream::new(self.send(requests, gone));
+        let replies = self.answers(door, |handler| handler.append(arrivals.boxed()));
+        let replies = replies.map(move |reply| {
             let _open = &open;
             reply
         });
@@ -274,6 +284,12 @@ impl Link for SimLink {
             return Err(error(false, false, "connection reset"));
         }
         reply.map_err(|failed| error(false, false, &failed.to_string()))
+    }
+
+    async fn state(&self, request: peer::StateRequest) -> LinkResult<BoxStream<'static, LinkResult<peer::SnapshotChunk>>> {
+        let chunks = self.answers(self.connect().await?, move |handler| handler.state(request));
+        // Whoever takes them must tell by them whether that was all.
+        Ok(chunks.take_while(|chunk| std::future::ready(chunk.is_ok())).boxed())
     }
 
     async fn forward(&self, request: peer::ForwardRequest, within: Duration) -> LinkResult<peer::Answer> {

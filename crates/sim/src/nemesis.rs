@@ -111,6 +111,7 @@ impl Nemesis {
             Fault::Transfer => self.transfer(),
             Fault::Membership => self.change_members().await,
             Fault::Damage => self.damage(),
+            Fault::Rot => self.rot(),
         }
     }
 
@@ -201,7 +202,7 @@ impl Nemesis {
 
     async fn change_members(&mut self) {
         // To lose a disk and to take away another member at the same time is more than a group can stand.
-        if self.world.repairing().is_some() {
+        if self.world.repairing().is_some() || self.world.rotten().is_some() {
             return;
         }
         let (on, off) = (self.world.living(Life::On), self.world.living(Life::Off));
@@ -214,22 +215,38 @@ impl Nemesis {
         }
     }
 
-    /// Loses a member's disk, so that it has to be replaced. One at a time, or there would be nothing left.
-    fn damage(&mut self) {
-        // Of fewer than three voters, or of an old configuration that still decides with a new one, none may be lost for good.
+    /// Whether a member's data may be lost: one at a time, or there would be nothing left. And none of fewer than three voters, or of an old
+    /// configuration that still decides with a new one.
+    fn can_lose_one(&self) -> bool {
         let enough = self.world.tower.ledger.lock().memberships.last().is_some_and(|(_, now)| match now.voters.as_slice() {
             [voters] => voters.ids.len() >= 3,
             _ => false,
         });
-        let all_there = enough && self.world.living(Life::Off).is_empty() && self.world.ready().len() >= 3;
+        enough && self.world.repairing().is_none() && self.world.rotten().is_none()
+    }
+
+    /// Damages the state of a member, on or off. All other trouble goes on while that is mended.
+    fn rot(&mut self) {
+        let off = self.dice.pick(&self.world.living(Life::Off)).filter(|_| self.dice.often(500));
+        let Some(member) = off.or_else(|| self.somebody()).filter(|_| self.can_lose_one()) else { return };
+        // One without a log cannot be told from one that has lost it.
+        let Some(disk) = self.world.disk(member).filter(|disk| !disk.log().is_empty()) else { return };
+        let is_hidden = self.dice.often(300);
+        self.note(&format!("damages the state of s{member}, hidden {is_hidden}"));
+        disk.damage_state(is_hidden);
+    }
+
+    /// Loses a member's log, so that it has to be replaced.
+    fn damage(&mut self) {
+        let all_there = self.can_lose_one() && self.world.living(Life::Off).is_empty() && self.world.ready().len() >= 3;
         let Some(member) = self.somebody().filter(|member| all_there && self.world.begin_repair(*member)) else { return };
-        self.note(&format!("damages the disk of s{member}"));
+        self.note(&format!("damages the log of s{member}"));
         self.world.crash(member);
         let world = self.world.clone();
-        let (wait, state) = (self.dice.ms(100, 3000), self.dice.often(500));
+        let wait = self.dice.ms(100, 3000);
         tokio::spawn(async move {
             if let Some(disk) = world.disk(member) {
-                disk.damage(state);
+                disk.damage_log();
             }
             let started = world.start(member).await;
             let refused = started.as_ref().is_err_and(|error| error.contains(DAMAGE));

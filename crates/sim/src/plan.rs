@@ -33,12 +33,14 @@ pub enum Fault {
     Transfer,
     /// Members come and go.
     Membership,
-    /// A disk is damaged while its member is off: the member is refused its directory, and replaced.
+    /// A log is damaged while its member is off: the member is refused its directory, and replaced.
     Damage,
+    /// A state is damaged, so that every read tells or only a scrub does: it is sent anew.
+    Rot,
 }
 
 /// Every kind of trouble.
-pub const FAULTS: [Fault; 13] = [
+pub const FAULTS: [Fault; 14] = [
     Fault::Crash,
     Fault::PowerCut,
     Fault::Restart,
@@ -52,6 +54,7 @@ pub const FAULTS: [Fault; 13] = [
     Fault::Transfer,
     Fault::Membership,
     Fault::Damage,
+    Fault::Rot,
 ];
 
 /// What a run is like.

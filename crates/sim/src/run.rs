@@ -164,6 +164,9 @@ async fn works(world: &Arc<World>) -> Option<String> {
     if let Some(off) = world.living(Life::Off).into_iter().find(|member| !world.has_left(*member) && world.repairing() != Some(*member)) {
         return Some(format!("s{off} does not start"));
     }
+    if let Some(member) = world.rotten() {
+        return Some(format!("the state of s{member} is not mended"));
+    }
     for member in running {
         // It finds out by itself unless all whom it knows are gone, too.
         if world.has_left(member) {

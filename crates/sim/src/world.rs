@@ -3,9 +3,11 @@
 use crate::dice::Dice;
 use crate::disk::SimDisk;
 use crate::event::Event;
+use crate::nemesis::bring_up;
 use crate::network::{Door, Net, SimTransport};
 use crate::plan::Plan;
 use crate::tower::Tower;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::future::Future;
 use std::sync::Arc;
@@ -16,6 +18,9 @@ use tricorn_store::{Bootstrap, End, Host, InitialMember, PeerListen, Storage, St
 const PATIENCE: Duration = Duration::from_secs(9);
 /// How long a member that stops properly is given before its power is cut.
 const STOPPING: Duration = Duration::from_secs(12);
+
+/// Between two scrubs.
+const SCRUB: Duration = Duration::from_secs(6);
 
 /// How a member's life goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,6 +119,14 @@ impl World {
         *self.repairing.lock()
     }
 
+    /// A member of the group whose state is damaged.
+    #[must_use]
+    pub fn rotten(&self) -> Option<usize> {
+        (0..self.len()).find(|member| {
+            self.life(*member) != Life::Gone && !self.has_left(*member) && self.disk(*member).is_some_and(|disk| disk.is_rotten())
+        })
+    }
+
     /// How a member's life goes.
     #[must_use]
     pub fn life(&self, member: usize) -> Life {
@@ -205,6 +218,7 @@ impl World {
         config.client_urls = vec![format!("http://s{member}:2379")];
         config.peer_listen = PeerListen::Nowhere;
         config.timing = self.plan.timing;
+        config.scrub_interval = SCRUB;
         config
     }
 
@@ -236,7 +250,7 @@ impl World {
         }
         match started {
             Ok(Ok(store)) => {
-                host.spawn(self.clone().let_go_when_removed(member, store.clone()));
+                host.spawn(self.clone().look_after(member, store.clone()));
                 let door = Door { handler: store.handler(), host };
                 if let Some(seat) = self.seats.lock().get_mut(member) {
                     seat.id = Some(store.member_id());
@@ -260,13 +274,27 @@ impl World {
         self.tower.ledger.lock().memberships.last().is_some_and(|(_, now)| now.members.iter().all(|member| member.id != id))
     }
 
-    /// A member that finds itself removed ends, and must be right.
-    async fn let_go_when_removed(self: Arc<Self>, member: usize, store: Store) {
-        if store.failure().await == End::Removed {
-            self.tower.trace.note(&format!("s{member} finds that it is removed"));
-            self.tower.check(self.has_left(member), "only who is removed ends for it", || format!("s{member} is in the group"));
-            self.retire(member);
-        }
+    /// A member that finds itself removed ends, and must be right. One that finds its state damaged is started again.
+    fn look_after(self: Arc<Self>, member: usize, store: Store) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            match store.failure().await {
+                End::Removed => {
+                    self.tower.trace.note(&format!("s{member} finds that it is removed"));
+                    self.tower.check(self.has_left(member), "only who is removed ends for it", || format!("s{member} is in the group"));
+                    self.retire(member);
+                }
+                End::Damaged(_) => {
+                    self.tower.trace.note(&format!("s{member} finds that its state is damaged"));
+                    self.crash(member);
+                    let after = self.dice.lock().ms(0, 2000);
+                    tokio::spawn(async move {
+                        tokio::time::sleep(after).await;
+                        bring_up(&self, member).await;
+                    });
+                }
+                End::Broken(_) | End::Panicked => {}
+            }
+        })
     }
 
     /// Cuts a member's power now.

@@ -7,6 +7,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 use tricorn_mvcc::Limits;
 
 /// Everything a member needs to know before it starts.
@@ -35,6 +36,8 @@ pub struct StoreConfig {
     pub auto_compaction: AutoCompaction,
     /// When members compare what they hold.
     pub corruption_checks: CorruptionChecks,
+    /// Between two times that this member reads all files of its state, to find damage; zero for never.
+    pub scrub_interval: Duration,
     /// The member begins anew as the only one of its group, with everything that its directory holds; the others are forgotten, and
     /// strangers from then on. For groups that have lost their quorum for good. Nothing in an empty directory, or where it is alone.
     pub force_new_cluster: bool,
@@ -46,6 +49,8 @@ pub struct StoreConfig {
     /// other work: however busy that is, heartbeats, votes and the writes of other members do not wait for it. While that runtime
     /// stands still for longer than a request may take, the member does not keep the lead.
     pub has_own_thread: bool,
+    /// Has a start fail that waits for another member's state, which may take minutes. It means nothing once the member runs.
+    pub give_up: CancellationToken,
 }
 
 /// What of the past becomes unreadable by itself, and its space free.
@@ -103,10 +108,12 @@ impl StoreConfig {
             quota_bytes: 0,
             auto_compaction: AutoCompaction::Off,
             corruption_checks: CorruptionChecks::default(),
+            scrub_interval: Duration::from_secs(24 * 60 * 60),
             force_new_cluster: false,
             lease_reads: false,
             auth: AuthConfig::default(),
             has_own_thread: false,
+            give_up: CancellationToken::new(),
         }
     }
 }

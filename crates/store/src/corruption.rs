@@ -140,7 +140,7 @@ pub(crate) async fn check_at_start(me: u64, state: &Arc<State>, links: &Links, l
     let found = compare(me, &position.members, links, state, request, hash(state, at.revision, ())).await?;
     if found.strays().iter().any(|stray| [me, 0].contains(stray)) {
         let reason = format!(
-            "{me:x} found data inconsistency with peers: if they are right, remove this member, empty its directory and let it join anew"
+            "{me:x} found data inconsistency with peers: if they are right, remove state-* and state.current here, and start again"
         );
         return Err(Error::DataDir { path: location, reason });
     }
@@ -193,6 +193,7 @@ mod tests {
     use crate::link::LinkError;
     use crate::{CorruptionChecks, Disk, InitialMember, MemoryDisk, Purpose, Storage, Store, StoreConfig, current};
     use bytes::Bytes;
+    use futures::StreamExt;
     use tricorn_mvcc::{Change, Table};
     use tricorn_proto::etcdserverpb::{AlarmMember, PutRequest};
 
@@ -286,6 +287,9 @@ mod tests {
         let mut applied = odd.node().state.applied.subscribe();
         let alarmed = applied.wait_for(|_| odd.alarms().contains(&alarm));
         assert!(tokio::time::timeout(Duration::from_secs(30), alarmed).await.unwrap().is_ok());
+
+        let given = odd.handler().state(peer::StateRequest::default()).next().await;
+        assert!(matches!(given, Some(Err(_))), "it would spread what it holds");
 
         odd.shutdown().await.unwrap();
         let last = odd.node().state.applied.borrow().index;

@@ -112,6 +112,10 @@ pub struct Counters {
     pub slow_read_indexes: Counter,
     /// Those that waited in vain.
     pub failed_read_indexes: Counter,
+    /// Scrubs that have read all files of the state, or found damage.
+    pub scrubs: Counter,
+    /// Bytes that were read for that.
+    pub scrubbed_bytes: Counter,
     /// Leases that came.
     pub granted_leases: Counter,
     /// Leases that went, for any reason.

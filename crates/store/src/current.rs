@@ -35,13 +35,30 @@ pub(crate) fn write(disk: &dyn Disk, name: &str) -> io::Result<()> {
     disk.replace(FILE, sealed(name).as_bytes())
 }
 
+/// The name of the engine that takes the place of this one.
+pub(crate) fn next(name: &str) -> String {
+    format!("state-{}", number(name) + 1)
+}
+
+/// A name for an engine to come that is not the one in use, even where nobody can tell which that is.
+pub(crate) fn unused(disk: &dyn Disk) -> io::Result<String> {
+    let used = match read(disk) {
+        Ok(used) => used,
+        Err(_) => disk.engines()?.into_iter().max_by_key(|name| number(name)),
+    };
+    Ok(next(used.as_deref().unwrap_or(FIRST)))
+}
+
+fn number(name: &str) -> u64 {
+    name.strip_prefix("state-").and_then(|number| number.parse().ok()).unwrap_or(0)
+}
+
 fn sealed(name: &str) -> String {
     format!("{name} {:08x}\n", crc32c::crc32c(name.as_bytes()))
 }
 
 fn damaged(how: &str) -> io::Error {
-    let cure = "restore it from a backup, or remove the member and add it anew";
-    io::Error::new(io::ErrorKind::InvalidData, format!("{FILE} is damaged: it {how}; {cure}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("{FILE} is damaged: it {how}"))
 }
 
 #[cfg(test)]
@@ -94,6 +111,13 @@ mod tests {
             }
             read(&disk(&["state-2"], Some(&whole[..at]))).unwrap_err();
         }
+    }
+
+    #[test]
+    fn no_engine_that_may_be_in_use_is_overwritten() {
+        let engines = ["raft", "state-10", "state-9"];
+        assert_eq!(unused(&disk(&engines, Some(sealed("state-9").as_bytes()))).unwrap(), "state-10");
+        assert_eq!(unused(&disk(&engines, Some(b"state-"))).unwrap(), "state-11");
     }
 
     #[test]

@@ -101,7 +101,7 @@ impl Error {
 
     /// Whether a read has failed for the rows themselves, and not for what was asked.
     pub(crate) fn is_of_reading(&self) -> bool {
-        matches!(self, Self::Refused(tricorn_mvcc::Error::State(_)) | Self::Disk { .. })
+        matches!(self, Self::Refused(error) if error.is_local()) || matches!(self, Self::Disk { .. })
     }
 
     /// The form that travels between members.

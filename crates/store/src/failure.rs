@@ -14,6 +14,9 @@ pub enum End {
     /// It could not write or read what it holds; this is what was said. It may be started again, from what is really there.
     #[error("{0}")]
     Broken(String),
+    /// Its state is not what was written, as this says. Started again, it has another member send it anew.
+    #[error("{0}")]
+    Damaged(String),
     /// A task that it cannot do without has met a bug. It may be started again.
     #[error("a task of the store has panicked")]
     Panicked,

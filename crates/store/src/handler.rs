@@ -6,10 +6,11 @@ use crate::host;
 use crate::identity;
 use crate::lessor::Renewal;
 use crate::machine::SnapshotData;
+use crate::mend;
 use crate::network::{append_from_wire, reply_to_wire};
 use crate::node::{Attempt, Node};
 use crate::proposer::Load;
-use crate::snapshot::Loader;
+use crate::snapshot;
 use crate::types::{VoteOf, from_wire, members_to_wire, to_wire, vote_from_wire, vote_to_wire};
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -104,28 +105,19 @@ impl Handler {
         let first = chunks.next().await.and_then(|chunk| chunk.meta).ok_or_else(|| invalid("a snapshot without a head"))?;
         let vote = vote_from_wire(first.vote.ok_or_else(|| invalid("a snapshot without a vote"))?);
         let state = self.node.state.clone();
-        // Loader and engine go along to whoever writes, so that neither is dropped while it is written to.
-        let mut staged = host::blocking(move || state.stage()).await.map_err(io::Error::other)??;
-        let mut loader = Loader::new(staged.engine()?.clone());
-        while let Some(chunk) = chunks.next().await {
-            self.node.counters.peer_received_bytes.add(chunk.data.len() as u64);
-            let fed = host::blocking(move || {
-                let fed = loader.feed(&chunk.data);
-                (loader, staged, fed)
-            });
-            let result;
-            (loader, staged, result) = fed.await.map_err(io::Error::other)?;
-            result?;
-        }
-        let finished = host::blocking(move || (loader.finish(), staged)).await;
-        let (head, staged) = finished.map_err(io::Error::other)?;
-        let head = head?;
-        if head.cluster_id != self.node.cluster_id {
-            return Err(invalid("the snapshot is of another cluster"));
-        }
+        let staged = host::blocking(move || state.stage()).await.map_err(io::Error::other)??;
+        let chunks =
+            chunks.inspect(|chunk| self.node.counters.peer_received_bytes.add(chunk.data.len() as u64)).map(|chunk| Ok(chunk.data));
+        let (head, staged) = snapshot::receive(staged.engine()?.clone(), staged, self.node.cluster_id, chunks.boxed()).await?;
         let snapshot = openraft::storage::Snapshot { meta: head.position.meta(), snapshot: SnapshotData::Staged(staged) };
         let reply = self.node.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
         Ok(peer::SnapshotReply { vote: Some(vote_to_wire(&reply.vote)) })
+    }
+
+    /// This member's whole state, for one whose own is damaged.
+    #[must_use]
+    pub fn state(&self, request: peer::StateRequest) -> BoxStream<'static, io::Result<peer::SnapshotChunk>> {
+        mend::give(self.node.clone(), request)
     }
 
     /// Proposes for a member that does not lead.
@@ -206,6 +198,7 @@ impl Handler {
             leader: self.node.leadership.borrow().leader.unwrap_or(0),
             committed: self.node.has_applied(&membership),
             applied: self.node.state.applied.borrow().index,
+            damaged: mend::is_unfit(&self.node),
         }
     }
 }

@@ -11,7 +11,7 @@ use thiserror::Error as ThisError;
 use tokio::sync::watch;
 use tricorn_proto::peer::{
     Answer, AppendReply, AppendRequest, ChangeReply, ChangeRequest, ForwardRequest, GroupReply, HashKvReply, HashKvRequest, LeaseReply,
-    ReadIndexReply, ReadIndexRequest, SnapshotChunk, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
+    ReadIndexReply, ReadIndexRequest, SnapshotChunk, SnapshotReply, StateRequest, TransferReply, TransferRequest, VoteReply, VoteRequest,
 };
 
 /// A message that got no answer.
@@ -67,6 +67,8 @@ pub trait Link: Send + Sync + 'static {
     async fn transfer(&self, request: TransferRequest, within: Duration) -> LinkResult<TransferReply>;
     /// Sends a whole state.
     async fn install(&self, chunks: BoxStream<'static, SnapshotChunk>) -> LinkResult<SnapshotReply>;
+    /// Asks for the other's whole state.
+    async fn state(&self, request: StateRequest) -> LinkResult<BoxStream<'static, LinkResult<SnapshotChunk>>>;
     /// Has the leader propose a command.
     async fn forward(&self, request: ForwardRequest, within: Duration) -> LinkResult<Answer>;
     /// Asks the leader how far a reader must have applied.

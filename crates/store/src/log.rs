@@ -65,6 +65,10 @@ fn weight(entry: &EntryOf) -> usize {
 }
 
 impl Inner {
+    fn is_pristine(&self) -> bool {
+        self.last.is_none() && self.purged.is_none() && self.vote.is_none()
+    }
+
     fn push(&mut self, entry: EntryOf) {
         self.bytes += weight(&entry);
         self.last = Some(entry.log_id);
@@ -155,8 +159,7 @@ impl Log {
 
     /// Whether nothing was ever written here.
     pub fn is_pristine(&self) -> bool {
-        let inner = self.inner.lock();
-        inner.last.is_none() && inner.purged.is_none() && inner.vote.is_none()
+        self.inner.lock().is_pristine()
     }
 
     /// The last index known to be committed; 0 when there is none.
@@ -220,13 +223,22 @@ fn read_rows(engine: &dyn Engine, start: u64, end: u64, limit: usize) -> io::Res
     Ok(entries)
 }
 
+/// The last entry that a log has let go.
+pub(crate) fn purged(engine: &dyn Engine) -> io::Result<Option<LogId>> {
+    Ok(decode(engine.view()?.get(Table::META, PURGED)?, "purged")?.map(from_wire))
+}
+
+/// Whether nothing was ever written to a stopped member's log.
+pub(crate) fn is_pristine(engine: &dyn Engine) -> io::Result<bool> {
+    Ok(load(engine)?.is_pristine())
+}
+
 fn load(engine: &dyn Engine) -> io::Result<Inner> {
     let view = engine.view()?;
     let get = |name| view.get(Table::META, name);
     let vote: Option<peer::Vote> = decode(get(VOTE)?, "vote")?;
     let committed: Option<peer::LogId> = decode(get(COMMITTED)?, "committed")?;
-    let purged: Option<peer::LogId> = decode(get(PURGED)?, "purged")?;
-    let purged = purged.map(from_wire);
+    let purged = purged(engine)?;
     let first = purged.map_or(0, |purged| purged.index + 1);
     let end = end_of_entries(engine, first)?;
     // Only the last ones are kept at hand. The engine has checked all of them when it was opened.
@@ -276,6 +288,24 @@ fn missing(index: u64) -> io::Error {
 /// Makes an empty log that begins behind `last`, as if everything up to there had been written and purged.
 pub(crate) fn seed(engine: &dyn Engine, last: LogId, member: u64) -> io::Result<()> {
     engine.write(vec![meta(PURGED, to_wire(last).encode_to_vec()), own_vote(last, member)], true)
+}
+
+/// Has a stopped member's log go on from a state that has `applied` an entry. If the log has that entry, all stays. If not, what it has in that
+/// place and behind it was never committed, and the state has all that was: so the log begins anew (Raft, figure 13, steps 6 and 7).
+pub(crate) fn fit(engine: &dyn Engine, applied: LogId, member: u64) -> io::Result<()> {
+    let log = load(engine)?;
+    let there = read_rows(engine, applied.index, applied.index + 1, 0)?.pop().map(|entry| entry.log_id);
+    if log.is_pristine() || log.purged >= Some(applied) || there == Some(applied) {
+        return Ok(());
+    }
+    let behind = applied.index + 1..=log.last.map_or(0, |last| last.index);
+    let mut rows: Vec<Change> = behind.map(|index| change(Table::LOG, row_key(index), None)).collect();
+    rows.push(meta(PURGED, to_wire(applied).encode_to_vec()));
+    // No log is of a later term than its member. In that one it has not voted, and now will not.
+    if log.vote.is_none_or(|vote| vote.leader_id.term < applied.leader_id.term) {
+        rows.push(own_vote(applied, member));
+    }
+    engine.write(rows, true)
 }
 
 /// A member's vote for itself in the term of an entry.

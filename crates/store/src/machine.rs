@@ -1,11 +1,9 @@
 //! What openraft calls the state machine: a handle to the thread that applies.
 
-use crate::engine::Engine;
-use crate::failure::Failure;
 use crate::host;
 use crate::mutation::{Mutation, active};
 use crate::snapshot;
-use crate::state::{Applier, Batch, Staged, State};
+use crate::state::{Applier, Batch, Position, Staged, State};
 use crate::types::{LogId, SnapshotMeta, StoredMembers, Types};
 use crate::worker::{Queue, Worker};
 use bytes::Bytes;
@@ -44,11 +42,11 @@ pub(crate) struct StateMachine {
 
 impl StateMachine {
     /// Starts the apply worker; it ends with this handle at the latest. `logged` is the last entry that the log has by now.
-    pub fn start(state: Arc<State>, cluster_id: u64, logged: Option<LogId>, failure: Failure) -> io::Result<(Self, Worker)> {
+    pub fn start(state: Arc<State>, cluster_id: u64, logged: Option<LogId>) -> io::Result<(Self, Worker)> {
         let mut applier = Applier::new(state.clone())?;
         applier.logged_before = logged;
         let (tasks, queue) = mpsc::channel(1);
-        let worker = Worker::start("apply", queue, |queue| run(applier, queue, failure))?;
+        let worker = Worker::start("apply", queue, |queue| run(applier, queue))?;
         Ok((Self { state, tasks, under_way: None, cluster_id }, worker))
     }
 
@@ -69,6 +67,10 @@ impl StateMachine {
     }
 }
 
+fn position(state: &State) -> io::Result<Position> {
+    state.position().inspect_err(|error| state.damage.notice(error))
+}
+
 fn stopped<E>(_: E) -> io::Error {
     io::Error::other("the apply thread has stopped")
 }
@@ -78,7 +80,12 @@ const REST: u32 = 8;
 /// For so long after an entry more are expected.
 const BUSY: Duration = Duration::from_millis(100);
 
-async fn run(mut applier: Applier, mut queue: Queue<Task>, failure: Failure) {
+async fn run(mut applier: Applier, mut queue: Queue<Task>) {
+    let damage = applier.state.damage.clone();
+    let fail = |error: &io::Error| {
+        damage.notice(error);
+        damage.failure.note(error);
+    };
     let (mut rested, mut applied) = (Instant::now(), Instant::now());
     loop {
         let rest = if applier.has_idle_work() { rested.saturating_duration_since(Instant::now()) } else { Duration::ZERO };
@@ -99,7 +106,7 @@ async fn run(mut applier: Applier, mut queue: Queue<Task>, failure: Failure) {
                 let begun = Instant::now();
                 if let Err(error) = applier.idle() {
                     tracing::error!(%error, "could not drop compacted rows");
-                    failure.note(&error);
+                    fail(&error);
                     return;
                 }
                 rested = Instant::now() + begun.elapsed() * if applied.elapsed() < BUSY { REST } else { 1 };
@@ -110,7 +117,7 @@ async fn run(mut applier: Applier, mut queue: Queue<Task>, failure: Failure) {
         if let Err(error) = &result {
             let position = applier.position().applied.map(|id| id.to_string());
             tracing::error!(%error, applied = position, "apply failed");
-            failure.note(error);
+            fail(error);
         }
         let has_failed = result.is_err();
         // The one who asked is gone only when the member is closing.
@@ -127,7 +134,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembers), io::Error> {
         self.settle().await?;
-        let position = self.state.position()?;
+        let position = position(&self.state)?;
         Ok((position.applied, position.members))
     }
 
@@ -167,7 +174,7 @@ impl RaftStateMachine<Types> for StateMachine {
         io::Error,
     > {
         self.settle().await?;
-        if self.state.position()?.applied.is_none() {
+        if position(&self.state)?.applied.is_none() {
             return Ok(None);
         }
         let (head, chunks) = snapshot::send(&self.state, self.cluster_id, snapshot::stream_rows, None).await?;
@@ -188,10 +195,10 @@ impl RaftSnapshotBuilder<Types> for Builder {
     ) -> Result<Snapshot<openraft::type_config::alias::CommittedLeaderIdOf<Types>, u64, crate::types::Member, SnapshotData>, io::Error>
     {
         // Read before the flush: what is applied meanwhile may or may not become durable.
-        let position = self.state.position()?;
-        let engine: Arc<dyn Engine> = self.state.engine();
+        let position = position(&self.state)?;
+        let (engine, damage) = (self.state.engine(), self.state.damage.clone());
         if !active(Mutation::SnapshotWithoutFlush) {
-            host::blocking(move || engine.flush()).await.map_err(io::Error::other)??;
+            host::blocking(move || engine.flush().inspect_err(|error| damage.notice(error))).await.map_err(io::Error::other)??;
         }
         Ok(Snapshot { meta: position.meta(), snapshot: SnapshotData::Kept })
     }

@@ -48,6 +48,8 @@ pub struct Status {
     pub quota: u64,
     /// This member follows and does not vote.
     pub is_learner: bool,
+    /// Its state is known to be damaged, and has not been sent anew yet.
+    pub is_damaged: bool,
     /// Watches that are open here.
     pub watchers: usize,
     /// Proposals without an answer yet.
@@ -96,7 +98,12 @@ impl Store {
         if leadership.is_stalled {
             errors.push("etcdserver: stalled: this member applies nothing though others do".into());
         }
+        let is_damaged = node.state.damage.is_noted();
+        if is_damaged {
+            errors.push("etcdserver: damaged: this member's state is to be sent anew when it starts again".into());
+        }
         Status {
+            is_damaged,
             member_id: node.id,
             cluster_id: node.cluster_id,
             leader: leadership.leader,

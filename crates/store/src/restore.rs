@@ -139,7 +139,10 @@ pub fn set_aside(dir: &Path, aside: &Path) -> std::io::Result<()> {
     let engines = disk_of(&Storage::Dir { path: dir.to_owned(), options: RocksOptions::default() }).engines()?;
     std::fs::create_dir_all(aside)?;
     // The identity goes first: with it and without its log, a member that is alone would begin anew.
-    for name in [crate::identity::FILE, current::FILE].into_iter().chain(engines.iter().map(String::as_str)) {
+    for name in [crate::identity::FILE, current::FILE, crate::damage::FILE, crate::mend::PEERS]
+        .into_iter()
+        .chain(engines.iter().map(String::as_str))
+    {
         match std::fs::rename(dir.join(name), aside.join(name)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             _ => {}

@@ -7,6 +7,8 @@ use crate::engine::Engine;
 use crate::host::{self, Host};
 use crate::state::{Position, State};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures::StreamExt;
+use futures::stream::BoxStream;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use std::io;
@@ -85,13 +87,11 @@ pub(crate) async fn send(
 ) -> io::Result<(Head, mpsc::Receiver<io::Result<Bytes>>)> {
     let (chunks, receiver) = mpsc::channel(4);
     let (head_known, head) = tokio::sync::oneshot::channel();
-    let (engine, failure) = (state.engine(), state.failure.clone());
+    let (engine, damage) = (state.engine(), state.damage.clone());
     let read = move |pass: Pass<'_>| {
         let Err(error) = form(engine.as_ref(), cluster_id, head_known, pass) else { return };
-        // See `State::noticed`. A leader would try again for ever, and whom it sends the state would never have it.
-        if let Some(unreadable @ tricorn_mvcc::Error::State(_)) = error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            failure.note(unreadable);
-        }
+        // A leader would try again for ever, and whom it sends the state would never have it.
+        damage.notice(&error);
         // Nobody left to tell when the receiver is gone.
         let _gone = pass(Err(error));
     };
@@ -335,6 +335,23 @@ impl Decoder {
         }
         Ok(head)
     }
+}
+
+/// Fills an engine with the state that another member of a cluster sends. `owner` removes that engine when it is dropped: so it goes along to whoever
+/// writes, and comes back only with a state that is whole.
+pub(crate) async fn receive<T: Send + 'static>(
+    engine: Arc<dyn Engine>,
+    owner: T,
+    cluster_id: u64,
+    mut chunks: BoxStream<'_, io::Result<Bytes>>,
+) -> io::Result<(Head, T)> {
+    // In this order they are dropped.
+    let mut both = (Loader::new(engine), owner);
+    while let Some(chunk) = chunks.next().await.transpose()? {
+        both = host::blocking(move || both.0.feed(&chunk).map(|()| both)).await.map_err(io::Error::other)??;
+    }
+    let (head, owner) = host::blocking(move || both.0.finish().map(|head| (head, both.1))).await.map_err(io::Error::other)??;
+    if head.cluster_id == cluster_id { Ok((head, owner)) } else { Err(damaged("it is of another cluster")) }
 }
 
 /// Writes rows to an engine while they come in.

@@ -57,13 +57,8 @@ impl Node {
         if let Err(error) = current.and(self.await_swept(self.state.compacted()).await) {
             tracing::warn!(%error, "defragmenting, though compacted rows may be left: their room does not come back this time");
         }
-        let engine = self.state.engine();
-        let done = host::blocking(move || engine.reclaim()).await.map_err(|_| Error::Stopped)?;
-        if let Err(error) = &done
-            && error.kind() == std::io::ErrorKind::InvalidData
-        {
-            self.fail(error);
-        }
+        let (engine, damage) = (self.state.engine(), self.state.damage.clone());
+        let done = host::blocking(move || engine.reclaim().inspect_err(|error| damage.notice(error))).await.map_err(|_| Error::Stopped)?;
         done.map_err(|error| Error::disk("give space back", &error))
     }
 

@@ -3,16 +3,17 @@
 use crate::config::{AutoCompaction, Bootstrap, InitialMember, PeerListen, Storage, StoreConfig};
 use crate::corruption::Moment;
 use crate::counters::Counters;
+use crate::damage::Damage;
 use crate::engine::{Disk, Purpose, RocksDisk};
 use crate::error::{Error, Result};
 use crate::grpc::{self, GrpcTransport};
 use crate::handler::Handler;
 use crate::identity::{FORMAT, Identity};
 use crate::leadership::{self, Leadership};
-use crate::lessor::Lessor;
 use crate::link::{Lane, Links, Transport};
 use crate::log::Log;
 use crate::machine::StateMachine;
+use crate::mend::{self, Starting};
 use crate::network::Networks;
 use crate::node::{Node, Raft};
 use crate::passwords::Passwords;
@@ -22,7 +23,7 @@ use crate::store::Store;
 use crate::tokens::Tokens;
 use crate::types::Member;
 use crate::worker::Worker;
-use crate::{compactor, corruption, force, host, leases, members, proposer, reads, removal, succession, timers, trim, watchdog};
+use crate::{compactor, corruption, force, host, leases, members, proposer, reads, removal, scrub, succession, timers, trim, watchdog};
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
 use sha2::{Digest, Sha256};
@@ -139,7 +140,7 @@ async fn identify(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transpo
         known => {
             let identity = match known {
                 Some(known) => Identity { name: config.name.clone(), ..known },
-                None => begin(config, transport).await?,
+                None => begin(config, disk, transport).await?,
             };
             identity.write(disk)?;
             identity
@@ -161,9 +162,10 @@ fn founders(config: &StoreConfig, me: u64) -> Founders {
     }
 }
 
-/// Who a member is that has nothing yet.
-async fn begin(config: &StoreConfig, transport: &dyn Transport) -> Result<Identity> {
+/// Who a member is that has nothing yet. It notes at once who the others are: Raft may tell it only with a snapshot.
+async fn begin(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transport) -> Result<Identity> {
     let new = |cluster_id, member_id| Identity { format: FORMAT, cluster_id, member_id, name: config.name.clone(), restored: false };
+    let unwritten = |error| Error::disk(format!("write {} in {}", mend::PEERS, disk.location()), &error);
     match &config.bootstrap {
         Bootstrap::Alone => Ok(new(random_id(), random_id())),
         Bootstrap::Group { members: all, token } => {
@@ -175,9 +177,15 @@ async fn begin(config: &StoreConfig, transport: &dyn Transport) -> Result<Identi
             let cluster_id = founded_cluster(all.iter().map(|member| founder_id(member, token)), token);
             let identity = new(cluster_id, founder_id(me, token));
             refuse_who_has_begun(&identity, all, transport).await?;
+            let members = all.iter().map(|member| (founder_id(member, token), &member.peer_urls[..]));
+            mend::write_peers(disk, identity.member_id, members).map_err(unwritten)?;
             Ok(identity)
         }
-        Bootstrap::Join { peers } => ask_who_i_am(config, transport, peers).await.map(|(cluster_id, member_id)| new(cluster_id, member_id)),
+        Bootstrap::Join { peers } => {
+            let (cluster_id, me, all) = ask_who_i_am(config, transport, peers).await?;
+            mend::write_peers(disk, me, all.iter().map(|member| (member.id, &member.peer_urls[..]))).map_err(unwritten)?;
+            Ok(new(cluster_id, me))
+        }
     }
 }
 
@@ -208,8 +216,8 @@ fn refuse_again(me: &peer::Member) -> Result<()> {
     )))
 }
 
-/// Asks the group, by peer URL, which of its members this one is.
-async fn ask_who_i_am(config: &StoreConfig, transport: &dyn Transport, peers: &[String]) -> Result<(u64, u64)> {
+/// Asks the group, by peer URL, which of its members this one is: the ids of the cluster and of this one, and all members.
+async fn ask_who_i_am(config: &StoreConfig, transport: &dyn Transport, peers: &[String]) -> Result<(u64, u64, Vec<peer::Member>)> {
     let deadline = tokio::time::Instant::now() + JOIN;
     let (mut last, mut has_warned) = (Error::MemberNotFound, false);
     while tokio::time::Instant::now() < deadline {
@@ -222,7 +230,11 @@ async fn ask_who_i_am(config: &StoreConfig, transport: &dyn Transport, peers: &[
                     match me {
                         Some(me) => {
                             refuse_again(me)?;
-                            return Ok((group.cluster_id, me.id));
+                            if group.committed {
+                                return Ok((group.cluster_id, me.id, members));
+                            }
+                            // Another leader may undo it, and whoever adds this member again gives it another id.
+                            last = Error::Unhealthy("the last change of members is not committed".into());
                         }
                         None => {
                             if !std::mem::replace(&mut has_warned, true) {
@@ -284,16 +296,19 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     transport.belongs_to(identity.cluster_id);
     let counters = Arc::new(Counters::default());
     let (remover, to_remove) = Remover::new();
-    let opened = {
-        let (disk, counters, token_ttl) = (disk.clone(), counters.clone(), config.auth.token_ttl);
-        host::blocking(move || {
-            let state = State::open(disk.clone(), counters.clone(), Arc::new(Lessor::default()), Tokens::new(token_ttl), remover)?;
-            Ok::<_, std::io::Error>((Arc::new(state), disk.open("raft", Purpose::Log)?))
-        })
-    };
-    let opened = opened.await.map_err(|error| Error::Raft(error.to_string()))?;
     let unusable = |error: std::io::Error| Error::disk(format!("open {}", disk.location()), &error);
-    let (state, log) = opened.map_err(unusable)?;
+    let log = {
+        let disk = disk.clone();
+        host::blocking(move || disk.open("raft", Purpose::Log)).await.map_err(|_| Error::Stopped)?.map_err(unusable)?
+    };
+    let damage = Arc::new(Damage::new(disk.clone()));
+    let open = {
+        let (disk, damage, counters, remover, token_ttl) = (disk.clone(), damage.clone(), counters.clone(), remover, config.auth.token_ttl);
+        move || State::open(disk.clone(), damage.clone(), counters.clone(), Tokens::new(token_ttl), remover.clone())
+    };
+    let starting =
+        Starting { identity: &identity, disk: &disk, log: &log, damage: &damage, transport: transport.as_ref(), stop: &config.give_up };
+    let state = Arc::new(starting.state(open).await.map_err(unusable)?);
     // Only now is it certain that no earlier build is still running here. Nothing has been applied yet.
     if identity.format != FORMAT {
         Identity { format: FORMAT, ..identity.clone() }.write(disk.as_ref())?;
@@ -304,7 +319,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     }
     // Not sooner: others who start at the same time would wait for answers here.
     let listeners = listen(std::mem::replace(&mut config.peer_listen, PeerListen::Nowhere)).await?;
-    let failure = state.failure.clone();
+    let failure = damage.failure.clone();
     let (log, log_worker) = Log::open(log, counters.clone(), failure.clone()).await.map_err(unusable)?;
     let pristine = log.is_pristine();
     let networks = Networks { links: links.clone(), counters: counters.clone() };
@@ -315,7 +330,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
                         the member and add it anew; where it is all that is left, force a new cluster of what its state holds";
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, what));
         }
-        let (machine, apply_worker) = StateMachine::start(state.clone(), identity.cluster_id, log.last(), failure.clone())?;
+        let (machine, apply_worker) = StateMachine::start(state.clone(), identity.cluster_id, log.last())?;
         workers.push(apply_worker);
         workers.push(retired::start(to_remove)?);
         Raft::new(identity.member_id, raft_config, networks, log.clone(), machine).await.map_err(std::io::Error::other)
@@ -401,6 +416,10 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
             tasks.push(vital(&node, corruption::drive(node.clone(), moment, period)));
         }
     }
+    if !config.scrub_interval.is_zero() {
+        tasks.push(vital(&node, scrub::drive(node.clone(), config.scrub_interval)));
+    }
+    tasks.push(vital(&node, mend::remember_peers(node.clone())));
     tasks.push(vital(&node, members::drive(node.clone())));
     tasks.push(vital(&node, removal::drive(node.clone())));
     tasks.push(vital(&node, watchdog::over_apply(node.clone())));

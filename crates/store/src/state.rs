@@ -2,9 +2,9 @@
 
 use crate::counters::{Counters, SLOW_APPLY};
 use crate::current;
+use crate::damage::Damage;
 use crate::engine::{Disk, Engine, Purpose};
 use crate::error::{Error, Result};
-use crate::failure::Failure;
 use crate::hub::{Hub, Published};
 use crate::lessor::Lessor;
 use crate::mutation::{Mutation, active};
@@ -63,8 +63,7 @@ struct Current {
 /// What readers see.
 pub(crate) struct State {
     pub disk: Arc<dyn Disk>,
-    /// The member's.
-    pub failure: Failure,
+    pub damage: Arc<Damage>,
     /// Taken for as long as a snapshot comes in or waits to be put in use: another one would lie in the same place.
     staging: Arc<Semaphore>,
     remover: Remover,
@@ -138,7 +137,7 @@ impl Position {
 
 impl State {
     /// Opens the engine in use and removes what an interrupted snapshot left behind.
-    pub fn open(disk: Arc<dyn Disk>, counters: Arc<Counters>, lessor: Arc<Lessor>, tokens: Tokens, remover: Remover) -> io::Result<Self> {
+    pub fn open(disk: Arc<dyn Disk>, damage: Arc<Damage>, counters: Arc<Counters>, tokens: Tokens, remover: Remover) -> io::Result<Self> {
         let name = match current::read(disk.as_ref())? {
             Some(name) => name,
             None => {
@@ -158,6 +157,7 @@ impl State {
             let leases = Reader::open(view.as_ref()).and_then(|reader| reader.leases())?;
             (machine, Position::read(view.as_ref())?, leases)
         };
+        let lessor = Arc::new(Lessor::default());
         lessor.replace(leases);
         let revision = machine.revision();
         Ok(Self {
@@ -167,7 +167,7 @@ impl State {
             compacted: AtomicI64::new(machine.compacted()),
             current: ArcSwap::from_pointee(Current { name, engine }),
             disk,
-            failure: Failure::default(),
+            damage,
             staging: Arc::new(Semaphore::new(1)),
             remover,
             lessor,
@@ -217,12 +217,13 @@ impl State {
         self.noticed(self.read_as(|engine| engine.view(), None, |reader, _| ask(reader)))
     }
 
-    /// A member that cannot read its own state takes part no more: it would answer some and not others, and be counted on until the day when it is needed.
+    /// [Ends](Damage::end) a member that cannot read its own state.
     pub fn noticed<T>(&self, read: Result<T>) -> Result<T> {
-        read.inspect_err(|error| {
-            if error.is_of_reading() {
-                self.failure.note(error);
-            }
+        read.inspect_err(|error| match error {
+            Error::Refused(tricorn_mvcc::Error::State(_)) => self.damage.end(error),
+            // A new process will do: a whole state would keep it away for minutes.
+            _ if error.is_of_reading() => self.damage.failure.note(error),
+            _ => {}
         })
     }
 
@@ -279,9 +280,7 @@ impl State {
     pub fn stage(&self) -> io::Result<Staged> {
         let place = self.staging.clone().try_acquire_owned();
         let place = place.map_err(|_| io::Error::new(io::ErrorKind::WouldBlock, "a snapshot is coming in already"))?;
-        let used = self.current.load().name.clone();
-        let number = used.rsplit('-').next().and_then(|number| number.parse::<u64>().ok()).unwrap_or(0);
-        let name = format!("state-{}", number + 1);
+        let name = current::next(&self.current.load().name);
         self.disk.remove(&name)?;
         let engine = self.disk.open(&name, Purpose::State)?;
         let unless_kept = Retired { name, engine: Some(engine), disk: self.disk.clone(), _place: Some(place) };
@@ -412,7 +411,7 @@ impl Applier {
         for (next, (entry, _)) in (first..).zip(batch) {
             if entry.log_id.index != next {
                 let what = format!("entry {} is to be applied, and the next one is {next}", entry.log_id);
-                return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+                return Err(io::Error::other(what));
             }
         }
         Ok(())
@@ -511,8 +510,8 @@ impl Applier {
         effects: &mut Effects,
     ) -> io::Result<tricorn_mvcc::Result<Reply>> {
         let applied = self.machine.apply(pending, command, Place { term: at.leader_id.term, index: at.index });
-        if let Err(tricorn_mvcc::Error::State(reason)) = &applied.answer {
-            return Err(io::Error::other(format!("apply entry {at}: {reason}")));
+        if let Some(error) = applied.answer.as_ref().err().filter(|error| error.is_local()) {
+            return Err(io::Error::new(io::Error::from(error.clone()).kind(), format!("apply entry {at}: {error}")));
         }
         self.state.counters.applied(&applied);
         if !applied.events.is_empty() {
@@ -638,7 +637,8 @@ mod tests {
     /// With what it gives to be removed.
     fn open_on(disk: Arc<dyn Disk>) -> (Arc<State>, mpsc::Receiver<Retired>) {
         let (remover, to_remove) = Remover::new();
-        (Arc::new(State::open(disk, Arc::default(), Arc::default(), Tokens::new(Duration::from_secs(1)), remover).unwrap()), to_remove)
+        let damage = Arc::new(Damage::new(disk.clone()));
+        (Arc::new(State::open(disk, damage, Arc::default(), Tokens::new(Duration::from_secs(1)), remover).unwrap()), to_remove)
     }
 
     fn batch_of(index: u64, op: Op) -> Batch {

@@ -173,5 +173,5 @@ pub(crate) fn decode_entry(row: Bytes) -> io::Result<EntryOf> {
 }
 
 pub(crate) fn decode_command(bytes: Bytes) -> io::Result<peer::Command> {
-    peer::Command::decode(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("command: {error}")))
+    peer::Command::decode(bytes).map_err(|error| io::Error::other(format!("command: {error}")))
 }

@@ -87,7 +87,7 @@ fn other_voters(node: &Node) -> BTreeSet<u64> {
 }
 
 /// Lets one of `heirs` lead, if this member does.
-async fn make_way(node: &Node, heirs: &BTreeSet<u64>) {
+pub(crate) async fn make_way(node: &Node, heirs: &BTreeSet<u64>) {
     // Also one that has not yet applied an entry of its own term.
     let leads = node.leadership.borrow().leader == Some(node.id);
     if leads && let Err(error) = node.hand_over_to_one_of(&node.membership(), heirs).await {

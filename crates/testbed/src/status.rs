@@ -43,7 +43,7 @@ pub struct HostStatus {
     /// The machine's number of its main process.
     pub pid: Option<i32>,
     /// running, paused, starting, failed or off; "silent" for a server that runs and does not answer, "stalled" for one that applies nothing
-    /// though others do.
+    /// though others do, "damaged" for one that goes on with a damaged state.
     pub state: String,
     /// The index of the last log entry that a server has applied.
     pub applied: Option<u64>,
@@ -56,7 +56,8 @@ struct Answer {
     term: u64,
     revision: i64,
     applied: u64,
-    is_stalled: bool,
+    /// What it says is wrong with it.
+    ailment: Option<&'static str>,
 }
 
 /// Looks at the cluster of `file`.
@@ -75,8 +76,8 @@ pub async fn status(file: &StateFile) -> Result<Status> {
         match answer {
             Some(answer) => {
                 shown.applied = Some(answer.applied);
-                if answer.is_stalled {
-                    "stalled".clone_into(&mut shown.state);
+                if let Some(ailment) = answer.ailment {
+                    ailment.clone_into(&mut shown.state);
                 }
                 whole.revision = whole.revision.max(answer.revision);
                 if answer.term >= whole.term {
@@ -132,6 +133,6 @@ async fn ask(host: &HostRecord, access: Option<&ApiAccess>) -> Option<Answer> {
         term: said.get("term")?.as_u64()?,
         revision: said.get("revision")?.as_i64()?,
         applied: said.get("applied")?.as_u64()?,
-        is_stalled: said["stalled"] == true,
+        ailment: ["stalled", "damaged"].into_iter().find(|ailment| said[ailment] == true),
     })
 }

@@ -103,6 +103,9 @@ pub struct ServerStatus {
     /// It applies nothing though others do.
     #[serde(default)]
     pub stalled: bool,
+    /// Its state is known to be damaged.
+    #[serde(default)]
+    pub damaged: bool,
     /// The version it runs.
     pub version: String,
 }

@@ -1,4 +1,5 @@
-//! Damaged disks: a member whose files were damaged serves what is right, or refuses to and says why.
+//! Damaged disks: a member whose files were damaged serves what is right, or refuses to and says why. If they were of its state, it serves
+//! when it is started again.
 //!
 //! What it serves is judged by all other checkers; this one reads what the nemesis notes of each damage.
 
@@ -26,6 +27,9 @@ pub struct Damage {
     /// What the end of its log says of a reason, if it ended; empty for nothing.
     #[serde(default)]
     pub said: String,
+    /// Whether it answered and could read all it holds when it was started once more; none where that was not tried.
+    #[serde(default)]
+    pub mended: Option<bool>,
 }
 
 /// Words by which a member names what is wrong with its data.
@@ -45,11 +49,13 @@ pub fn check(history: &History) -> Verdict {
         let Ok(damage) = serde_json::from_value::<Damage>(value) else { continue };
         judge.checked(1);
         refused += usize::from(damage.ended);
-        let Damage { member, file, damage, ended, answers, said } = damage;
+        let Damage { member, file, damage, ended, answers, said, mended } = damage;
         if ended && said.is_empty() {
             judge.wrong(format!("{member} ended after {damage} of {file}, and did not say why"), [entry.index]);
         } else if !ended && !answers {
             judge.wrong(format!("{member} neither served nor refused to after {damage} of {file}"), [entry.index]);
+        } else if mended == Some(false) {
+            judge.wrong(format!("{member} was not sent its state anew after {damage} of {file}"), [entry.index]);
         }
     }
     judge.stat("refused", refused);
@@ -64,9 +70,11 @@ mod tests {
     use crate::history::Recorder;
 
     fn judged(ended: bool, answers: bool, said: &str) -> Validity {
+        judge(Damage { member: "n1".into(), file: "raft/00000001.wal".into(), ended, answers, said: said.into(), ..Damage::default() })
+    }
+
+    fn judge(damage: Damage) -> Validity {
         let recorder = Recorder::default();
-        let damage =
-            Damage { member: "n1".into(), file: "raft/00000001.wal".into(), damage: "a flip".into(), ended, answers, said: said.into() };
         recorder.nemesis(CORRUPT, &Fault::Begin(serde_json::json!({})));
         recorder.nemesis(CORRUPT, &Fault::Done(serde_json::to_value(damage).unwrap()));
         check(&recorder.history()).valid
@@ -79,6 +87,12 @@ mod tests {
         assert_eq!(judged(true, false, ""), Validity::Invalid);
         assert_eq!(judged(false, false, ""), Validity::Invalid);
         assert_eq!(check(&Recorder::default().history()).valid, Validity::NothingToCheck);
+    }
+
+    #[test]
+    fn a_damaged_state_must_be_mended() {
+        let with = |mended| judge(Damage { ended: true, said: "Corruption".into(), mended: Some(mended), ..Damage::default() });
+        assert_eq!([with(true), with(false)], [Validity::Valid, Validity::Invalid]);
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Files that are damaged while their member is off: bits that flip, ends that are gone. The member must notice, or not be harmed; one that
-//! refuses to serve is replaced from its peers.
+//! Files that are damaged while their member is off: bits that flip, ends that are gone. The member must notice, or not be harmed. A damaged
+//! state is sent anew when its member starts; one that refuses to serve for other files is replaced from its peers.
 //!
 //! An end of the log that is gone cannot be told from one that was never written, and Raft does not allow for it. So a member is damaged
 //! only when all others hold all that it holds.
@@ -115,6 +115,15 @@ async fn decided(group: &Group, name: &str, whole: bool) -> Result<(bool, bool)>
     }
 }
 
+/// Starts a member, and has it read all it holds: damage that nobody comes upon now would be found at any time later, when all are taken to be well.
+async fn started(group: &Group, name: &str) -> Result<(bool, bool)> {
+    match group.restart(&[name.to_owned()]).await {
+        // One that ends at once is not a failure to start it: what it says is looked at.
+        Err(error) if !matches!(error.downcast_ref(), Some(tricorn_testbed::Error::HostEnded { .. })) => Err(error),
+        _ => decided(group, name, true).await,
+    }
+}
+
 /// Whether all others have everything that was acknowledged: one after the other shows a read that is not stale.
 async fn others_have_all(group: &Group, name: &str) -> Result<()> {
     let deadline = Instant::now() + WELL;
@@ -158,18 +167,13 @@ impl Fault for Corrupt {
         let (path, length) = of_kind.choose(rng).context("a file to damage")?;
         let done = damage(path, *length, rng)?;
         let logged = std::fs::metadata(group.log(&member)).map_or(0, |log| log.len());
-        store.restart(std::slice::from_ref(&member)).await.or_else(|error| {
-            // One that ends at once is not a failure to start it: what it says is looked at below.
-            let ended = matches!(error.downcast_ref(), Some(tricorn_testbed::Error::HostEnded { .. }));
-            if ended { Ok(()) } else { Err(error) }
-        })?;
-        // Damage that nobody comes upon now would be found at any time later, when all are taken to be well.
-        let (ended, answers) = decided(store, &member, true).await?;
+        let (ended, answers) = started(store, &member).await?;
         let log = std::fs::read(group.log(&member)).unwrap_or_default();
         let since = log.get(usize::try_from(logged).unwrap_or(0)..).unwrap_or_default();
         let said = if ended { named(&String::from_utf8_lossy(since)) } else { String::new() };
         let file = path.strip_prefix(&data).unwrap_or(path).display().to_string();
-        Ok(serde_json::to_value(Damage { member, file, damage: done, ended, answers, said })?)
+        let mended = if ended && file.starts_with("state") { Some(started(store, &member).await?.1) } else { None };
+        Ok(serde_json::to_value(Damage { member, file, damage: done, ended, answers, said, mended })?)
     }
 
     async fn end(&self, group: &dyn System) -> Result<()> {

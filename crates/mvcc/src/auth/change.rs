@@ -53,7 +53,7 @@ pub(crate) fn run(
                 state.revision += 1;
             }
         }
-        None => return Err(Error::State("an auth command without an operation".into())),
+        None => return Err(Error::UnknownCommand),
     }
     if *state != before {
         state.write(pending);

@@ -196,7 +196,8 @@ impl Disk for MemoryDisk {
     }
 
     fn replace(&self, file: &str, content: &[u8]) -> io::Result<()> {
-        self.shared.lock().files.insert(file.to_owned(), content.to_vec());
+        let files = &mut self.shared.lock().files;
+        drop(if content.is_empty() { files.remove(file) } else { files.insert(file.to_owned(), content.to_vec()) });
         Ok(())
     }
 

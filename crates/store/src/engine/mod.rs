@@ -18,7 +18,10 @@ use std::path::Path;
 use std::sync::Arc;
 use tricorn_mvcc::{Change, Table, View};
 
-/// Ordered tables that outlive the process.
+/// Work in short steps, each of which blocks, and says how many bytes it has read.
+pub type Steps = Box<dyn Iterator<Item = io::Result<u64>> + Send>;
+
+/// Ordered tables that outlive the process. Where they are damaged, an error is of the kind [`io::ErrorKind::InvalidData`].
 pub trait Engine: Send + Sync + 'static {
     /// Rows as they stand now; later writes do not show.
     fn view(&self) -> io::Result<Box<dyn View + '_>>;
@@ -62,8 +65,13 @@ pub trait Engine: Send + Sync + 'static {
     /// Bytes on disk and in memory, about.
     fn size(&self) -> u64;
 
-    /// Gives space back that deleted rows still take. Damage that it finds is [`io::ErrorKind::InvalidData`].
+    /// Gives space back that deleted rows still take, and does not succeed where any are damaged.
     fn reclaim(&self) -> io::Result<()>;
+
+    /// Checks what it has on the disk now. The steps do not keep it open.
+    fn scrub(&self) -> Steps {
+        Box::new(std::iter::empty())
+    }
 
     /// Whether it keeps few rows in memory for now, and who stands on it should too.
     fn is_thrifty(&self) -> bool {
@@ -102,7 +110,7 @@ pub trait Disk: Send + Sync + 'static {
     /// A small file's content.
     fn read(&self, file: &str) -> io::Result<Option<Vec<u8>>>;
 
-    /// Replaces a small file, whole and synced.
+    /// Replaces a small file, whole and synced; with nothing, removes it.
     fn replace(&self, file: &str, content: &[u8]) -> io::Result<()>;
 
     /// Where it is, for people.

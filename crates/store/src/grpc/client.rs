@@ -209,6 +209,11 @@ impl Link for GrpcLink {
         self.settle(self.client()?.install_snapshot(Request::new(Outgoing(chunks))).await)
     }
 
+    async fn state(&self, request: peer::StateRequest) -> LinkResult<BoxStream<'static, LinkResult<peer::SnapshotChunk>>> {
+        let chunks = self.settle(self.client()?.state(request).await)?;
+        Ok(chunks.map(|chunk| chunk.map_err(|status| failed(&status))).boxed())
+    }
+
     async fn forward(&self, request: peer::ForwardRequest, within: Duration) -> LinkResult<peer::Answer> {
         let mut client = self.client()?;
         let asked = async {

@@ -230,6 +230,12 @@ impl Peer for Service {
         Ok(Response::new(self.handler.install(chunks.boxed()).await.map_err(internal)?))
     }
 
+    type StateStream = Answers<peer::SnapshotChunk>;
+
+    async fn state(&self, request: Request<peer::StateRequest>) -> Result<Response<Self::StateStream>, Status> {
+        Ok(Response::new(self.handler.state(self.ours(request)?).map_err(internal).boxed()))
+    }
+
     async fn forward(&self, request: Request<peer::ForwardRequest>) -> Result<Response<peer::Answer>, Status> {
         Ok(Response::new(self.handler.forward(self.ours(request)?).await))
     }

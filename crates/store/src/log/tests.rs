@@ -34,6 +34,29 @@ async fn only_the_last_entries_are_read_at_a_start_and_all_are_there() {
 }
 
 #[test]
+fn a_log_goes_on_from_any_state_and_keeps_all_that_may_be_committed() {
+    // The last entry of the state; and then the last one purged, the last one, and the term of the vote.
+    for (applied, expected) in [
+        (log_id(1, 9), (log_id(1, 9), log_id(1, 12), 1)),
+        (log_id(1, 11), (log_id(1, 9), log_id(1, 12), 1)),
+        (log_id(1, 12), (log_id(1, 9), log_id(1, 12), 1)),
+        (log_id(1, 40), (log_id(1, 40), log_id(1, 40), 1)),
+        (log_id(3, 40), (log_id(3, 40), log_id(3, 40), 3)),
+        (log_id(3, 12), (log_id(3, 12), log_id(3, 12), 3)),
+        (log_id(3, 10), (log_id(3, 10), log_id(3, 10), 3)),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = written(dir.path(), 10..13);
+        for _again in 0..2 {
+            fit(engine.as_ref(), applied, 1).unwrap();
+        }
+        drop(engine);
+        let log = load(RocksDisk::new(dir.path(), RocksOptions::default()).open("raft", Purpose::Log).unwrap().as_ref()).unwrap();
+        assert_eq!((log.purged.unwrap(), log.last.unwrap(), log.vote.unwrap().leader_id.term), expected, "{applied}");
+    }
+}
+
+#[test]
 fn a_gap_is_refused_wherever_it_is() {
     for gone in [10, 12, 18] {
         let dir = tempfile::tempdir().unwrap();

@@ -1,13 +1,12 @@
 //! Files of a stopped member are damaged: whatever is served afterwards is right, or the member says what is wrong and serves nothing.
 
-use crate::group::{Group, get, put, within};
-use rand::distr::{Alphanumeric, SampleString};
+use crate::group::{get, put, within};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tricorn_store::{PeerListen, Storage, Store, StoreConfig, Timing, WatchMessage, WatchOptions};
+use tricorn_store::{End, Store, StoreConfig, WatchMessage, WatchOptions};
 
 /// One blow to one file.
 #[derive(Debug, Clone, Copy)]
@@ -155,18 +154,19 @@ async fn damage_is_refused_or_does_not_matter() {
     assert!(whole > 0 && refused > 0, "{whole} did not matter, {refused} were refused");
 }
 
-/// The same with nothing left to merge; and its files of one kind, as they lie in it.
-async fn tidied(dir: &Path, extension: &str) -> Vec<PathBuf> {
+/// The same with nothing left to merge; and its files of some kinds, as they lie in it.
+async fn tidied(dir: &Path, extensions: &[&str]) -> Vec<PathBuf> {
     written(dir).await;
     let store = Store::start(StoreConfig::new("a", dir)).await.unwrap();
     within(store.defragment()).await.unwrap();
     store.shutdown().await.unwrap();
-    let of_kind = files(dir).into_iter().filter(|file| file.extension().is_some_and(|kind| kind == extension));
+    let of_kind =
+        files(dir).into_iter().filter(|file| file.extension().is_some_and(|kind| extensions.iter().any(|wanted| kind == *wanted)));
     of_kind.map(|file| file.strip_prefix(dir).unwrap().to_owned()).collect()
 }
 
 /// Turns a bit so many sixteenths into a file.
-fn flip(path: &Path, sixteenths: usize) {
+pub fn flip(path: &Path, sixteenths: usize) {
     let mut bytes = fs::read(path).unwrap();
     let at = bytes.len() * sixteenths / 16;
     bytes[at] ^= 4;
@@ -178,7 +178,7 @@ fn flip(path: &Path, sixteenths: usize) {
 async fn no_damaged_table_outlasts_a_defragmentation() {
     let origin = tempfile::tempdir().unwrap();
     let mut found = 0;
-    for table in tidied(origin.path(), "sst").await {
+    for table in tidied(origin.path(), &["sst", "blob"]).await {
         for sixteenths in (1..16).step_by(2) {
             let place = tempfile::tempdir().unwrap();
             copy(origin.path(), place.path());
@@ -200,7 +200,7 @@ async fn no_damaged_table_outlasts_a_defragmentation() {
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_and_watches_that_come_upon_damage_end_their_member() {
     let origin = tempfile::tempdir().unwrap();
-    let values = tidied(origin.path(), "blob").await;
+    let values = tidied(origin.path(), &["blob"]).await;
     for reader in ["snapshot", "database", "watch"] {
         let place = tempfile::tempdir().unwrap();
         copy(origin.path(), place.path());
@@ -218,7 +218,7 @@ async fn snapshots_and_watches_that_come_upon_damage_end_their_member() {
                 && within(sent.chunks.recv()).await.unwrap().is_ok()
             {}
         }
-        assert!(within(store.failure()).await.to_string().contains("Corruption"), "{reader}");
+        assert!(matches!(within(store.failure()).await, End::Damaged(reason) if reason.contains("Corruption")), "{reader}");
         let _failed = within(store.shutdown()).await;
     }
 }
@@ -228,45 +228,4 @@ async fn the_undamaged_directory_serves_everything() {
     let origin = tempfile::tempdir().unwrap();
     written(origin.path()).await;
     assert_eq!(serves(origin.path(), "undamaged").await, KEYS);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_corrupt_block_is_named_and_its_member_is_made_anew_from_its_peers() {
-    let mut group = Group::of_three(true, Timing::default()).await;
-    let leader = group.leader().await;
-    let (hit, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    // Nothing that compresses, so that most of a table is what clients have written.
-    let mut dice = StdRng::seed_from_u64(1);
-    for n in 0..KEYS {
-        within(group.store(other).put(put(&format!("k{n}"), &Alphanumeric.sample_string(&mut dice, 2000)), None)).await.unwrap();
-    }
-    let store = group.store(hit);
-    let id = store.member_id();
-    within(store.read_index()).await.unwrap();
-    within(store.defragment()).await.unwrap();
-    group.stop(hit).await;
-
-    let Storage::Dir { path, .. } = &group.seats[hit].storage else { panic!("its disk is in memory") };
-    let tables = files(path).into_iter().filter(|file| file.extension().is_some_and(|kind| kind == "sst"));
-    let table = tables.max_by_key(|file| fs::metadata(file).unwrap().len()).unwrap();
-    flip(&table, 8);
-    // It comes upon the damage when it starts, or when somebody wants to know all that it holds.
-    let reason = match within(Store::start(group.config(hit, PeerListen::Nowhere))).await {
-        Err(error) => error.to_string(),
-        Ok(store) => {
-            assert!(within(store.hash_kv(0)).await.is_err());
-            let reason = within(store.failure()).await.to_string();
-            let _failed = within(store.shutdown()).await;
-            reason
-        }
-    };
-    let name = table.file_name().unwrap().to_str().unwrap();
-    assert!(reason.contains("Corruption") && reason.contains(name), "{name}: {reason}");
-
-    within(group.store(other).member_remove(id)).await.unwrap();
-    let fresh = group.join(other).await;
-    within(group.store(fresh).read_index()).await.unwrap();
-    let expected = within(group.store(leader).hash_kv(0)).await.unwrap();
-    assert_eq!(within(group.store(fresh).hash_kv(0)).await.unwrap(), expected);
-    group.shutdown().await;
 }

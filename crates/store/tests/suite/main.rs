@@ -11,6 +11,7 @@ mod group;
 mod group_of_three;
 mod lost_quorum;
 mod membership;
+mod mending;
 mod pressure;
 mod room;
 mod single;

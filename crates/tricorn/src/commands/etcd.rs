@@ -176,7 +176,7 @@ impl Args {
         if let Some(elsewhere) = &self.wal_dir {
             log_dir::lead(&dir, &std::path::absolute(elsewhere)?)?;
         }
-        let store = Store::start(config).await?;
+        let store = Store::start(StoreConfig { give_up: stop.clone(), ..config }).await?;
         serve(&store, door, self.wait_cluster_ready_timeout, &stop).await?;
         close_store(&store, &dir, &stop).await
     }
@@ -216,6 +216,7 @@ impl Args {
         config.quota_bytes = u64::try_from(self.quota_backend_bytes).unwrap_or(0);
         config.auto_compaction = auto_compaction(&self.auto_compaction_mode, &self.auto_compaction_retention)?;
         config.corruption_checks = self.checks.config();
+        config.scrub_interval = self.checks.scrub_interval;
         config.force_new_cluster = self.force_new_cluster;
         config.timing = self.timing()?;
         config.limits.txn_ops = self.max_txn_ops;
@@ -309,7 +310,7 @@ fn age(text: &str) -> Result<Duration> {
 }
 
 /// An age, or 0 with any unit or none.
-fn age_or_none(text: &str) -> Result<Duration> {
+pub fn age_or_none(text: &str) -> Result<Duration> {
     if text.trim_end_matches(char::is_alphabetic) == "0" { Ok(Duration::ZERO) } else { age(text) }
 }
 

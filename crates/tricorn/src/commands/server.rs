@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use super::etcd::auto_compaction;
+use super::etcd::{age_or_none, auto_compaction};
 use super::{own_address, own_name};
 use crate::protocol::Settings;
 use crate::{logging, open_files, server, signals};
@@ -79,6 +79,9 @@ pub struct Args {
     /// How much of the past can be read and watched from: an age such as 5m, or a number of revisions. 0: all of it, for ever
     #[arg(long, env = "TRICORN_AUTO_COMPACTION_RETENTION", default_value = "1h")]
     auto_compaction_retention: String,
+    /// How often all files of the store's state are read, to find damage before it matters; 0 for never
+    #[arg(long, env = "TRICORN_SCRUB_INTERVAL", default_value = "24h", value_parser = age_or_none)]
+    scrub_interval: Duration,
     /// Go on with this server alone and everything it holds: for a cluster that has lost two of its three servers for good. The others
     /// join again with empty data directories; start this one without the flag afterwards
     #[arg(long)]
@@ -126,6 +129,7 @@ impl Args {
             },
             node_monitor_grace: Duration::from_secs(self.node_monitor_grace_period),
             quota_bytes: self.quota_backend_bytes,
+            scrub_interval: self.scrub_interval,
             auto_compaction: auto_compaction(&self.auto_compaction_mode, &self.auto_compaction_retention)?,
             force_new_cluster: self.force_new_cluster,
             cache_bytes: usize::try_from(self.store_cache_mib << 20)?,

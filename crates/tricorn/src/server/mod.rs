@@ -79,6 +79,8 @@ pub struct Config {
     pub quota_bytes: u64,
     /// What of the past goes by itself.
     pub auto_compaction: AutoCompaction,
+    /// Between two times that all files of the store's state are read; zero for never.
+    pub scrub_interval: Duration,
     /// It goes on without the others, which are lost.
     pub force_new_cluster: bool,
     /// Bytes of the store's rows kept in memory.
@@ -155,7 +157,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     };
     let answers_at = names.all();
     let certificates = Arc::new(Certificates::issue(trust.clone(), &config.data_dir, config.api_url(), names)?);
-    let store = open_store(&config, &trust, &certificates, entry.bootstrap).await?;
+    let store = open_store(&config, &trust, &certificates, entry.bootstrap, &stop).await?;
     // At once, since it will soon vote. Without this it would ask to join again, which takes a quorum, and that may take this very server.
     ServerFile::new(&config.name, store.cluster_id(), entry.founder, &entry.settings).write(&config.data_dir)?;
     let settled = settle(&store, &stop).await;
@@ -313,7 +315,13 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
     Ok(Some(Entry { trust, settings: config.settings.clone(), bootstrap: Bootstrap::Alone, fresh: true, founder: true }))
 }
 
-async fn open_store(config: &Config, trust: &Trust, certificates: &Certificates, bootstrap: Bootstrap) -> Result<Store> {
+async fn open_store(
+    config: &Config,
+    trust: &Trust,
+    certificates: &Certificates,
+    bootstrap: Bootstrap,
+    stop: &CancellationToken,
+) -> Result<Store> {
     let peers = ClientAuth::Required(trust.etcd_ca.certificate_pem().to_owned());
     // The same authority signs for etcd's clients, and a peer may do anything.
     let only_peers = Handshake { allowed: Allowed::Servers, ..Handshake::default() };
@@ -333,6 +341,8 @@ async fn open_store(config: &Config, trust: &Trust, certificates: &Certificates,
     store.auto_compaction = config.auto_compaction;
     store.force_new_cluster = config.force_new_cluster;
     store.has_own_thread = true;
+    store.scrub_interval = config.scrub_interval;
+    store.give_up = stop.clone();
     Store::start(store).await.context("open the store")
 }
 
@@ -347,8 +357,12 @@ pub async fn close_store(store: &Store, data_dir: &Path, stop: &CancellationToke
             closed.context("close the store")
         }
         Some(End::Broken(reason)) => bail!(
-            "{} could not be written or read: {reason}: if the disk is full or broken, see to it and start again; if data is damaged, remove \
+            "{} could not be written or read: {reason}: if the disk is full or broken, see to it and start again; if its log is damaged, remove \
              this member, empty the directory and let it join again",
+            data_dir.display()
+        ),
+        Some(End::Damaged(reason)) => bail!(
+            "the state in {} is damaged: {reason}: start again, and another member sends it anew; where there is none, restore a snapshot",
             data_dir.display()
         ),
         Some(end @ End::Panicked) => bail!("{end}: this is a bug in Tricorn, please report it with the log; then start again"),

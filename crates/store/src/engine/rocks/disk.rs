@@ -2,12 +2,12 @@
 
 use super::brake::MOST_FILES;
 use super::hooks::Hooks;
-use super::{RocksEngine, failed, haste};
+use super::{RocksEngine, failed, haste, scrub};
 use crate::engine::wal::Wal;
 use crate::engine::{Disk, Engine, Purpose, private_dir, sync_dir};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompactionStyle, DBCompressionType, Env, InfoLogger, LogLevel, Options,
-    UniversalCompactOptions,
+    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompactionStyle, DBCompressionType, Env, ErrorKind, InfoLogger, LogLevel,
+    Options, UniversalCompactOptions,
 };
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -106,6 +106,15 @@ fn removed(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
+/// What it means that a database cannot be opened. With bits turned it may name a file that is not there, or a format or an option that nobody knows.
+fn why_closed(error: &rocksdb::Error) -> io::ErrorKind {
+    match error.kind() {
+        ErrorKind::Corruption | ErrorKind::InvalidArgument | ErrorKind::NotSupported | ErrorKind::NotFound => io::ErrorKind::InvalidData,
+        _ if error.as_ref().contains("No such file") => io::ErrorKind::InvalidData,
+        _ => io::ErrorKind::Other,
+    }
+}
+
 /// Starts the thread that merges tables, for all engines of the process, unless it is there. It has the priority of whoever starts it.
 fn merging_gives_way() -> io::Result<()> {
     let start = || {
@@ -163,6 +172,7 @@ impl RocksDisk {
         let mut options = Options::default().get_options_from_string("allow_fallocate=false;strict_bytes_per_sync=true").map_err(failed)?;
         merging_gives_way()?;
         haste::allow(&mut options);
+        scrub::seal(&mut options);
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_max_background_jobs(2);
@@ -259,7 +269,8 @@ impl Disk for RocksDisk {
         private_dir(&path)?;
         let family = |table: Table| Ok(ColumnFamilyDescriptor::new(table.name(), self.family(table)?));
         let families = Table::ALL.into_iter().map(family).collect::<io::Result<Vec<_>>>()?;
-        let db = DB::open_cf_descriptors(&self.database()?, &path, families).map_err(|error| io::Error::other(what(&error)))?;
+        let db = DB::open_cf_descriptors(&self.database()?, &path, families)
+            .map_err(|error| io::Error::new(why_closed(&error), what(&error)))?;
         Ok(Arc::new(RocksEngine::new(db, self)))
     }
 
@@ -287,6 +298,9 @@ impl Disk for RocksDisk {
     fn replace(&self, file: &str, content: &[u8]) -> io::Result<()> {
         fs::create_dir_all(&self.root)?;
         let path = self.root.join(file);
+        if content.is_empty() {
+            return removed(fs::remove_file(path)).and_then(|()| sync_dir(&self.root));
+        }
         let fresh = path.with_extension("new");
         let mut out = File::create(&fresh)?;
         out.write_all(content)?;

@@ -1,7 +1,6 @@
 // The files that RocksDB reads, for haste.rs: a thread that is hasty gets what the kernel has in memory, and else an error.
 
 #include <fcntl.h>
-#include <rocksdb/c.h>
 #include <rocksdb/env.h>
 #include <rocksdb/file_system.h>
 #include <sys/uio.h>
@@ -9,10 +8,7 @@
 
 #include <mutex>
 
-// What RocksDB's db/c.cc means by this name.
-struct rocksdb_options_t {
-  rocksdb::Options rep;
-};
+#include "handles.h"
 
 namespace {
 

@@ -1,19 +1,11 @@
-// Passes RocksDB's questions on to hooks.rs, and one of verify.rs to RocksDB, and decides nothing.
+// Passes RocksDB's questions on to hooks.rs, and decides nothing.
 
-#include <rocksdb/c.h>
-#include <rocksdb/convenience.h>
 #include <rocksdb/file_system.h>
-#include <rocksdb/options.h>
 #include <rocksdb/rate_limiter.h>
 #include <rocksdb/sst_file_manager.h>
 #include <rocksdb/table_properties.h>
 
-#include <cstdio>
-
-// What RocksDB's db/c.cc means by this name.
-struct rocksdb_options_t {
-  rocksdb::Options rep;
-};
+#include "handles.h"
 
 namespace {
 
@@ -100,10 +92,4 @@ extern "C" void tricorn_set_hooks(rocksdb_options_t* options, const void* raw, W
   options->rep.rate_limiter = std::make_shared<Limiter>(hooks, wait);
   options->rep.sst_file_manager.reset(rocksdb::NewSstFileManager(rocksdb::Env::Default(), std::make_shared<Remover>(hooks, remove)));
   options->rep.table_properties_collector_factories.push_back(std::make_shared<RowsFactory>(Rows(hooks, wait)));
-}
-
-extern "C" bool tricorn_verify(const char* path, char* why, size_t room) noexcept {
-  const rocksdb::Status status = rocksdb::VerifySstFileChecksum(rocksdb::Options(), rocksdb::EnvOptions(), path);
-  std::snprintf(why, room, "%s", status.ToString().c_str());
-  return status.ok();
 }

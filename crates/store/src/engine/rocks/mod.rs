@@ -9,15 +9,15 @@ mod hooks;
 mod litter;
 mod mover;
 mod pace;
+mod scrub;
 #[cfg(test)]
 mod tests;
 mod thrift;
-mod verify;
 mod view;
 
 pub use disk::{RocksDisk, RocksOptions};
 
-use super::Engine;
+use super::{Engine, Steps};
 use brake::Brake;
 use bytes::Bytes;
 use disk::merged_together;
@@ -25,7 +25,8 @@ use hooks::Hooks;
 use litter::Litter;
 use mover::Mover;
 use parking_lot::Mutex;
-use rocksdb::{ColumnFamily, DB, FlushOptions, WriteBatch, WriteOptions};
+use rocksdb::{ColumnFamily, DB, ErrorKind, FlushOptions, WriteBatch, WriteOptions};
+use scrub::{Scrub, Sealed};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,7 +46,7 @@ const ROW_BYTES: usize = 16;
 const SIZES: [&str; 3] = ["rocksdb.live-sst-files-size", "rocksdb.live-blob-file-size", "rocksdb.cur-size-all-mem-tables"];
 
 fn failed(error: rocksdb::Error) -> io::Error {
-    io::Error::other(error)
+    io::Error::new(if error.kind() == ErrorKind::Corruption { io::ErrorKind::InvalidData } else { io::ErrorKind::Other }, error)
 }
 
 fn family(db: &DB, table: Table) -> Result<&ColumnFamily> {
@@ -208,17 +209,14 @@ impl RocksEngine {
     }
 
     /// Reads those of some files that are still in use, at the pace of merges.
-    fn verify(&self, files: &verify::Tables) -> io::Result<()> {
-        for (name, bytes) in verify::tables(&self.db)?.intersection(files) {
+    fn verify(&self, mut files: Sealed) -> io::Result<()> {
+        let in_use = scrub::sealed(&self.db);
+        files.retain(|name, _| in_use.contains_key(name));
+        for bytes in Scrub::of(&self.db, files) {
             self.mover.goes_on()?;
             // Not while the pace is held.
-            let rest = self.hooks.pace.lock().rest(Instant::now(), *bytes);
+            let rest = self.hooks.pace.lock().rest(Instant::now(), bytes?);
             crate::host::nap(rest);
-            if let Err(damage) = verify::file(&self.db.path().join(name))
-                && verify::tables(&self.db)?.contains(&(name.clone(), *bytes))
-            {
-                return Err(damage);
-            }
         }
         Ok(())
     }
@@ -287,9 +285,14 @@ impl Engine for RocksEngine {
     fn reclaim(&self) -> io::Result<()> {
         self.hooks.pace.lock().defragmenting = Some(Instant::now());
         // RocksDB does not say that a merge has met damage, and does not read what needs none.
-        let merged = verify::tables(&self.db).and_then(|before| self.mover.merge_all().and_then(|()| self.verify(&before)));
+        let before = scrub::sealed(&self.db);
+        let merged = self.mover.merge_all().and_then(|()| self.verify(before));
         self.hooks.pace.lock().defragmenting = None;
         merged
+    }
+
+    fn scrub(&self) -> Steps {
+        Box::new(Scrub::of(&self.db, scrub::sealed(&self.db)))
     }
 
     fn is_thrifty(&self) -> bool {

@@ -456,6 +456,7 @@ fn a_glance_fails_for_what_is_not_in_memory_and_is_never_wrong() {
 
     let (engine, [short, large]) = (opened(&disk), [&rows[0], &rows[1]]);
     assert_eq!(finds(&engine, large), [false; 3], "its file is not open");
+    assert!(matches!(engine.glance().unwrap().get(large.table, &large.key), Err(Error::Unreadable(_))), "that is no damage");
     assert!(rows.iter().all(|row| engine.row(row.table, &row.key) == row.value));
     assert_eq!(finds(&engine, short), [true; 3]);
     assert!(!dir.path().join("state/LOG").exists());

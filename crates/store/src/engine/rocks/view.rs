@@ -2,7 +2,7 @@
 
 use super::{RocksEngine, haste};
 use bytes::Bytes;
-use rocksdb::{DBRawIterator, ReadOptions, ReadTier, Snapshot};
+use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 use std::cell::Cell;
 use tricorn_mvcc::{Cursor, Error, Result, Table, View};
 
@@ -10,7 +10,12 @@ use tricorn_mvcc::{Cursor, Error, Result, Table, View};
 const NEAR_ROWS: usize = 4;
 
 fn unreadable(error: rocksdb::Error) -> Error {
-    Error::State(error.into_string())
+    let is_lost = ["No such file", "Input/output error"].iter().any(|words| error.as_ref().contains(words));
+    match error.kind() {
+        // No descriptor or no memory was to be had, or it would have had to wait.
+        ErrorKind::IOError | ErrorKind::Busy | ErrorKind::Incomplete if !is_lost => Error::Unreadable(error.into_string()),
+        _ => Error::State(error.into_string()),
+    }
 }
 
 /// How far a view goes for a row. It fails for one that is further away.

@@ -91,6 +91,8 @@ pub struct Group {
     pub seats: Vec<Seat>,
     pub tls: PeerTls,
     pub timing: Timing,
+    /// For those that are started from now on; zero for never.
+    pub scrub_interval: Duration,
     /// So many began it; those behind them came later.
     founders: usize,
     dir: Option<tempfile::TempDir>,
@@ -105,7 +107,7 @@ impl Group {
     /// The same with as many members as are wanted.
     pub async fn of(founders: usize, real: bool, timing: Timing) -> Self {
         let dir = real.then(|| tempfile::tempdir().unwrap());
-        let mut group = Self { seats: Vec::new(), tls: tls(), timing, founders, dir };
+        let mut group = Self { seats: Vec::new(), tls: tls(), timing, scrub_interval: Duration::ZERO, founders, dir };
         (0..founders).for_each(|_| group.seat());
         for n in 0..founders {
             group.start(n).await;
@@ -167,6 +169,7 @@ impl Group {
         config.peer_listen = listen;
         config.peer_tls = Some(self.tls.clone());
         config.timing = self.timing;
+        config.scrub_interval = self.scrub_interval;
         // As in a server.
         config.has_own_thread = self.dir.is_some();
         config

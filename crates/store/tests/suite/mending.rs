@@ -1,0 +1,182 @@
+//! States on RocksDB are damaged in a group of three: they are sent anew, and nobody has to be removed or added.
+
+use crate::damage::{files, flip};
+use crate::group::{Group, calm, put, until, within};
+use rand::SeedableRng;
+use rand::distr::{Alphanumeric, SampleString};
+use rand::rngs::StdRng;
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+use tricorn_store::{End, PeerListen, Storage, Store, Timing};
+
+/// Three members that hold the same, in tables and in files of large values, and whose logs no longer reach back to the beginning.
+async fn written() -> Group {
+    let group = Group::of_three(true, Timing { snapshot_entries: 50, keep_entries: 10, ..calm() }).await;
+    let leader = group.leader().await;
+    // Nothing that compresses, so that most of a file is what clients have written.
+    let mut dice = StdRng::seed_from_u64(1);
+    for n in 0..100 {
+        within(group.store(leader).put(put(&format!("k{n}"), &Alphanumeric.sample_string(&mut dice, n * 60)), None)).await.unwrap();
+    }
+    for n in 0..3 {
+        group.outrun(n).await;
+    }
+    for n in 0..3 {
+        within(group.store(n).defragment()).await.unwrap();
+    }
+    group
+}
+
+fn dir(group: &Group, n: usize) -> PathBuf {
+    let Storage::Dir { path, .. } = &group.seats[n].storage else { panic!("its disk is in memory") };
+    path.clone()
+}
+
+/// The largest file of a member that has this in its name.
+fn file(group: &Group, n: usize, part: &str) -> PathBuf {
+    let named = files(&dir(group, n)).into_iter().filter(|file| file.file_name().unwrap().to_str().unwrap().contains(part));
+    named.max_by_key(|file| fs::metadata(file).unwrap().len()).unwrap()
+}
+
+/// Waits until a member ends for damage, and says how that was named.
+async fn ended(group: &mut Group, n: usize) -> String {
+    let store = group.seats[n].store.take().unwrap();
+    let End::Damaged(reason) = within(store.failure()).await else { panic!("it has ended for another reason") };
+    let _failed = within(store.shutdown()).await;
+    reason
+}
+
+/// All take writes, hold the same, and have no damaged file.
+async fn all_are_well(group: &Group) {
+    for n in 0..3 {
+        until("it writes", async || group.store(n).put(put("after", "v"), None).await.is_ok()).await;
+    }
+    let revision = within(group.store(0).read_index()).await.unwrap();
+    let mut sums = Vec::new();
+    for store in (0..3).map(|n| group.store(n)) {
+        within(store.defragment()).await.unwrap();
+        assert_eq!(store.status().errors, [""; 0]);
+        sums.push(within(store.hash_kv(revision)).await.unwrap().hash);
+    }
+    assert_eq!(sums, [sums[0]; 3]);
+    assert!((0..3).all(|n| !dir(group, n).join("damaged").exists()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_corrupt_block_is_named_and_its_member_is_made_anew_from_its_peers() {
+    let mut group = written().await;
+    let (id, values) = (group.store(0).member_id(), file(&group, 0, ".blob"));
+    flip(&values, 8);
+    assert!(within(group.store(0).hash_kv(0)).await.is_err());
+    assert!(ended(&mut group, 0).await.contains("Corruption"));
+    // Its log ends far before the state that it gets.
+    group.outrun(group.leader().await).await;
+    group.revive(0).await;
+    assert_eq!((group.store(0).member_id(), values.exists()), (id, false));
+    all_are_well(&group).await;
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_that_does_not_open_or_is_gone_is_sent_anew() {
+    let mut group = written().await;
+    for blow in ["MANIFEST", "CURRENT", "state.current", "a table is gone", "all is gone"] {
+        group.stop(1).await;
+        let table = file(&group, 1, ".sst");
+        match blow {
+            "a table is gone" => fs::remove_file(&table).unwrap(),
+            "all is gone" => fs::remove_dir_all(table.parent().unwrap()).unwrap(),
+            name => flip(&file(&group, 1, name), 12),
+        }
+        group.revive(1).await;
+        assert!(!table.parent().unwrap().exists(), "{blow}");
+        all_are_well(&group).await;
+    }
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_sound_state_is_enough_and_no_quorum_is_needed() {
+    let mut group = written().await;
+    for n in 0..3 {
+        group.stop(n).await;
+    }
+    for n in 0..2 {
+        fs::remove_dir_all(dir(&group, n).join("state-1")).unwrap();
+    }
+    let refused = within(Store::start(group.config(0, PeerListen::Nowhere))).await.err().unwrap().to_string();
+    assert!(refused.contains("the state is damaged") && refused.contains("no other member has sent its state"), "{refused}");
+    for n in [2, 0, 1] {
+        group.revive(n).await;
+    }
+    all_are_well(&group).await;
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scrub_finds_what_nobody_reads_and_its_member_leaves_only_when_it_is_not_missed() {
+    let mut group = written().await;
+    group.stop(0).await;
+    group.scrub_interval = Duration::from_secs(1);
+    group.revive(0).await;
+    group.scrub_interval = Duration::ZERO;
+    let counters = group.store(0).counters();
+    until("it has scrubbed", async || counters.scrubs.get() > 0).await;
+    let values = file(&group, 0, ".blob");
+    assert!(counters.scrubbed_bytes.get() > fs::metadata(&values).unwrap().len());
+
+    group.stop(1).await;
+    flip(&values, 8);
+    until("it has found the damage", async || group.store(0).status().is_damaged).await;
+    for _ in 0..3 {
+        let scrubs = counters.scrubs.get();
+        until("it has looked again", async || counters.scrubs.get() > scrubs).await;
+        until("the two are a quorum", async || group.store(0).put(put("meanwhile", "v"), None).await.is_ok()).await;
+    }
+
+    group.revive(1).await;
+    let (reason, name) = (ended(&mut group, 0).await, values.file_name().unwrap().to_str().unwrap());
+    assert!(reason.contains("Corruption") && reason.contains(name), "{name}: {reason}");
+    group.revive(0).await;
+    all_are_well(&group).await;
+    group.shutdown().await;
+}
+
+/// Else each would end the next by asking it, for ever.
+#[tokio::test(flavor = "multi_thread")]
+async fn where_all_are_damaged_they_go_on_with_what_they_have() {
+    let mut group = written().await;
+    for n in 0..3 {
+        flip(&file(&group, n, ".blob"), 8);
+    }
+    assert!(within(group.store(0).hash_kv(0)).await.is_err());
+    ended(&mut group, 0).await;
+    // It asks both, and so they find out.
+    group.revive(0).await;
+    for n in [1, 2] {
+        ended(&mut group, n).await;
+        group.revive(n).await;
+    }
+    for store in (0..3).map(|n| group.store(n)) {
+        until("it writes", async || store.put(put("after", "v"), None).await.is_ok()).await;
+        assert!(store.status().is_damaged && store.status().errors.iter().all(|error| !error.contains("Corruption")));
+    }
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_nobody_can_mend_is_cleared_by_a_scrub_that_finds_nothing() {
+    let mut group = Group::of(1, true, calm()).await;
+    within(group.store(group.leader().await).put(put("k", "v"), None)).await.unwrap();
+    group.stop(0).await;
+    fs::write(dir(&group, 0).join("damaged"), "too many open files").unwrap();
+    group.revive(0).await;
+    assert!(group.store(0).status().is_damaged);
+    group.stop(0).await;
+    group.scrub_interval = Duration::from_secs(1);
+    group.revive(0).await;
+    until("it is cleared", async || !group.store(0).status().is_damaged).await;
+    assert!(!dir(&group, 0).join("damaged").exists());
+    group.shutdown().await;
+}
