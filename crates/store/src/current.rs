@@ -37,16 +37,21 @@ pub(crate) fn write(disk: &dyn Disk, name: &str) -> io::Result<()> {
 
 /// The name of the engine that takes the place of this one.
 pub(crate) fn next(name: &str) -> String {
-    format!("state-{}", number(name) + 1)
+    format!("state-{}", number(name).saturating_add(1))
 }
 
-/// A name for an engine to come that is not the one in use, even where nobody can tell which that is.
+/// A name for an engine to come that no start will take for the one in use, however little of it is there: not even if the file is damaged, or
+/// names one that is gone.
 pub(crate) fn unused(disk: &dyn Disk) -> io::Result<String> {
-    let used = match read(disk) {
-        Ok(used) => used,
-        Err(_) => disk.engines()?.into_iter().max_by_key(|name| number(name)),
-    };
-    Ok(next(used.as_deref().unwrap_or(FIRST)))
+    let mut taken = vec![FIRST.to_owned()];
+    match read(disk) {
+        Ok(used) => taken.extend(used),
+        Err(_) => {
+            taken.extend(disk.engines()?);
+            taken.extend(String::from_utf8_lossy(&disk.read(FILE)?.unwrap_or_default()).split(' ').next().map(str::to_owned));
+        }
+    }
+    Ok(next(taken.iter().max_by_key(|name| number(name)).map_or(FIRST, String::as_str)))
 }
 
 fn number(name: &str) -> u64 {
@@ -118,6 +123,9 @@ mod tests {
         let engines = ["raft", "state-10", "state-9"];
         assert_eq!(unused(&disk(&engines, Some(sealed("state-9").as_bytes()))).unwrap(), "state-10");
         assert_eq!(unused(&disk(&engines, Some(b"state-"))).unwrap(), "state-11");
+        // Half of it would pass for the state.
+        assert_eq!(unused(&disk(&engines, Some(sealed("state-11").as_bytes()))).unwrap(), "state-12");
+        assert_eq!(unused(&disk(&["raft"], Some(b"?"))).unwrap(), "state-2");
     }
 
     #[test]

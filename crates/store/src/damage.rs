@@ -80,6 +80,14 @@ impl Damage {
         }
     }
 
+    /// Only writes it down, if it is damage: for a read that nobody needs of this very member. Blocks.
+    pub fn remark(&self, error: &io::Error) {
+        if is_damage(error) {
+            tracing::error!(reason = %error, "the state is damaged");
+            self.note(error).unwrap_or_else(|error| tracing::warn!(%error, "the next start will not know that"));
+        }
+    }
+
     fn write(&self, reason: &impl Display) -> io::Result<()> {
         self.is_noted.store(true, Ordering::Relaxed);
         self.disk.replace(FILE, format!("{reason}\n").as_bytes())

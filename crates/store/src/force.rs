@@ -20,8 +20,10 @@ pub(crate) fn alone(disk: &dyn Disk, mine: &Member) -> Result<()> {
     let failed = |error: io::Error| Error::disk(format!("begin a new cluster in {}", disk.location()), &error);
     let position = position(disk).map_err(failed)?;
     let log = disk.open("raft", Purpose::Log).map_err(failed)?;
-    let tail = log::tail(log.as_ref()).map_err(failed)?;
     // A snapshot, or what the others had committed, may have come to the state and not to the log: that goes on behind it then.
+    position.applied.map_or(Ok(()), |applied| log::fit(log.as_ref(), applied, identity.member_id)).map_err(failed)?;
+    let tail = log::tail(log.as_ref()).map_err(failed)?;
+    // So does one that is gone.
     let ahead = position.applied.filter(|applied| Some(*applied) > tail.last);
     let members = tail.members.as_ref().filter(|_| ahead.is_none()).unwrap_or_else(|| position.members.membership());
     let me = identity.member_id;

@@ -298,8 +298,9 @@ pub(crate) fn fit(engine: &dyn Engine, applied: LogId, member: u64) -> io::Resul
     if log.is_pristine() || log.purged >= Some(applied) || there == Some(applied) {
         return Ok(());
     }
-    let behind = applied.index + 1..=log.last.map_or(0, |last| last.index);
-    let mut rows: Vec<Change> = behind.map(|index| change(Table::LOG, row_key(index), None)).collect();
+    // Those before it go too, and with the same write: some of them may not be the group's.
+    let all = log.purged.map_or(0, |purged| purged.index + 1)..=log.last.map_or(0, |last| last.index);
+    let mut rows: Vec<Change> = all.map(|index| change(Table::LOG, row_key(index), None)).collect();
     rows.push(meta(PURGED, to_wire(applied).encode_to_vec()));
     // No log is of a later term than its member. In that one it has not voted, and now will not.
     if log.vote.is_none_or(|vote| vote.leader_id.term < applied.leader_id.term) {

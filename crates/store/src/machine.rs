@@ -1,5 +1,6 @@
 //! What openraft calls the state machine: a handle to the thread that applies.
 
+use crate::damage::Damage;
 use crate::host;
 use crate::mutation::{Mutation, active};
 use crate::snapshot;
@@ -12,6 +13,7 @@ use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
@@ -38,6 +40,8 @@ pub(crate) struct StateMachine {
     /// How the last task ends, where that has not been waited for.
     under_way: Option<oneshot::Receiver<io::Result<()>>>,
     cluster_id: u64,
+    /// To be set once Raft has been made. Until then it asks for snapshots only to learn how far they go.
+    pub is_running: Arc<AtomicBool>,
 }
 
 impl StateMachine {
@@ -47,7 +51,7 @@ impl StateMachine {
         applier.logged_before = logged;
         let (tasks, queue) = mpsc::channel(1);
         let worker = Worker::start("apply", queue, |queue| run(applier, queue))?;
-        Ok((Self { state, tasks, under_way: None, cluster_id }, worker))
+        Ok((Self { state, tasks, under_way: None, cluster_id, is_running: Arc::default() }, worker))
     }
 
     /// Hands the worker a task, once it has done the last one.
@@ -174,10 +178,16 @@ impl RaftStateMachine<Types> for StateMachine {
         io::Error,
     > {
         self.settle().await?;
-        if position(&self.state)?.applied.is_none() {
+        let position = position(&self.state)?;
+        if position.applied.is_none() {
             return Ok(None);
         }
-        let (head, chunks) = snapshot::send(&self.state, self.cluster_id, snapshot::stream_rows, None).await?;
+        // To read ahead would end a member at each start that has to go on with a damaged state.
+        if !self.is_running.load(Ordering::Relaxed) {
+            return Ok(Some(Snapshot { meta: position.meta(), snapshot: SnapshotData::Kept }));
+        }
+        // A leader with damage would try again for ever, and whom it sends the state would never have it.
+        let (head, chunks) = snapshot::send(&self.state, self.cluster_id, snapshot::stream_rows, None, Damage::notice).await?;
         Ok(Some(Snapshot { meta: head.position.meta(), snapshot: SnapshotData::Outgoing(chunks) }))
     }
 }

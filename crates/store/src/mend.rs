@@ -65,7 +65,9 @@ impl Starting<'_> {
             },
         };
         tracing::error!(%reason, "the state is damaged: asking the other members for theirs");
-        let fetched = self.stop.run_until_cancelled(self.fetch(purged.unwrap_or(0), &reason)).await.ok_or(io::ErrorKind::Interrupted)?;
+        let fetched = self.stop.run_until_cancelled(self.fetch(purged.unwrap_or(0), &reason)).await;
+        let fetched =
+            fetched.ok_or_else(|| io::Error::other("stopped before another member had sent its state: the next start asks again"))?;
         let (damage, log, me) = (self.damage.clone(), self.log.clone(), self.identity.member_id);
         blocking(move || {
             let state = open().map_err(|error| match &fetched {
@@ -173,7 +175,7 @@ fn reaches(state: State, purged: Option<u64>) -> io::Result<State> {
     Err(io::Error::new(io::ErrorKind::InvalidData, what))
 }
 
-/// Whether a member keeps its state to itself. One that knows of damage would end by reading it, and come asking in turn; one that holds
+/// Whether a member keeps its state to itself. One that knows of damage may have lost rows; one that holds
 /// something else than the others would make a majority of that.
 pub(crate) fn is_unfit(node: &Node) -> bool {
     node.state.damage.is_noted() || node.state.room().alarms.contains(&AlarmMember { member_id: node.id, alarm: AlarmType::Corrupt.into() })
@@ -185,7 +187,8 @@ pub(crate) fn give(node: Arc<Node>, request: peer::StateRequest) -> BoxStream<'s
         if is_unfit(&node) {
             return Err(io::Error::other("its state is damaged, too"));
         }
-        let (head, chunks) = snapshot::send(&node.state, node.cluster_id, snapshot::stream_rows, None).await?;
+        // One member is away already: this one is not to end, too, for what nobody else wants to read.
+        let (head, chunks) = snapshot::send(&node.state, node.cluster_id, snapshot::stream_rows, None, Damage::remark).await?;
         if head.position.applied.is_none_or(|applied| applied.index < request.index) {
             return Err(io::Error::other(format!("it has not applied entry {} yet", request.index)));
         }

@@ -4,39 +4,41 @@ use crate::damage::is_damage;
 use crate::host;
 use crate::link::Lane;
 use crate::node::Node;
+use crate::store::Waiting;
 use crate::watchdog::make_way;
 use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tricorn_mvcc::Reader;
 use tricorn_proto::peer::GroupReply;
 
 /// Little beside what clients have the disk do; 25 GB take an hour.
 const BYTES_A_SECOND: f64 = (8 << 20) as f64;
-/// The first scrub comes within this part of the period, and so does the next after one that has not ended well: an hour of a day.
-const SOON: u32 = 24;
+/// So often in a period it is looked whether a scrub is due: each hour of a day.
+const LOOKS: u32 = 24;
 
-/// Scrubs until the member stops. What is found has harmed nobody yet, so the member ends for it only if it can be mended and is not missed.
+/// Scrubs until the member stops: at the first look, a period after one that has found nothing, and at each look while damage is known of.
+/// That has harmed nobody yet, so the member ends for it only if it can be mended and is not missed.
 pub(crate) async fn drive(node: Arc<Node>, period: Duration) {
-    let soon = period / SOON;
+    let (damage, pause) = (&node.state.damage, period / LOOKS);
+    // Who has just failed to be mended may fail each time, for want of room perhaps.
+    let stays_until = if damage.is_noted() { u64::from(LOOKS) } else { 0 };
+    let mut due = 0;
     // Members that start together do not read together.
-    let mut pause = soon.mul_f64(0.5 + (host::random() % 500) as f64 / 1000.0);
-    loop {
+    tokio::time::sleep(pause.mul_f64(0.5 + (host::random() % 500) as f64 / 1000.0)).await;
+    for look in 0_u64.. {
+        if look >= due || damage.is_noted() {
+            let scrubbed = scrub(&node).await;
+            node.counters.scrubs.add(scrubbed.as_ref().err().is_none_or(is_damage).into());
+            match scrubbed {
+                Ok(()) => due = look + u64::from(LOOKS),
+                Err(error) if is_damage(&error) => found(&node, error.to_string(), look >= stays_until).await,
+                Err(error) => tracing::warn!(%error, "the state's files could not be checked"),
+            }
+        }
         tokio::time::sleep(pause).await;
-        let scrubbed = scrub(&node).await;
-        node.counters.scrubs.add(scrubbed.as_ref().err().is_none_or(is_damage).into());
-        pause = match scrubbed {
-            Ok(()) => period,
-            Err(error) if is_damage(&error) => {
-                found(&node, error.to_string()).await;
-                soon
-            }
-            Err(error) => {
-                tracing::warn!(%error, "the state's files could not be checked");
-                soon
-            }
-        };
     }
 }
 
@@ -50,12 +52,21 @@ async fn scrub(node: &Node) -> io::Result<()> {
         node.counters.scrubbed_bytes.add(bytes);
         tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / BYTES_A_SECOND)).await;
     }
-    // A snapshot or a merge may have done away with what was noted, or a read had failed for another reason.
-    let damage = node.state.damage.clone();
-    host::blocking(move || damage.clear()).await.map_err(io::Error::other)?
+    if !node.state.damage.is_noted() {
+        return Ok(());
+    }
+    // A snapshot or a merge may have done away with what was noted. But rows can be wrong in sound files, so all of history is read first.
+    let (state, waiting) = (node.state.clone(), Waiting::default());
+    let abandoned = waiting.0.clone();
+    let clear = move || {
+        let engine = state.engine();
+        Reader::open(engine.view()?.as_ref())?.until(&abandoned).hash(0)?;
+        state.damage.clear()
+    };
+    host::blocking(clear).await.map_err(io::Error::other)?
 }
 
-async fn found(node: &Node, reason: String) {
+async fn found(node: &Node, reason: String, may_leave: bool) {
     let (damage, noted) = (node.state.damage.clone(), reason.clone());
     // Who could not write it down would come back as it is.
     if let Err(error) = host::blocking(move || damage.note(&noted)).await.unwrap_or_else(|error| Err(io::Error::other(error))) {
@@ -68,16 +79,17 @@ async fn found(node: &Node, reason: String) {
     };
     let others = members.voter_ids().filter(|id| *id != node.id);
     let answers: Vec<(u64, GroupReply)> = join_all(others.map(ask)).await.into_iter().flatten().collect();
-    if !can_be_spared(members.membership().get_joint_config(), &answers) {
-        return tracing::error!(%reason, "the state is damaged: this member goes on for now, since it would be missed or nobody could mend it");
+    if !may_leave || !can_be_spared(node.id, members.membership().get_joint_config(), &answers) {
+        return tracing::error!(%reason, "the state is damaged: this member goes on for now, since it would be missed or cannot be mended");
     }
     make_way(node, &answers.iter().filter(|(_, group)| !group.damaged).map(|(id, _)| *id).collect()).await;
     node.failure.end(crate::End::Damaged(reason));
 }
 
 /// Whether the others that have answered and have a leader are a quorum of each set of `voters`, and one of them has a state to give.
-fn can_be_spared(voters: &[BTreeSet<u64>], answers: &[(u64, GroupReply)]) -> bool {
-    let there = || answers.iter().filter(|(_, group)| group.leader != 0);
+/// Two that are damaged do not both count on the other: the one with the lower id goes first.
+fn can_be_spared(me: u64, voters: &[BTreeSet<u64>], answers: &[(u64, GroupReply)]) -> bool {
+    let there = || answers.iter().filter(|(id, group)| group.leader != 0 && (!group.damaged || *id > me));
     let are_quorum = |set: &BTreeSet<u64>| there().filter(|(id, _)| set.contains(id)).count() * 2 > set.len();
     voters.iter().all(are_quorum) && there().any(|(_, group)| !group.damaged)
 }
@@ -105,7 +117,8 @@ mod tests {
         ] {
             let sets: Vec<BTreeSet<u64>> = voters.iter().map(|set| set.iter().copied().collect()).collect();
             let answers: Vec<(u64, GroupReply)> = (2..).zip(others.iter().copied().cloned()).collect();
-            assert_eq!(can_be_spared(&sets, &answers), expected, "{voters:?} {others:?}");
+            assert_eq!(can_be_spared(1, &sets, &answers), expected, "{voters:?} {others:?}");
         }
+        assert!(!can_be_spared(3, &[[1, 2, 3].into()], &[(1, damaged), (2, well)]));
     }
 }

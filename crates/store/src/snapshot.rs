@@ -3,6 +3,7 @@
 //! `TRICSNAP`, a format number, a head that says whose state it is and how far it goes, the rows of each table, a zero byte,
 //! the number of rows, and a SHA-256 over everything before it.
 
+use crate::damage::Damage;
 use crate::engine::Engine;
 use crate::host::{self, Host};
 use crate::state::{Position, State};
@@ -78,20 +79,20 @@ pub(crate) type Pass<'a> = &'a mut dyn FnMut(io::Result<Bytes>) -> io::Result<()
 pub(crate) type Form = fn(&dyn Engine, u64, Announce, Pass<'_>) -> io::Result<()>;
 
 /// Streams the state as it stands now. Returns once it is known what the snapshot covers; the rest is read by a
-/// thread of its own as fast as the receiver takes it, and which has `place` for so long.
+/// thread of its own as fast as the receiver takes it, and which has `place` for so long. `on_error` is [`Damage::notice`] or [`Damage::remark`].
 pub(crate) async fn send(
     state: &State,
     cluster_id: u64,
     form: Form,
     place: Option<OwnedSemaphorePermit>,
+    on_error: fn(&Damage, &io::Error),
 ) -> io::Result<(Head, mpsc::Receiver<io::Result<Bytes>>)> {
     let (chunks, receiver) = mpsc::channel(4);
     let (head_known, head) = tokio::sync::oneshot::channel();
     let (engine, damage) = (state.engine(), state.damage.clone());
     let read = move |pass: Pass<'_>| {
         let Err(error) = form(engine.as_ref(), cluster_id, head_known, pass) else { return };
-        // A leader would try again for ever, and whom it sends the state would never have it.
-        damage.notice(&error);
+        on_error(&damage, &error);
         // Nobody left to tell when the receiver is gone.
         let _gone = pass(Err(error));
     };

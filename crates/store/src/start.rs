@@ -29,7 +29,7 @@ use openraft::{Config, SnapshotPolicy};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -333,7 +333,10 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         let (machine, apply_worker) = StateMachine::start(state.clone(), identity.cluster_id, log.last())?;
         workers.push(apply_worker);
         workers.push(retired::start(to_remove)?);
-        Raft::new(identity.member_id, raft_config, networks, log.clone(), machine).await.map_err(std::io::Error::other)
+        let is_running = machine.is_running.clone();
+        let raft = Raft::new(identity.member_id, raft_config, networks, log.clone(), machine).await.map_err(std::io::Error::other)?;
+        is_running.store(true, Ordering::Relaxed);
+        Ok(raft)
     };
     let raft = match run.await {
         Ok(raft) => raft,

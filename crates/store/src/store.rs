@@ -40,7 +40,7 @@ pub(crate) const LOOKUPS: usize = 32;
 
 /// Says, once it is dropped, that nobody waits any more.
 #[derive(Default)]
-struct Waiting(Arc<AtomicBool>);
+pub(crate) struct Waiting(pub Arc<AtomicBool>);
 
 impl Drop for Waiting {
     fn drop(&mut self) {

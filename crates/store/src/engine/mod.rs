@@ -65,7 +65,7 @@ pub trait Engine: Send + Sync + 'static {
     /// Bytes on disk and in memory, about.
     fn size(&self) -> u64;
 
-    /// Gives space back that deleted rows still take, and does not succeed where any are damaged.
+    /// Gives space back that deleted rows still take, and checks what [`Engine::scrub`] does.
     fn reclaim(&self) -> io::Result<()>;
 
     /// Checks what it has on the disk now. The steps do not keep it open.

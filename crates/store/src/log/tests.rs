@@ -50,6 +50,7 @@ fn a_log_goes_on_from_any_state_and_keeps_all_that_may_be_committed() {
         for _again in 0..2 {
             fit(engine.as_ref(), applied, 1).unwrap();
         }
+        assert_eq!(read_rows(engine.as_ref(), 0, u64::MAX, usize::MAX).unwrap().is_empty(), expected.0 == expected.1, "{applied}");
         drop(engine);
         let log = load(RocksDisk::new(dir.path(), RocksOptions::default()).open("raft", Purpose::Log).unwrap().as_ref()).unwrap();
         assert_eq!((log.purged.unwrap(), log.last.unwrap(), log.vote.unwrap().leader_id.term), expected, "{applied}");

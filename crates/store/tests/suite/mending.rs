@@ -8,7 +8,8 @@ use rand::rngs::StdRng;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
-use tricorn_store::{End, PeerListen, Storage, Store, Timing};
+use tricorn_store::mvcc::{Change, Table};
+use tricorn_store::{Disk, End, PeerListen, Purpose, Storage, Store, Timing};
 
 /// Three members that hold the same, in tables and in files of large values, and whose logs no longer reach back to the beginning.
 async fn written() -> Group {
@@ -143,7 +144,7 @@ async fn a_scrub_finds_what_nobody_reads_and_its_member_leaves_only_when_it_is_n
     group.shutdown().await;
 }
 
-/// Else each would end the next by asking it, for ever.
+/// The others are all that is left of the quorum: they must not end for what they find when they are asked.
 #[tokio::test(flavor = "multi_thread")]
 async fn where_all_are_damaged_they_go_on_with_what_they_have() {
     let mut group = written().await;
@@ -152,12 +153,7 @@ async fn where_all_are_damaged_they_go_on_with_what_they_have() {
     }
     assert!(within(group.store(0).hash_kv(0)).await.is_err());
     ended(&mut group, 0).await;
-    // It asks both, and so they find out.
     group.revive(0).await;
-    for n in [1, 2] {
-        ended(&mut group, n).await;
-        group.revive(n).await;
-    }
     for store in (0..3).map(|n| group.store(n)) {
         until("it writes", async || store.put(put("after", "v"), None).await.is_ok()).await;
         assert!(store.status().is_damaged && store.status().errors.iter().all(|error| !error.contains("Corruption")));
@@ -166,11 +162,28 @@ async fn where_all_are_damaged_they_go_on_with_what_they_have() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_row_that_is_lost_in_sound_files_is_not_forgotten_by_a_scrub() {
+    let mut group = Group::of(1, false, calm()).await;
+    let revision =
+        within(group.store(group.leader().await).put(put("k", &"v".repeat(10_000)), None)).await.unwrap().header.unwrap().revision;
+    let key = [&revision.to_be_bytes()[..], &[0; 4]].concat().into();
+    let state = group.seats[0].memory.as_ref().unwrap().open("state-1", Purpose::State).unwrap();
+    state.write(vec![Change { table: Table::VALUE, key, value: None }], true).unwrap();
+    assert!(within(group.store(0).hash_kv(0)).await.is_err());
+    assert!(ended(&mut group, 0).await.contains("has lost its value"));
+    group.scrub_interval = Duration::from_secs(1);
+    group.revive(0).await;
+    until("it has scrubbed", async || group.store(0).counters().scrubs.get() > 0).await;
+    assert!(group.store(0).status().is_damaged);
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_nobody_can_mend_is_cleared_by_a_scrub_that_finds_nothing() {
     let mut group = Group::of(1, true, calm()).await;
     within(group.store(group.leader().await).put(put("k", "v"), None)).await.unwrap();
     group.stop(0).await;
-    fs::write(dir(&group, 0).join("damaged"), "too many open files").unwrap();
+    fs::write(dir(&group, 0).join("damaged"), "a read has failed once").unwrap();
     group.revive(0).await;
     assert!(group.store(0).status().is_damaged);
     group.stop(0).await;

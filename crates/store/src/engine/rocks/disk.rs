@@ -2,7 +2,7 @@
 
 use super::brake::MOST_FILES;
 use super::hooks::Hooks;
-use super::{RocksEngine, failed, haste, scrub};
+use super::{RocksEngine, failed, haste, is_lost, scrub};
 use crate::engine::wal::Wal;
 use crate::engine::{Disk, Engine, Purpose, private_dir, sync_dir};
 use rocksdb::{
@@ -110,7 +110,7 @@ fn removed(result: io::Result<()>) -> io::Result<()> {
 fn why_closed(error: &rocksdb::Error) -> io::ErrorKind {
     match error.kind() {
         ErrorKind::Corruption | ErrorKind::InvalidArgument | ErrorKind::NotSupported | ErrorKind::NotFound => io::ErrorKind::InvalidData,
-        _ if error.as_ref().contains("No such file") => io::ErrorKind::InvalidData,
+        _ if is_lost(error) => io::ErrorKind::InvalidData,
         _ => io::ErrorKind::Other,
     }
 }

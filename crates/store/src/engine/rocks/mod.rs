@@ -49,6 +49,11 @@ fn failed(error: rocksdb::Error) -> io::Error {
     io::Error::new(if error.kind() == ErrorKind::Corruption { io::ErrorKind::InvalidData } else { io::ErrorKind::Other }, error)
 }
 
+/// Whether a file that was to be read is not there, or the disk has nothing to give for it. RocksDB tells that in words only.
+fn is_lost(error: &rocksdb::Error) -> bool {
+    ["No such file", "Input/output error"].iter().any(|words| error.as_ref().contains(words))
+}
+
 fn family(db: &DB, table: Table) -> Result<&ColumnFamily> {
     db.cf_handle(table.name()).ok_or_else(|| Error::State(format!("no table {}", table.name())))
 }

@@ -1,6 +1,6 @@
 //! Reading RocksDB as it stood at one moment.
 
-use super::{RocksEngine, haste};
+use super::{RocksEngine, haste, is_lost};
 use bytes::Bytes;
 use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 use std::cell::Cell;
@@ -10,10 +10,9 @@ use tricorn_mvcc::{Cursor, Error, Result, Table, View};
 const NEAR_ROWS: usize = 4;
 
 fn unreadable(error: rocksdb::Error) -> Error {
-    let is_lost = ["No such file", "Input/output error"].iter().any(|words| error.as_ref().contains(words));
     match error.kind() {
         // No descriptor or no memory was to be had, or it would have had to wait.
-        ErrorKind::IOError | ErrorKind::Busy | ErrorKind::Incomplete if !is_lost => Error::Unreadable(error.into_string()),
+        ErrorKind::IOError | ErrorKind::Busy | ErrorKind::Incomplete if !is_lost(&error) => Error::Unreadable(error.into_string()),
         _ => Error::State(error.into_string()),
     }
 }
