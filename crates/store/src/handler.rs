@@ -105,7 +105,7 @@ impl Handler {
         let first = chunks.next().await.and_then(|chunk| chunk.meta).ok_or_else(|| invalid("a snapshot without a head"))?;
         let vote = vote_from_wire(first.vote.ok_or_else(|| invalid("a snapshot without a vote"))?);
         let state = self.node.state.clone();
-        let staged = host::blocking(move || state.stage()).await.map_err(io::Error::other)??;
+        let staged = host::blocking_io(move || state.stage()).await?;
         let chunks =
             chunks.inspect(|chunk| self.node.counters.peer_received_bytes.add(chunk.data.len() as u64)).map(|chunk| Ok(chunk.data));
         let (head, staged) = snapshot::receive(staged.engine()?.clone(), staged, self.node.cluster_id, chunks.boxed()).await?;

@@ -277,6 +277,11 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     }
 }
 
+/// The same for work on the disk: that it has not run to its end is one more way for it to fail.
+pub(crate) async fn blocking_io<T: Send + 'static>(work: impl FnOnce() -> std::io::Result<T> + Send + 'static) -> std::io::Result<T> {
+    blocking(work).await.map_err(std::io::Error::other)?
+}
+
 /// Leaves the processor and the disk to others for a moment. A thread sleeps; the task of a simulated host goes on.
 #[allow(clippy::disallowed_methods)] // a thread of the store's own, that nobody awaits meanwhile
 pub(crate) fn nap(time: Duration) {

@@ -126,7 +126,7 @@ impl Log {
     /// Reads the log back and starts its writer, which ends when the last clone is gone at the latest.
     pub async fn open(engine: Arc<dyn Engine>, counters: Arc<Counters>, failure: Failure) -> io::Result<(Self, Worker)> {
         let read = engine.clone();
-        let inner = host::blocking(move || load(read.as_ref())).await.map_err(io::Error::other)??;
+        let inner = host::blocking_io(move || load(read.as_ref())).await?;
         let inner = Arc::new(Mutex::new(inner));
         let (jobs, queue) = mpsc::channel(QUEUE);
         let writer = Writer { engine: engine.clone(), inner: inner.clone(), counters, failed: None, failure };
@@ -189,7 +189,7 @@ impl Log {
         };
         if start < below {
             let engine = self.engine.clone();
-            let mut read = host::blocking(move || read_rows(engine.as_ref(), start, below, limit)).await.map_err(io::Error::other)??;
+            let mut read = host::blocking_io(move || read_rows(engine.as_ref(), start, below, limit)).await?;
             let whole = read.last().is_some_and(|entry| entry.log_id.index + 1 == below);
             if whole {
                 read.append(&mut found);

@@ -208,7 +208,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
         let position = position(&self.state)?;
         let (engine, damage) = (self.state.engine(), self.state.damage.clone());
         if !active(Mutation::SnapshotWithoutFlush) {
-            host::blocking(move || engine.flush().inspect_err(|error| damage.notice(error))).await.map_err(io::Error::other)??;
+            host::blocking_io(move || engine.flush().inspect_err(|error| damage.notice(error))).await?;
         }
         Ok(Snapshot { meta: position.meta(), snapshot: SnapshotData::Kept })
     }

@@ -6,7 +6,7 @@
 use crate::current;
 use crate::damage::{Damage, is_damage};
 use crate::engine::{Disk, Engine, Purpose};
-use crate::host;
+use crate::host::blocking_io;
 use crate::identity::Identity;
 use crate::link::{Lane, Link, Transport};
 use crate::log;
@@ -47,19 +47,15 @@ pub(crate) struct Starting<'a> {
     pub stop: &'a CancellationToken,
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    host::blocking(work).await.map_err(io::Error::other)?
-}
-
 impl Starting<'_> {
     /// Has `open` open the state: another member's, where this one's is damaged. If none is to be had, its own, as far as that can be read.
     pub async fn state(&self, open: impl Fn() -> io::Result<State> + Clone + Send + 'static) -> io::Result<State> {
         let (damage, log) = (self.damage.clone(), self.log.clone());
-        let (noted, purged) = blocking(move || Ok((damage.recall()?, log::purged(log.as_ref())?.map(|purged| purged.index)))).await?;
+        let (noted, purged) = blocking_io(move || Ok((damage.recall()?, log::purged(log.as_ref())?.map(|purged| purged.index)))).await?;
         let open = move || open().and_then(|state| reaches(state, purged));
         let reason = match noted {
             Some(reason) => reason,
-            None => match blocking(open.clone()).await {
+            None => match blocking_io(open.clone()).await {
                 Err(error) if is_damage(&error) => error.to_string(),
                 opened => return opened,
             },
@@ -69,7 +65,7 @@ impl Starting<'_> {
         let fetched =
             fetched.ok_or_else(|| io::Error::other("stopped before another member had sent its state: the next start asks again"))?;
         let (damage, log, me) = (self.damage.clone(), self.log.clone(), self.identity.member_id);
-        blocking(move || {
+        blocking_io(move || {
             let state = open().map_err(|error| match &fetched {
                 Ok(()) => error,
                 Err(why) => {
@@ -92,7 +88,7 @@ impl Starting<'_> {
     /// Puts the state of another member that has applied `index` in the place of this one's; or says of each why not.
     async fn fetch(&self, index: u64, reason: &str) -> Result<(), String> {
         let (disk, log) = (self.disk.clone(), self.log.clone());
-        let known = blocking(move || Ok((disk.read(PEERS)?, log::is_pristine(log.as_ref())?))).await;
+        let known = blocking_io(move || Ok((disk.read(PEERS)?, log::is_pristine(log.as_ref())?))).await;
         let (peers, has_no_log) = known.map_err(|error| error.to_string())?;
         if has_no_log {
             return Err("its log is gone, too".into());
@@ -146,7 +142,7 @@ impl Starting<'_> {
             Ok(data)
         });
         let disk = self.disk.clone();
-        let (engine, unless_kept) = blocking(move || {
+        let (engine, unless_kept) = blocking_io(move || {
             let name = current::unused(disk.as_ref())?;
             disk.remove(&name)?;
             let engine = disk.open(&name, Purpose::State)?;
@@ -155,7 +151,7 @@ impl Starting<'_> {
         .await?;
         let (head, mut fresh) = snapshot::receive(engine, unless_kept, self.identity.cluster_id, chunks.boxed()).await?;
         let (damage, reason) = (self.damage.clone(), reason.to_owned());
-        blocking(move || {
+        blocking_io(move || {
             // Until the log has been made to fit.
             damage.note(&reason)?;
             // Even if the rest fails, it may be found named.
@@ -205,7 +201,7 @@ pub(crate) async fn remember_peers(node: Arc<Node>) {
         // At first Raft may name nobody, or a group from before this member's time.
         if members.get_node(&node.id).is_some() && written.as_ref() != Some(&members) {
             let (disk, me, all) = (node.state.disk.clone(), node.id, members.clone());
-            match blocking(move || write_peers(disk.as_ref(), me, all.nodes().map(|(id, member)| (*id, &member.peer_urls[..])))).await {
+            match blocking_io(move || write_peers(disk.as_ref(), me, all.nodes().map(|(id, member)| (*id, &member.peer_urls[..])))).await {
                 Ok(()) => written = Some(members),
                 Err(error) => tracing::warn!(%error, "who the other members are could not be written down"),
             }

@@ -4,7 +4,7 @@ use crate::counters::Counters;
 use crate::error::{Error, Result};
 use crate::failure::Failure;
 use crate::leadership::Leadership;
-use crate::link::{Lane, Links};
+use crate::link::{Lane, Link, Links};
 use crate::log::Log;
 use crate::machine::StateMachine;
 use crate::mutation::{Mutation, active};
@@ -138,6 +138,16 @@ impl Node {
 
     pub fn term(&self) -> u64 {
         self.leadership.borrow().term
+    }
+
+    /// What another member says of the group and of itself, if it answers in time and is of this cluster.
+    pub async fn group_of(&self, member: u64, within: Duration) -> Option<peer::GroupReply> {
+        self.group_over(self.links.get(member, Lane::Control).ok()?.as_ref(), within).await
+    }
+
+    /// The same over any link.
+    pub async fn group_over(&self, link: &dyn Link, within: Duration) -> Option<peer::GroupReply> {
+        link.group(within).await.ok().filter(|group| group.cluster_id == self.cluster_id)
     }
 
     /// Refuses a write that should not even be tried.

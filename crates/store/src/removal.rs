@@ -5,7 +5,6 @@
 //! had a quorum confirm that it leads, and lists it no more in a membership that is committed.
 
 use crate::failure::End;
-use crate::link::{Lane, Link};
 use crate::node::Node;
 use crate::ticks::Ticks;
 use futures::future::join_all;
@@ -38,7 +37,7 @@ async fn is_removed(node: &Node) -> bool {
 
 /// The leader of another member, if that member answers and does not know this one.
 async fn leader_of_stranger(node: &Node, other: u64) -> Option<Member> {
-    let hearsay = group(node, node.links.get(other, Lane::Control).ok()?.as_ref()).await?;
+    let hearsay = node.group_of(other, node.election_timeout * 2).await?;
     find(&hearsay, hearsay.leader).filter(|_| find(&hearsay, node.id).is_none()).cloned()
 }
 
@@ -47,11 +46,8 @@ async fn has_removed(node: &Node, leader: &Member) -> bool {
     // It may have joined since this member last heard anything.
     let link = node.links.once(leader.id, &leader.peer_urls);
     let leads = link.read_index(ReadIndexRequest::default(), node.election_timeout * 2).await.is_ok_and(|reply| reply.failure.is_none());
-    leads && group(node, link.as_ref()).await.is_some_and(|now| now.committed && find(&now, node.id).is_none())
-}
-
-async fn group(node: &Node, link: &dyn Link) -> Option<GroupReply> {
-    link.group(node.election_timeout * 2).await.ok().filter(|group| group.cluster_id == node.cluster_id)
+    leads
+        && node.group_over(link.as_ref(), node.election_timeout * 2).await.is_some_and(|now| now.committed && find(&now, node.id).is_none())
 }
 
 fn find(group: &GroupReply, id: u64) -> Option<&Member> {

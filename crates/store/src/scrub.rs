@@ -2,7 +2,6 @@
 
 use crate::damage::is_damage;
 use crate::host;
-use crate::link::Lane;
 use crate::node::Node;
 use crate::store::Waiting;
 use crate::watchdog::make_way;
@@ -63,20 +62,17 @@ async fn scrub(node: &Node) -> io::Result<()> {
         Reader::open(engine.view()?.as_ref())?.until(&abandoned).hash(0)?;
         state.damage.clear()
     };
-    host::blocking(clear).await.map_err(io::Error::other)?
+    host::blocking_io(clear).await
 }
 
 async fn found(node: &Node, reason: String, may_leave: bool) {
     let (damage, noted) = (node.state.damage.clone(), reason.clone());
     // Who could not write it down would come back as it is.
-    if let Err(error) = host::blocking(move || damage.note(&noted)).await.unwrap_or_else(|error| Err(io::Error::other(error))) {
+    if let Err(error) = host::blocking_io(move || damage.note(&noted)).await {
         return tracing::error!(%reason, %error, "the state is damaged, and that cannot be written down: see to the disk");
     }
     let members = node.membership();
-    let ask = async |id: u64| {
-        let group = node.links.get(id, Lane::Control).ok()?.group(node.election_timeout * 2).await.ok()?;
-        (group.cluster_id == node.cluster_id).then_some((id, group))
-    };
+    let ask = async |id: u64| Some((id, node.group_of(id, node.election_timeout * 2).await?));
     let others = members.voter_ids().filter(|id| *id != node.id);
     let answers: Vec<(u64, GroupReply)> = join_all(others.map(ask)).await.into_iter().flatten().collect();
     if !may_leave || !can_be_spared(node.id, members.membership().get_joint_config(), &answers) {

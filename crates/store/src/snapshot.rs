@@ -349,9 +349,9 @@ pub(crate) async fn receive<T: Send + 'static>(
     // In this order they are dropped.
     let mut both = (Loader::new(engine), owner);
     while let Some(chunk) = chunks.next().await.transpose()? {
-        both = host::blocking(move || both.0.feed(&chunk).map(|()| both)).await.map_err(io::Error::other)??;
+        both = host::blocking_io(move || both.0.feed(&chunk).map(|()| both)).await?;
     }
-    let (head, owner) = host::blocking(move || both.0.finish().map(|head| (head, both.1))).await.map_err(io::Error::other)??;
+    let (head, owner) = host::blocking_io(move || both.0.finish().map(|head| (head, both.1))).await?;
     if head.cluster_id == cluster_id { Ok((head, owner)) } else { Err(damaged("it is of another cluster")) }
 }
 

@@ -2,7 +2,6 @@
 //! every write waiting for it, and its watchers would take its silence for nothing happening. It has to notice by itself, and make way
 //! (`docs/decisions/0028-a-member-that-stands-still.md`).
 
-use crate::link::Lane;
 use crate::node::Node;
 use crate::ticks::Ticks;
 use futures::future::join_all;
@@ -75,10 +74,7 @@ async fn further_than(node: &Node, index: u64) -> BTreeSet<u64> {
         Some(_) if node.log.committed_index() > index => other_voters(node),
         _ => BTreeSet::new(),
     };
-    let ask = async |member| {
-        let group = node.links.get(member, Lane::Control).ok()?.group(node.election_timeout).await.ok()?;
-        (group.cluster_id == node.cluster_id && group.applied > index).then_some(member)
-    };
+    let ask = async |member| (node.group_of(member, node.election_timeout).await?.applied > index).then_some(member);
     join_all(asked.into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
