@@ -1,4 +1,4 @@
-//! What the members' logs give away: nobody may ever panic, or be ended by a signal that is not the nemesis'.
+//! What the members' logs give away: nobody may ever panic, be ended by a signal that is not the nemesis', or find damage that it has not done.
 
 use crate::check::{Finding, Validity, Verdict};
 use std::path::PathBuf;
@@ -8,24 +8,30 @@ const PANICS: [&str; 3] = ["panicked at", "panic: ", "fatal error: "];
 /// Signals by which a program ends itself, or is ended for what it did; the nemesis sends none of these.
 const SIGNALS: [&str; 5] = ["SIGABRT", "SIGSEGV", "SIGBUS", "SIGILL", "SIGFPE"];
 
+/// How a member says that it has found damage. It mends that, so nothing else would show that a crash has caused some.
+const DAMAGE: [&str; 2] = ["the state is damaged", "the log is damaged"];
+
 /// What is wrong in one member's log.
-fn wrong<'a>(name: &'a str, log: &'a str) -> impl Iterator<Item = String> + 'a {
+fn wrong<'a>(name: &'a str, log: &'a str, were_damaged: bool) -> impl Iterator<Item = String> + 'a {
     log.lines().filter_map(move |line| {
         if PANICS.iter().any(|words| line.contains(words)) {
             return Some(format!("{name} panicked: {line}"));
+        }
+        if !were_damaged && DAMAGE.iter().any(|words| line.contains(words)) {
+            return Some(format!("{name} has found damage that nobody has done: {line}"));
         }
         let end = line.strip_prefix(tricorn_testbed::ENDED)?;
         SIGNALS.iter().any(|signal| end.contains(signal)).then(|| format!("{name} was ended by a signal{end}"))
     })
 }
 
-/// Judges the logs of members.
-pub fn check(logs: &[(String, PathBuf)]) -> Verdict {
+/// Judges the logs of members, whose files `were_damaged` on purpose or not.
+pub fn check(logs: &[(String, PathBuf)], were_damaged: bool) -> Verdict {
     let mut findings = Vec::new();
     for (name, log) in logs {
         let text = std::fs::read(log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
-        findings.extend(wrong(name, &text).map(|what| Finding { what, indexes: Vec::new() }));
+        findings.extend(wrong(name, &text, were_damaged).map(|what| Finding { what, indexes: Vec::new() }));
     }
     let valid = if findings.is_empty() { Validity::Valid } else { Validity::Invalid };
     Verdict { checker: "no-panic".into(), valid, findings, stats: Default::default() }
@@ -39,7 +45,7 @@ mod tests {
     fn judged(log: &str) -> Validity {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), log).unwrap();
-        check(&[("n1".to_owned(), file.path().to_owned())]).valid
+        check(&[("n1".to_owned(), file.path().to_owned())], false).valid
     }
 
     #[test]
@@ -51,5 +57,11 @@ mod tests {
         assert_eq!(judged(&format!("{}: signal: 11 (SIGSEGV)\n", tricorn_testbed::ENDED)), Validity::Invalid);
         assert_eq!(judged("thread 'raft-log' panicked at src/log.rs:1:1:\n"), Validity::Invalid);
         assert_eq!(judged("panic: runtime error\n"), Validity::Invalid);
+    }
+
+    #[test]
+    fn damage_is_wrong_unless_it_was_done() {
+        let log = "ERROR the log is damaged: asking the other members for their state\n";
+        assert_eq!([false, true].map(|were_damaged| wrong("n1", log, were_damaged).count()), [1, 0]);
     }
 }

@@ -94,7 +94,7 @@ pub async fn run(plan: Plan, folder: &Path) -> Result<Outcome> {
     worked?;
     let mut verdicts = check::all(&history, &bounds(&target));
     if ours {
-        verdicts.push(logs::check(&logs));
+        verdicts.push(logs::check(&logs, faults.iter().any(|fault| fault.name() == check::damage::CORRUPT)));
     }
     let info = RunInfo {
         name: folder.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default(),

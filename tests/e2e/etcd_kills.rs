@@ -129,6 +129,10 @@ async fn nothing_acknowledged_is_lost_to_kills() {
         if hashes.iter().all(|hash| *hash == hashes[0]) { Ok(()) } else { Err(format!("{hashes:?}")) }
     })
     .await;
+    // It would have been mended.
+    for log in (0..3).map(|member| std::fs::read_to_string(group.log(member)).unwrap()) {
+        assert_eq!(log.lines().find(|line| line.contains("is damaged")), None, "a kill has left damage");
+    }
 }
 
 /// What is written before a member is killed: 64 MB, most of which it has in its log alone.

@@ -326,8 +326,8 @@ mod tests {
         config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
         let store = Store::start(config).await.unwrap();
         let (tokens, config, stop, background, is_full) = Default::default();
-        let leaving = Arc::new(crate::leaving::Leaving::new(0));
-        let shared = Shared { store: store.clone(), tokens, config, leaving, stop, background, is_full };
+        let exits = Arc::new(crate::leaving::Exits::new(0));
+        let shared = Shared { store: store.clone(), tokens, config, exits, stop, background, is_full };
         for id in [1, 2] {
             store.lease_grant(LeaseGrantRequest { id, ttl: 100 }).await.unwrap();
         }

@@ -45,7 +45,8 @@ pub struct EtcdApiConfig {
     pub max_arriving_bytes: usize,
     /// The same for streams of watches and keep-alives, each of which counts with its largest message until it ends.
     pub max_streaming_bytes: usize,
-    /// Bytes that answers to reads may have together until they are taken, beside one of any size; further large ones wait for their turn.
+    /// Bytes that answers to ranges may have together until they are taken, beside one of any size; and as many for those of single keys, and
+    /// of writes. Further large reads wait for their turn; further large answers to writes are not given.
     pub max_leaving_bytes: usize,
     /// Requests and streams under way at once on one connection.
     pub max_concurrent_streams: u32,

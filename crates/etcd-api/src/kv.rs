@@ -1,5 +1,7 @@
 //! The KV service.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream::{BoxStream, StreamExt, try_unfold};
 use tonic::{Request, Response, Status};
@@ -12,7 +14,7 @@ use tricorn_proto::etcdserverpb::{
 use tricorn_store::Store;
 use tricorn_store::mvcc::is_read_only;
 
-use crate::error::status_of;
+use crate::leaving::{Exits, Keeper};
 use crate::shared::{Shared, answer};
 
 /// Bytes of keys and values after which a chunk of a streamed range ends.
@@ -22,36 +24,38 @@ const CHUNK_BYTES: usize = 1 << 20;
 impl Kv for Shared {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let (store, request) = (self.admit(&request)?, request.into_inner());
-        // One key is no larger than a request, and waits behind no herd.
         if request.range_end.is_empty() {
-            return answer(store.range(request).await);
+            return self.exits.keys.read_one(|| store.range(request.clone())).await;
         }
-        self.leaving.read(&store, request, async |store, request| store.range(request).await).await
+        self.exits.ranges.read(&store, request, async |store, request| store.range(request).await).await
     }
 
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;
 
     async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let pages = Pages::new(self.admit(&request)?, request.into_inner())?;
-        Ok(Response::new(try_unfold(pages, Pages::next).boxed()))
+        let pages = Pages::new(self.admit(&request)?, self.exits.clone(), request.into_inner())?;
+        let keeper = pages.keeper.clone();
+        let mut response = Response::new(try_unfold(pages, Pages::next).boxed());
+        response.extensions_mut().insert(keeper);
+        Ok(response)
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         let store = self.admit(&request)?;
-        answer(store.put(request.into_inner(), None).await)
+        self.exits.writes.written(store.put(request.into_inner(), None).await)
     }
 
     async fn delete_range(&self, request: Request<DeleteRangeRequest>) -> Result<Response<DeleteRangeResponse>, Status> {
         let store = self.admit(&request)?;
-        answer(store.delete_range(request.into_inner(), None).await)
+        self.exits.writes.written(store.delete_range(request.into_inner(), None).await)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let store = self.admit(&request)?;
         if is_read_only(request.get_ref()) {
-            return self.leaving.read(&store, request.into_inner(), async |store, request| store.txn(request, None).await).await;
+            return self.exits.ranges.read(&store, request.into_inner(), async |store, request| store.txn(request, None).await).await;
         }
-        answer(store.txn(request.into_inner(), None).await)
+        self.exits.writes.written(store.txn(request.into_inner(), None).await)
     }
 
     async fn compact(&self, request: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
@@ -63,6 +67,8 @@ impl Kv for Shared {
 /// A range read page by page, all pages at the revision of the first one.
 struct Pages {
     store: Store,
+    exits: Arc<Exits>,
+    keeper: Keeper,
     /// What is still to be read; its limit is the client's, less what has been sent. 0: no limit.
     rest: RangeRequest,
     /// The first page's.
@@ -73,18 +79,19 @@ struct Pages {
 }
 
 impl Pages {
-    fn new(store: Store, request: RangeRequest) -> Result<Self, Status> {
+    fn new(store: Store, exits: Arc<Exits>, request: RangeRequest) -> Result<Self, Status> {
         if !has_pages(&request) {
             return Err(Status::unimplemented("etcdserver: range stream takes neither a sort order nor revision filters"));
         }
-        Ok(Self { store, rest: request, header: None, sent: 0, done: false })
+        Ok(Self { store, exits, keeper: Keeper::default(), rest: request, header: None, sent: 0, done: false })
     }
 
     async fn next(mut self) -> Result<Option<(RangeStreamResponse, Self)>, Status> {
         if self.done {
             return Ok(None);
         }
-        let mut found = self.store.range_page(self.rest.clone(), CHUNK_BYTES).await.map_err(|error| status_of(&error))?;
+        let page = self.exits.ranges.read(&self.store, self.rest.clone(), async |store, rest| store.range_page(rest, CHUNK_BYTES).await);
+        let mut found = self.keeper.next(page).await?;
         self.header = self.header.or(found.header);
         let keys = i64::try_from(found.kvs.len()).unwrap_or(i64::MAX);
         let limit_reached = self.rest.limit > 0 && self.rest.limit <= keys;

@@ -1,19 +1,22 @@
-//! Answers to reads, from their first row until the client has taken their last. A range is one message, which has to be whole before it can
+//! Answers, from their first row until the client has taken their last. A range is one message, which has to be whole before it can
 //! leave: a thousand clients that list everything at once would have it in memory a thousand times. So answers share some room, and take turns.
 //!
 //! Nobody knows how large one is before it has been read. It takes room as it grows; one that finds no more is dropped, waits for twice what it
 //! had, and is read anew. One at a time may do without room: so the largest is answered too, and none waits for ever behind smaller ones.
+//! A write cannot be done anew: its answer finds a place at once, or is not given.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
+use futures::TryFutureExt;
 use http_body_util::BodyExt;
+use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Response, Status};
-use tricorn_store::{Counter, Error, Result, Store};
+use tricorn_store::{Counter, Error, Result, Store, mvcc};
 
 use crate::error::status_of;
 use crate::room::{Claim, FREE_BYTES, Room};
@@ -21,18 +24,38 @@ use crate::room::{Claim, FREE_BYTES, Room};
 /// A read that has found no room after this long is told "too many requests".
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Each kind of answer has room of its own: a herd that lists holds up no get, and those who wait take nothing from writes.
+pub(crate) struct Exits {
+    /// Of ranges and their pages, and of transactions that only read.
+    pub ranges: Leaving,
+    /// Of single keys.
+    pub keys: Leaving,
+    pub writes: Leaving,
+}
+
+impl Exits {
+    /// With so many bytes for each kind.
+    pub fn new(bytes: usize) -> Self {
+        Self { ranges: Leaving::new(bytes), keys: Leaving::new(bytes), writes: Leaving::new(bytes) }
+    }
+}
+
 /// Where answers are until they have been taken.
 pub(crate) struct Leaving {
     room: Room,
     /// The one place that has no bound.
     outside: Arc<Semaphore>,
-    /// Times that a read had to wait.
-    pub waits: Counter,
+    /// Times that a read had to wait, or a write's answer was not given.
+    pub shortages: Counter,
 }
 
-/// The place of one answer, until the last clone is dropped.
+/// What a response with a large message has among its extensions: the place of that message, or of the newest one of a stream.
+#[derive(Clone, Default)]
+pub(crate) struct Keeper(Arc<Mutex<Option<Share>>>);
+
+/// The place of one message, until the last clone is dropped.
 #[derive(Clone)]
-pub(crate) struct Share(Arc<Mutex<Account>>);
+struct Share(Arc<Mutex<Account>>);
 
 struct Account {
     place: Place,
@@ -47,11 +70,11 @@ enum Place {
 }
 
 impl Leaving {
-    pub fn new(bytes: usize) -> Self {
-        Self { room: Room::new(bytes), outside: Arc::new(Semaphore::new(1)), waits: Counter::default() }
+    fn new(bytes: usize) -> Self {
+        Self { room: Room::new(bytes), outside: Arc::new(Semaphore::new(1)), shortages: Counter::default() }
     }
 
-    /// Has `read` put a request to `store`, more than once if need be: it must change nothing. A large answer has a [`Share`] among its extensions.
+    /// Has `read` put a request to `store`, more than once if need be: it must change nothing.
     pub async fn read<Q, T, F>(&self, store: &Store, request: Q, read: impl Fn(Store, Q) -> F) -> Result<Response<T>, Status>
     where
         Q: Clone,
@@ -61,25 +84,46 @@ impl Leaving {
         Box::pin(self.in_turn(|share| read(store.metered(move |bytes| share.covers(bytes)), request.clone()))).await
     }
 
+    /// The same for an answer that does not grow: it is hardly larger than a request.
+    pub async fn read_one<T: Message, F>(&self, read: impl Fn() -> F) -> Result<Response<T>, Status>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        self.in_turn(|share| read().inspect_ok(move |found| _ = share.covers(found.encoded_len()))).await
+    }
+
+    /// The answer to a write. Where there is no place for it the write stands, so the error is not one that has clients try again.
+    pub fn written<T: Message>(&self, answer: Result<T>) -> Result<Response<T>, Status> {
+        let answer = answer.map_err(|error| status_of(&error))?;
+        let bytes = answer.encoded_len();
+        if bytes <= FREE_BYTES {
+            return Ok(Response::new(answer));
+        }
+        let mut claim = self.room.claim();
+        let inside = claim.cover(bytes).ok().map(|()| Place::Inside(claim));
+        let Some(place) = inside.or_else(|| self.outside.clone().try_acquire_owned().ok().map(|_turn| Place::Outside { _turn })) else {
+            self.shortages.add(1);
+            return Err(status_of(&mvcc::Error::AnswerTooLarge { bytes, most: FREE_BYTES }.into()));
+        };
+        Ok(Share::of(place).around(answer))
+    }
+
     async fn in_turn<T, F>(&self, read: impl Fn(Share) -> F) -> Result<Response<T>, Status>
     where
         F: Future<Output = Result<T>>,
     {
         let (deadline, mut place) = (Instant::now() + PATIENCE, Place::Inside(self.room.claim()));
         loop {
-            let share = Share(Arc::new(Mutex::new(Account { place, bytes: 0, is_refused: false })));
+            let share = Share::of(place);
             let answer = read(share.clone()).await;
             let (bytes, is_refused) = share.settle();
             if !is_refused {
-                let mut response = Response::new(answer.map_err(|error| status_of(&error))?);
-                if bytes > FREE_BYTES {
-                    response.extensions_mut().insert(share);
-                }
-                return Ok(response);
+                let answer = answer.map_err(|error| status_of(&error))?;
+                return Ok(if bytes > FREE_BYTES { share.around(answer) } else { Response::new(answer) });
             }
             // Who waited with what he has would wait for the others that do.
             drop((answer, share));
-            self.waits.add(1);
+            self.shortages.add(1);
             let found = timeout_at(deadline, self.place_for(bytes)).await;
             place = found.ok().flatten().ok_or_else(|| status_of(&Error::TooManyRequests))?;
         }
@@ -96,6 +140,16 @@ impl Leaving {
 }
 
 impl Share {
+    fn of(place: Place) -> Self {
+        Self(Arc::new(Mutex::new(Account { place, bytes: 0, is_refused: false })))
+    }
+
+    fn around<T>(self, answer: T) -> Response<T> {
+        let mut response = Response::new(answer);
+        response.extensions_mut().insert(Keeper(Arc::new(Mutex::new(Some(self)))));
+        response
+    }
+
     fn account(&self) -> MutexGuard<'_, Account> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -118,6 +172,20 @@ impl Share {
         }
         (*bytes, *is_refused)
     }
+}
+
+impl Keeper {
+    fn share(&self) -> MutexGuard<'_, Option<Share>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Has a stream go on with the message that `read` gives. The place of the last one is kept only by what has not been taken of it.
+    pub async fn next<T>(&self, read: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
+        *self.share() = None;
+        let (_, message, extensions) = read.await?.into_parts();
+        *self.share() = extensions.get::<Self>().and_then(|its| its.share().take());
+        Ok(message)
+    }
 
     /// A part of the answer, which keeps its place for as long as it is anywhere: HTTP/2 may hold it for longer than the body that it came from.
     pub fn keeping(&self, part: Bytes) -> Bytes {
@@ -127,14 +195,17 @@ impl Share {
                 &self.0
             }
         }
-        Bytes::from_owner(Kept(part, self.clone()))
+        match self.share().clone() {
+            Some(share) => Bytes::from_owner(Kept(part, share)),
+            None => part,
+        }
     }
 }
 
 /// Has the parts of an answer that tonic has encoded keep its place.
 pub(crate) fn kept(response: http::Response<Body>) -> http::Response<Body> {
-    let Some(share) = response.extensions().get::<Share>().cloned() else { return response };
-    response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(|part| share.keeping(part)))))
+    let Some(keeper) = response.extensions().get::<Keeper>().cloned() else { return response };
+    response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(|part| keeper.keeping(part)))))
 }
 
 #[cfg(test)]
@@ -144,7 +215,6 @@ mod tests {
     use futures::FutureExt;
     use proptest::prelude::*;
     use std::cell::Cell;
-    use tricorn_store::mvcc;
 
     const MIB: usize = 1 << 20;
 
@@ -167,13 +237,13 @@ mod tests {
     async fn who_finds_no_room_waits_for_it_and_not_for_ever() {
         let (leaving, made) = (Leaving::new(10 * MIB), Cell::new(0));
         let (inside, outside) = (read(&leaving, 10, &made).await.unwrap(), read(&leaving, 50, &made).await.unwrap());
-        assert_eq!((made.get(), leaving.waits.get()), (60, 1));
+        assert_eq!((made.get(), leaving.shortages.get()), (60, 1));
         assert!(read(&leaving, 0, &made).await.unwrap().extensions().is_empty(), "a short one needs no room");
         let begun = Instant::now();
         assert_eq!(read(&leaving, 1, &made).await.unwrap_err().message(), "etcdserver: too many requests");
         assert_eq!(begun.elapsed(), PATIENCE);
 
-        let part = inside.extensions().get::<Share>().unwrap().keeping("the last".into());
+        let part = inside.extensions().get::<Keeper>().unwrap().keeping("the last".into());
         drop(inside);
         let mut waiting = Box::pin(read(&leaving, 3, &made));
         assert!(timeout_at(Instant::now() + PATIENCE / 2, &mut waiting).await.is_err());

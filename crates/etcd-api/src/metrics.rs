@@ -140,14 +140,16 @@ impl Metrics {
     }
 
     /// Everything, as text.
-    pub fn render(&self, Shared { store, leaving, .. }: &Shared) -> String {
+    pub fn render(&self, Shared { store, exits, .. }: &Shared) -> String {
         let mut text = Text(String::with_capacity(16 << 10));
         store_metrics(&mut text, store);
         counts(&mut text, &store.counters());
         self.call_metrics(&mut text);
         text.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", self.sent.get());
         text.counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from clients.", self.received.get());
-        text.counter("tricorn_store_read_waits_total", "Times a read had to wait for room for its answer.", leaving.waits.get());
+        let waits = exits.ranges.shortages.get() + exits.keys.shortages.get();
+        text.counter("tricorn_store_read_waits_total", "Times a read had to wait for room for its answer.", waits);
+        text.counter("tricorn_store_dropped_answers_total", "Writes whose large answer found no room.", exits.writes.shortages.get());
         text.0 += &process_metrics();
         text.0
     }
@@ -233,8 +235,9 @@ fn counts(text: &mut Text, counters: &Counters) {
         ("etcd_mvcc_txn_total", "Transactions read or applied here.", &counters.txns),
         ("etcd_network_peer_received_bytes_total", "Bytes received from other members.", &counters.peer_received_bytes),
         ("etcd_network_peer_sent_bytes_total", "Bytes sent to other members.", &counters.peer_sent_bytes),
-        ("tricorn_store_scrubs_total", "Scrubs that have read all files of the state, or found damage.", &counters.scrubs),
+        ("tricorn_store_scrubs_total", "Scrubs that have read all files of the state and the log, or found damage.", &counters.scrubs),
         ("tricorn_store_scrubbed_bytes_total", "Bytes that were read for that.", &counters.scrubbed_bytes),
+        ("tricorn_store_damaged_logs_total", "Scrubs that have found the log damaged.", &counters.damaged_logs),
         ("etcd_server_leader_changes_seen_total", "New leaders seen.", &counters.leader_changes),
         ("etcd_server_proposals_failed_total", "Proposals that failed.", &counters.failed_proposals),
         ("etcd_server_read_indexes_failed_total", "Rounds of readers that waited in vain.", &counters.failed_read_indexes),

@@ -46,7 +46,7 @@ use crate::error::ServeError;
 use crate::gateway;
 use crate::gateway::pages::{self, Pages};
 use crate::http::{Endpoints, routes, unknown};
-use crate::leaving::{self, Leaving};
+use crate::leaving::{self, Exits};
 use crate::listener::{Address, Listener, Socket};
 use crate::metrics::Metrics;
 use crate::room::Room;
@@ -97,7 +97,7 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
         store,
         tokens: config.tokens.clone(),
         config: config.clone(),
-        leaving: Arc::new(Leaving::new(config.max_leaving_bytes)),
+        exits: Arc::new(Exits::new(config.max_leaving_bytes)),
         stop: shutdown.clone(),
         background: TaskTracker::new(),
         is_full: Arc::default(),

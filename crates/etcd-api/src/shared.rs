@@ -13,7 +13,7 @@ use tricorn_store::{Credential, Result, Store};
 
 use crate::config::EtcdApiConfig;
 use crate::error::status_of;
-use crate::leaving::Leaving;
+use crate::leaving::Exits;
 use crate::tokens::TokenMode;
 
 /// Metadata in which a token is shown: etcd's own, and that of its JSON gateway.
@@ -32,7 +32,7 @@ pub(crate) struct Shared {
     pub store: Store,
     pub tokens: TokenMode,
     pub config: Arc<EtcdApiConfig>,
-    pub leaving: Arc<Leaving>,
+    pub exits: Arc<Exits>,
     pub stop: CancellationToken,
     pub background: TaskTracker,
     /// This member is known not to stay a learner. That does not change any more, and need not be looked up for each request.

@@ -18,7 +18,7 @@ use tricorn_proto::etcdserverpb::RangeRequest;
 use tricorn_proto::etcdserverpb::kv_server::Kv;
 
 use crate::arriving::Arriving;
-use crate::leaving::Share;
+use crate::leaving::Keeper;
 use crate::shared::Shared;
 
 /// The byte that says whether a message is compressed, and its length.
@@ -65,7 +65,7 @@ impl Call {
                         return framed(shared.range(request).await?, Vec::new());
                     }
                     let (store, request) = (shared.admit(&request)?, request.into_inner());
-                    let read = shared.leaving.read(&store, request, async |store, request| store.range_encoded(request).await);
+                    let read = shared.exits.ranges.read(&store, request, async |store, request| store.range_encoded(request).await);
                     let mut found = read.await?;
                     let kvs = std::mem::take(&mut found.get_mut().1);
                     framed(found.map(|(found, _)| found), kvs)
@@ -104,9 +104,9 @@ fn framed<M: Message>(response: tonic::Response<M>, mut rest: Vec<Bytes>) -> Res
     out.put_u32(u32::try_from(length + rest_length).map_err(|_| Status::resource_exhausted("the answer is larger than 4 GiB"))?);
     message.encode(&mut out).map_err(|error| Status::internal(error.to_string()))?;
     let mut message = out.freeze();
-    if let Some(share) = extensions.get::<Share>() {
+    if let Some(keeper) = extensions.get::<Keeper>() {
         let last = rest.last_mut().unwrap_or(&mut message);
-        *last = share.keeping(std::mem::take(last));
+        *last = keeper.keeping(std::mem::take(last));
     }
     Ok(Answer { message: Some(message), rest: rest.into_iter(), ended: false })
 }

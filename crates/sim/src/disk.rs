@@ -13,7 +13,7 @@ use tricorn_proto::peer;
 use tricorn_store::{Disk, Engine, MemoryDisk, Purpose, Steps};
 
 /// What is said of damaged rows.
-pub const DAMAGE: &str = "simulated: block checksum mismatch";
+const DAMAGE: &str = "simulated: block checksum mismatch";
 
 /// The engine that holds the Raft log.
 const LOG: &str = "raft";
@@ -21,6 +21,8 @@ const LOG: &str = "raft";
 const CURRENT: &str = "state.current";
 /// The file in which a member notes that its state is damaged.
 const NOTED: &str = "damaged";
+/// The file that says that the log counts for nothing.
+const LOST: &str = "raft.lost";
 const VOTE: &[u8] = b"vote";
 const PURGED: &[u8] = b"purged";
 const POSITION: &[u8] = b"raft";
@@ -32,16 +34,18 @@ struct Faults {
     fail_sync_in: u64,
     /// What could not be synced is not there afterwards.
     loses_failed: bool,
-    /// The last damage. No crash takes it away.
-    damage: Option<Damage>,
+    damage: Damage,
 }
 
-/// Rows of one engine whose checksums do not match.
-#[derive(Clone)]
+/// Checksums that do not match. No crash takes that away.
+#[derive(Clone, Default)]
 struct Damage {
-    engine: String,
-    /// Only a scrub finds it.
-    is_hidden: bool,
+    /// The engine of a state, and whether only a scrub finds it there.
+    state: Option<(String, bool)>,
+    /// The last entry of the log that lies in a damaged file. A scrub finds that, and a start does.
+    log: Option<u64>,
+    /// There has been some.
+    ever: bool,
 }
 
 struct Inner {
@@ -93,7 +97,7 @@ impl SimDisk {
         }
         let engine = self.inner.memory.open(LOG, Purpose::Log).ok()?;
         let view = engine.view().ok()?;
-        let purged = view.get(Table::META, PURGED).ok()?.and_then(|row| peer::LogId::decode(row).ok());
+        let purged = purged(view.as_ref());
         let first = purged.map_or(0, |purged| purged.index + 1);
         let mut found: Vec<(u64, u64)> = purged.map(|purged| (purged.index, purged.term)).into_iter().collect();
         let mut cursor = view.scan(Table::LOG, &first.to_be_bytes(), None).ok()?;
@@ -111,22 +115,23 @@ impl SimDisk {
         faults.loses_failed = loses;
     }
 
-    /// Damages the rows of the log, so that whoever reads them is told.
+    /// Damages the files of the log.
     pub fn damage_log(&self) {
-        self.inner.faults.lock().damage = Some(Damage { engine: LOG.into(), is_hidden: false });
+        let last = self.log().last().map(|(index, _)| *index);
+        self.inner.faults.lock().damage = Damage { log: last, state: None, ever: true };
     }
 
-    /// Damages those of the state that is in use, if there is one.
+    /// Damages the rows of the state that is in use, if there is one.
     pub fn damage_state(&self, is_hidden: bool) {
-        if let Some(engine) = self.inner.current() {
-            self.inner.faults.lock().damage = Some(Damage { engine, is_hidden });
-        }
+        let state = self.inner.current().map(|engine| (engine, is_hidden));
+        self.inner.faults.lock().damage = Damage { state, log: None, ever: true };
     }
 
-    /// Whether the state that is in use is damaged.
+    /// Whether the state that is in use is damaged, or the log is.
     #[must_use]
     pub fn is_rotten(&self) -> bool {
-        self.inner.current().is_some_and(|engine| self.inner.damage_of(&engine).is_some())
+        let is_lost = self.inner.memory.read(LOST).is_ok_and(|file| file.is_some());
+        is_lost || self.inner.is_damaged(LOG) || self.inner.current().is_some_and(|engine| self.inner.is_damaged(&engine))
     }
 }
 
@@ -136,18 +141,30 @@ impl Inner {
         Some(named(&self.memory.read(CURRENT).ok()??).to_owned())
     }
 
-    fn damage_of(&self, engine: &str) -> Option<Damage> {
-        self.faults.lock().damage.clone().filter(|damage| damage.engine == engine)
+    fn is_damaged(&self, engine: &str) -> bool {
+        let damage = &self.faults.lock().damage;
+        if engine == LOG { damage.log.is_some() } else { damage.state.as_ref().is_some_and(|(name, _)| name == engine) }
     }
+}
+
+fn damaged() -> io::Error {
+    Error::State(DAMAGE.into()).into()
 }
 
 impl Disk for SimDisk {
     fn open(&self, name: &str, purpose: Purpose) -> io::Result<Arc<dyn Engine>> {
+        if name == LOG && self.inner.is_damaged(LOG) {
+            return Err(damaged());
+        }
         let engine = self.inner.memory.open(name, purpose)?;
         Ok(Arc::new(SimEngine { name: name.to_owned(), engine, disk: self.inner.clone() }))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
+        if name == LOG {
+            self.inner.faults.lock().damage.log = None;
+            self.inner.tower.see(&Event::Forgot { member: self.inner.member });
+        }
         self.inner.memory.remove(name)
     }
 
@@ -164,7 +181,7 @@ impl Disk for SimDisk {
         if file == NOTED && !content.is_empty() {
             // Else a member that loses what it has synced would be mended, and nobody would know.
             let how = || format!("s{} notes: {}", self.inner.member, String::from_utf8_lossy(content));
-            let was_damaged = self.inner.faults.lock().damage.is_some();
+            let was_damaged = self.inner.faults.lock().damage.ever;
             self.inner.tower.check(was_damaged, "only damage is mended", how);
         }
         if file == CURRENT {
@@ -192,6 +209,10 @@ fn named(content: &[u8]) -> &str {
     std::str::from_utf8(content).ok().and_then(|content| content.split(' ').next()).unwrap_or_default()
 }
 
+fn purged(log: &dyn View) -> Option<peer::LogId> {
+    peer::LogId::decode(log.get(Table::META, PURGED).ok()??).ok()
+}
+
 fn term_of(row: Bytes) -> Option<u64> {
     Some(peer::Entry::decode(row).ok()?.id?.term)
 }
@@ -208,7 +229,7 @@ impl SimEngine {
         if let Some(row) = view.get(Table::LOG, &before.to_be_bytes()).ok()? {
             return term_of(row);
         }
-        let purged = peer::LogId::decode(view.get(Table::META, PURGED).ok()??).ok()?;
+        let purged = purged(view.as_ref())?;
         (purged.index == before).then_some(purged.term)
     }
 
@@ -266,7 +287,8 @@ impl SimEngine {
 impl Engine for SimEngine {
     fn view(&self) -> io::Result<Box<dyn View + '_>> {
         let view = self.engine.view()?;
-        Ok(if self.disk.damage_of(&self.name).is_some_and(|damage| !damage.is_hidden) { Box::new(Damaged) } else { view })
+        let shows = self.disk.faults.lock().damage.state.as_ref().is_some_and(|(name, is_hidden)| *name == self.name && !is_hidden);
+        Ok(if shows { Box::new(Damaged) } else { view })
     }
 
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
@@ -309,11 +331,16 @@ impl Engine for SimEngine {
     }
 
     fn reclaim(&self) -> io::Result<()> {
-        self.engine.reclaim()
+        if self.name == LOG {
+            let purged = purged(self.engine.view()?.as_ref());
+            self.disk.faults.lock().damage.log.take_if(|last| purged.is_some_and(|purged| purged.index >= *last));
+        }
+        // A log that goes on in a new file syncs the last one.
+        self.engine.flush()
     }
 
     fn scrub(&self) -> Steps {
-        Box::new(self.disk.damage_of(&self.name).map(|_| Err(Error::State(DAMAGE.into()).into())).into_iter())
+        Box::new(self.disk.is_damaged(&self.name).then(|| Err(damaged())).into_iter())
     }
 }
 

@@ -64,6 +64,11 @@ pub enum Event {
         /// How far it goes.
         meta: peer::SnapshotMeta,
     },
+    /// A member has removed its log.
+    Forgot {
+        /// The member.
+        member: usize,
+    },
     /// A member was started on what its disk holds.
     Started {
         /// The member.

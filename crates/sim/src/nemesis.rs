@@ -1,7 +1,6 @@
 //! Trouble, from the seed.
 
 use crate::dice::Dice;
-use crate::disk::DAMAGE;
 use crate::network::Weather;
 use crate::plan::Fault;
 use crate::world::{Life, World, url};
@@ -63,21 +62,19 @@ impl Nemesis {
     async fn make(&mut self, fault: Fault) {
         match fault {
             Fault::Crash => {
-                if let Some(member) = self.somebody().filter(|member| !is_examined(&self.world, *member)) {
+                if let Some(member) = self.somebody() {
                     self.crash(member);
                 }
             }
             Fault::PowerCut => {
                 self.note("cuts the power of all");
                 for member in self.world.living(Life::On) {
-                    if !is_examined(&self.world, member) {
-                        self.world.crash(member);
-                        self.revive(member);
-                    }
+                    self.world.crash(member);
+                    self.revive(member);
                 }
             }
             Fault::Restart => {
-                if let Some(member) = self.somebody().filter(|member| !is_examined(&self.world, *member)) {
+                if let Some(member) = self.somebody() {
                     self.note(&format!("stops s{member}"));
                     self.world.stop(member).await;
                     self.revive(member);
@@ -110,8 +107,9 @@ impl Nemesis {
             Fault::SyncError => self.fail_sync(),
             Fault::Transfer => self.transfer(),
             Fault::Membership => self.change_members().await,
-            Fault::Damage => self.damage(),
+            Fault::Loss => self.lose(),
             Fault::Rot => self.rot(),
+            Fault::Amnesia => self.amnesia(),
         }
     }
 
@@ -182,10 +180,8 @@ impl Nemesis {
         let (world, wait) = (self.world.clone(), self.dice.ms(500, 6000));
         tokio::spawn(async move {
             sleep(wait).await;
-            if !is_examined(&world, member) {
-                world.crash(member);
-                bring_up(&world, member).await;
-            }
+            world.crash(member);
+            bring_up(&world, member).await;
         });
     }
 
@@ -236,37 +232,37 @@ impl Nemesis {
         disk.damage_state(is_hidden);
     }
 
-    /// Loses a member's log, so that it has to be replaced.
-    fn damage(&mut self) {
+    /// Damages the log of a member that runs. Whether the others have what it has acknowledged is left to chance.
+    fn amnesia(&mut self) {
+        let Some(member) = self.somebody().filter(|_| self.can_lose_one()) else { return };
+        let Some(disk) = self.world.disk(member).filter(|disk| !disk.log().is_empty()) else { return };
+        let is_hidden = self.dice.often(300);
+        self.note(&format!("damages the log of s{member}, hidden {is_hidden}"));
+        disk.damage_log();
+        if !is_hidden {
+            self.world.crash(member);
+            self.revive(member);
+        }
+    }
+
+    /// Loses a member's disk, so that it has to be replaced.
+    fn lose(&mut self) {
         let all_there = self.can_lose_one() && self.world.living(Life::Off).is_empty() && self.world.ready().len() >= 3;
         let Some(member) = self.somebody().filter(|member| all_there && self.world.begin_repair(*member)) else { return };
-        self.note(&format!("damages the log of s{member}"));
-        self.world.crash(member);
-        let world = self.world.clone();
-        let wait = self.dice.ms(100, 3000);
+        self.note(&format!("loses the disk of s{member}"));
+        self.world.retire(member);
+        let (world, wait) = (self.world.clone(), self.dice.ms(100, 3000));
         tokio::spawn(async move {
-            if let Some(disk) = world.disk(member) {
-                disk.damage_log();
-            }
-            let started = world.start(member).await;
-            let refused = started.as_ref().is_err_and(|error| error.contains(DAMAGE));
-            world.tower.check(refused, "damage is refused", || format!("s{member} on a damaged disk: {started:?}"));
-            world.retire(member);
             sleep(wait).await;
             replace(&world, member).await;
         });
     }
 }
 
-/// Whether a member's disk is damaged: it is started once, to see what it says, and then replaced. Nobody else starts or ends it.
-fn is_examined(world: &World, member: usize) -> bool {
-    world.repairing() == Some(member)
-}
-
 /// Starts a member, again and again while there is something in its way.
 pub async fn bring_up(world: &Arc<World>, member: usize) {
     for _ in 0..20 {
-        if world.life(member) != Life::Off || is_examined(world, member) {
+        if world.life(member) != Life::Off {
             return;
         }
         match world.start(member).await {

@@ -33,14 +33,16 @@ pub enum Fault {
     Transfer,
     /// Members come and go.
     Membership,
-    /// A log is damaged while its member is off: the member is refused its directory, and replaced.
-    Damage,
+    /// A disk is lost, and its member is replaced.
+    Loss,
     /// A state is damaged, so that every read tells or only a scrub does: it is sent anew.
     Rot,
+    /// A log is damaged, so that a start tells or only a scrub does: its member goes on without it.
+    Amnesia,
 }
 
 /// Every kind of trouble.
-pub const FAULTS: [Fault; 14] = [
+pub const FAULTS: [Fault; 15] = [
     Fault::Crash,
     Fault::PowerCut,
     Fault::Restart,
@@ -53,8 +55,9 @@ pub const FAULTS: [Fault; 14] = [
     Fault::SyncError,
     Fault::Transfer,
     Fault::Membership,
-    Fault::Damage,
+    Fault::Loss,
     Fault::Rot,
+    Fault::Amnesia,
 ];
 
 /// What a run is like.

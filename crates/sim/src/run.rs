@@ -161,11 +161,11 @@ async fn works(world: &Arc<World>) -> Option<String> {
     if running.len() < 2 {
         return Some(format!("only {running:?} run"));
     }
-    if let Some(off) = world.living(Life::Off).into_iter().find(|member| !world.has_left(*member) && world.repairing() != Some(*member)) {
+    if let Some(off) = world.living(Life::Off).into_iter().find(|member| !world.has_left(*member)) {
         return Some(format!("s{off} does not start"));
     }
     if let Some(member) = world.rotten() {
-        return Some(format!("the state of s{member} is not mended"));
+        return Some(format!("s{member} is not mended"));
     }
     for member in running {
         // It finds out by itself unless all whom it knows are gone, too.

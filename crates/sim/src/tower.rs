@@ -141,6 +141,7 @@ impl Tower {
                 format!("s{member} applied {} term {} revision {}", last.index, last.term, revision.unwrap_or(0))
             }
             Event::Installed { member, meta } => format!("s{member} snapshot up to {}", meta.last.unwrap_or_default().index),
+            Event::Forgot { member } => format!("s{member} removes its log"),
             Event::Started { member, log } => format!("s{member} started, its log ends at {}", log.last().map_or(0, |last| last.0)),
             Event::Wrote { value, told, revision, .. } => {
                 format!("wrote {} {told:?} revision {revision}", String::from_utf8_lossy(value))

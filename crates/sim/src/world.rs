@@ -29,7 +29,7 @@ pub enum Life {
     Off,
     /// It is being started, or runs.
     On,
-    /// It has left the group, or its disk is damaged: it never comes back.
+    /// It has left the group, or its disk is lost: it never comes back.
     Gone,
 }
 
@@ -119,7 +119,7 @@ impl World {
         *self.repairing.lock()
     }
 
-    /// A member of the group whose state is damaged.
+    /// A member of the group whose state or log is damaged.
     #[must_use]
     pub fn rotten(&self) -> Option<usize> {
         (0..self.len()).find(|member| {

@@ -112,10 +112,12 @@ pub struct Counters {
     pub slow_read_indexes: Counter,
     /// Those that waited in vain.
     pub failed_read_indexes: Counter,
-    /// Scrubs that have read all files of the state, or found damage.
+    /// Scrubs that have read all files of the state and the log, or found damage.
     pub scrubs: Counter,
     /// Bytes that were read for that.
     pub scrubbed_bytes: Counter,
+    /// Scrubs that have found the log damaged.
+    pub damaged_logs: Counter,
     /// Leases that came.
     pub granted_leases: Counter,
     /// Leases that went, for any reason.

@@ -19,7 +19,7 @@ pub(crate) fn alone(disk: &dyn Disk, mine: &Member) -> Result<()> {
     let Some(identity) = Identity::read(disk)? else { return Ok(()) };
     let failed = |error: io::Error| Error::disk(format!("begin a new cluster in {}", disk.location()), &error);
     let position = position(disk).map_err(failed)?;
-    let log = disk.open("raft", Purpose::Log).map_err(failed)?;
+    let log = disk.open(log::ENGINE, Purpose::Log).map_err(failed)?;
     // A snapshot, or what the others had committed, may have come to the state and not to the log: that goes on behind it then.
     position.applied.map_or(Ok(()), |applied| log::fit(log.as_ref(), applied, identity.member_id)).map_err(failed)?;
     let tail = log::tail(log.as_ref()).map_err(failed)?;
@@ -43,7 +43,9 @@ pub(crate) fn alone(disk: &dyn Disk, mine: &Member) -> Result<()> {
     let last = tail.last.max(position.applied);
     let term = last.map_or(0, |last| last.leader_id.term).max(tail.term);
     let next = log_id(term, last.map_or(0, |last| last.index) + 1);
-    log::append_members(log.as_ref(), next, alone, me, ahead).map_err(failed)
+    log::append_members(log.as_ref(), next, alone, me, ahead).map_err(failed)?;
+    // Nobody is left to whom anything was promised.
+    disk.replace(log::LOST, &[]).map_err(failed)
 }
 
 fn position(disk: &dyn Disk) -> io::Result<Position> {
@@ -59,7 +61,7 @@ mod tests {
     use crate::engine::MemoryDisk;
     use crate::identity::FORMAT;
     use crate::state::RAFT;
-    use crate::types::StoredMembers;
+    use crate::types::{LogId, StoredMembers};
     use bytes::Bytes;
     use prost::Message;
     use tricorn_mvcc::{Change, Table};
@@ -69,20 +71,37 @@ mod tests {
         Members::new(vec![ids.iter().copied().collect()], nodes).unwrap()
     }
 
-    #[test]
-    fn where_the_state_is_ahead_of_the_log_the_new_group_goes_on_behind_the_state() {
+    /// One of three, whose state has `applied` an entry.
+    fn member_at(applied: LogId) -> MemoryDisk {
         let disk = MemoryDisk::default();
         Identity { format: FORMAT, cluster_id: 7, member_id: 1, name: "a".into(), restored: false }.write(&disk).unwrap();
-        // A snapshot has come, and the member was lost before its log knew.
-        let raft = disk.open("raft", Purpose::Log).unwrap();
-        log::append_members(raft.as_ref(), log_id(0, 0), group(&[1, 2]), 1, None).unwrap();
-        let position = Position { applied: Some(log_id(3, 150)), members: StoredMembers::new(Some(log_id(2, 90)), group(&[1, 2, 3])) };
+        let position = Position { applied: Some(applied), members: StoredMembers::new(Some(applied), group(&[1, 2, 3])) };
         let row = Change { table: Table::META, key: Bytes::from_static(RAFT), value: Some(position.to_wire().encode_to_vec().into()) };
         disk.open(current::FIRST, Purpose::State).unwrap().write(vec![row], true).unwrap();
+        disk
+    }
 
+    #[test]
+    fn where_the_state_is_ahead_of_the_log_the_new_group_goes_on_behind_the_state() {
+        // A snapshot has come, and the member was lost before its log knew.
+        let disk = member_at(log_id(3, 150));
+        let raft = disk.open(log::ENGINE, Purpose::Log).unwrap();
+        log::append_members(raft.as_ref(), log_id(0, 0), group(&[1, 2]), 1, None).unwrap();
         alone(&disk, &Member::default()).unwrap();
         let tail = log::tail(raft.as_ref()).unwrap();
         assert_eq!(tail.last, Some(log_id(3, 151)));
         assert!(tail.members.unwrap().voter_ids().eq([1]));
+    }
+
+    /// A crash has come between a state that was sent anew and the log that is made to fit it.
+    #[test]
+    fn entries_that_the_state_has_overruled_are_not_forced_in() {
+        let disk = member_at(log_id(3, 1));
+        let raft = disk.open(log::ENGINE, Purpose::Log).unwrap();
+        for index in 0..4 {
+            log::append_members(raft.as_ref(), log_id(1, index), group(&[1, 2]), 1, None).unwrap();
+        }
+        alone(&disk, &Member::default()).unwrap();
+        assert_eq!(log::tail(raft.as_ref()).unwrap().last, Some(log_id(3, 2)));
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::engine::Disk;
 use crate::error::{Error, Result};
+use crate::log;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const FILE: &str = "store.json";
@@ -56,7 +57,7 @@ impl Identity {
         }
         let Some(content) = read(FILE)? else {
             let engines = disk.engines().map_err(|error| Error::disk(format!("list {}", disk.location()), &error))?;
-            if engines.iter().any(|name| name == "raft") {
+            if engines.iter().any(|name| name == log::ENGINE) {
                 return Err(refuse(format!("there is a log but no {FILE}; restore the file, or restore the member from a snapshot")));
             }
             if !engines.is_empty() {

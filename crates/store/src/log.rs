@@ -3,7 +3,7 @@
 //! What arrives while a write is being synced becomes the next write, so that the disk is synced once for many entries.
 
 use crate::counters::Counters;
-use crate::engine::Engine;
+use crate::engine::{Disk, Engine, Purpose};
 use crate::failure::Failure;
 use crate::host;
 use crate::mutation::{Mutation, active};
@@ -24,6 +24,11 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tricorn_mvcc::{Change, Table};
 use tricorn_proto::peer;
+
+/// The name of the log's engine.
+pub(crate) const ENGINE: &str = "raft";
+/// Where this file is there, what is left of the log counts for nothing.
+pub(crate) const LOST: &str = "raft.lost";
 
 const VOTE: &[u8] = b"vote";
 const COMMITTED: &[u8] = b"committed";
@@ -94,13 +99,15 @@ enum Job {
     Append { changes: Vec<Change>, bytes: usize, last: u64, flushed: IOFlushed<Types> },
     Write { changes: Vec<Change>, sync: bool, done: Option<oneshot::Sender<io::Result<()>>> },
     Purge { upto: LogId },
+    Reclaim { done: oneshot::Sender<io::Result<()>> },
 }
 
 /// The log of one member; clones share it.
 #[derive(Clone)]
 pub(crate) struct Log {
     inner: Arc<Mutex<Inner>>,
-    engine: Arc<dyn Engine>,
+    /// Only the writer writes to it.
+    pub engine: Arc<dyn Engine>,
     jobs: mpsc::Sender<Job>,
     /// The committed index has moved.
     commits: Arc<Notify>,
@@ -139,9 +146,18 @@ impl Log {
     }
 
     async fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
+        self.finish(|done| Job::Write { changes, sync, done: Some(done) }).await
+    }
+
+    async fn finish(&self, job: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Job) -> io::Result<()> {
         let (done, result) = oneshot::channel();
-        self.send(Job::Write { changes, sync, done: Some(done) }).await?;
+        self.send(job(done)).await?;
         result.await.map_err(|_| io::Error::other("the log's writer has stopped"))?
+    }
+
+    /// Goes on in a new file, and removes those that hold nothing but what has been purged by now.
+    pub async fn reclaim(&self) -> io::Result<()> {
+        self.finish(|done| Job::Reclaim { done }).await
     }
 
     /// Writes down how much is committed where no entries have come to take that along. It only saves a restarted member from
@@ -223,14 +239,29 @@ fn read_rows(engine: &dyn Engine, start: u64, end: u64, limit: usize) -> io::Res
     Ok(entries)
 }
 
-/// The last entry that a log has let go.
-pub(crate) fn purged(engine: &dyn Engine) -> io::Result<Option<LogId>> {
-    Ok(decode(engine.view()?.get(Table::META, PURGED)?, "purged")?.map(from_wire))
+/// Opens the engine of a log that is whole. Blocks.
+pub(crate) fn open_whole(disk: &dyn Disk) -> io::Result<Arc<dyn Engine>> {
+    if disk.read(LOST)?.is_some() {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the log is damaged or gone, says the file {LOST}")));
+    }
+    let engine = disk.open(ENGINE, Purpose::Log)?;
+    load(engine.as_ref()).map(|_| engine)
 }
 
-/// Whether nothing was ever written to a stopped member's log.
-pub(crate) fn is_pristine(engine: &dyn Engine) -> io::Result<bool> {
-    Ok(load(engine)?.is_pristine())
+/// Puts a log that is [seeded](seed) in the place of one that is not whole, and not open. Blocks.
+pub(crate) fn replace(disk: &dyn Disk, last: LogId, member: u64) -> io::Result<Arc<dyn Engine>> {
+    // Some of its files might pass for all.
+    disk.replace(LOST, b"the log is being replaced\n")?;
+    disk.remove(ENGINE)?;
+    let engine = disk.open(ENGINE, Purpose::Log)?;
+    seed(engine.as_ref(), last, member)?;
+    disk.replace(LOST, &[]).map(|()| engine)
+}
+
+/// The index of the last entry that a stopped member's log has let go, and whether nothing was ever written to it.
+pub(crate) fn beginning(engine: &dyn Engine) -> io::Result<(Option<u64>, bool)> {
+    let log = load(engine)?;
+    Ok((log.purged.map(|purged| purged.index), log.is_pristine()))
 }
 
 fn load(engine: &dyn Engine) -> io::Result<Inner> {
@@ -238,7 +269,7 @@ fn load(engine: &dyn Engine) -> io::Result<Inner> {
     let get = |name| view.get(Table::META, name);
     let vote: Option<peer::Vote> = decode(get(VOTE)?, "vote")?;
     let committed: Option<peer::LogId> = decode(get(COMMITTED)?, "committed")?;
-    let purged = purged(engine)?;
+    let purged = decode(get(PURGED)?, "purged")?.map(from_wire);
     let first = purged.map_or(0, |purged| purged.index + 1);
     let end = end_of_entries(engine, first)?;
     // Only the last ones are kept at hand. The engine has checked all of them when it was opened.
@@ -400,6 +431,9 @@ impl Writer {
         if let Some(upto) = batch.purge {
             self.engine.delete_range(Table::LOG, &0_u64.to_be_bytes(), &(upto.index + 1).to_be_bytes())?;
         }
+        if batch.reclaims {
+            self.engine.reclaim()?;
+        }
         if let Some(last) = batch.last {
             let mut inner = self.inner.lock();
             inner.persisted = last;
@@ -422,6 +456,7 @@ struct Batch {
     sync: bool,
     last: Option<u64>,
     purge: Option<LogId>,
+    reclaims: bool,
     flushed: Vec<IOFlushed<Types>>,
     done: Vec<oneshot::Sender<io::Result<()>>>,
 }
@@ -455,6 +490,10 @@ impl Batch {
             Job::Purge { upto } => {
                 self.changes.push(meta(PURGED, to_wire(upto).encode_to_vec()));
                 self.purge = Some(upto);
+            }
+            Job::Reclaim { done } => {
+                self.reclaims = true;
+                self.done.push(done);
             }
         }
     }

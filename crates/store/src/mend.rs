@@ -1,15 +1,20 @@
-//! A member whose state is damaged has another send it anew, before it takes part (`docs/decisions/0031-a-damaged-state-is-sent-anew.md`).
+//! A member whose state or log is damaged has another send it a state, before it takes part. It stays who it is.
 //!
-//! A state is only what comes of committed entries. What a member has promised, its vote and the entries that it has acknowledged, is in its
-//! log. So it stays who it is, and needs neither a leader nor a quorum for this: any state will do that its log can go on from.
+//! A state is only what comes of committed entries, so for a damaged one any other will do that the log can go on from: that needs neither a
+//! leader nor a quorum (`docs/decisions/0031-a-damaged-state-is-sent-anew.md`).
+//!
+//! The log has what the member has promised: its vote, and the entries that it has acknowledged. Without it the member first has the others
+//! commit an entry, and takes a state with that in it. Nothing then depends on what it has forgotten (`docs/decisions/0032-a-lost-log-is-outrun.md`).
 
 use crate::current;
 use crate::damage::{Damage, is_damage};
 use crate::engine::{Disk, Engine, Purpose};
+use crate::error::Error;
 use crate::host::blocking_io;
 use crate::identity::Identity;
 use crate::link::{Lane, Link, Transport};
 use crate::log;
+use crate::mutation::{Mutation, active};
 use crate::node::Node;
 use crate::retired::Retired;
 use crate::snapshot;
@@ -18,40 +23,59 @@ use futures::future::join_all;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use openraft::async_runtime::WatchReceiver;
+use prost::Message;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tricorn_proto::etcdserverpb::{AlarmMember, AlarmType};
+use tricorn_proto::etcdserverpb::{AlarmMember, AlarmType, LeaseCheckpointRequest};
 use tricorn_proto::peer;
+use tricorn_proto::peer::answer::Reply;
+use tricorn_proto::peer::command::Op;
 
 /// The other members, a line each: the id in hexadecimal, then the peer URLs. The state knows them too, but cannot be asked when it matters.
 pub(crate) const PEERS: &str = "peers";
 /// How long another member may take to say how far it is.
 const ASK: Duration = Duration::from_secs(2);
+/// Between two tries to have an entry committed.
+const AGAIN: Duration = Duration::from_millis(300);
 /// One that has sent nothing of its state for so long is given up.
 const SILENCE: Duration = Duration::from_secs(30);
 /// Between two lines about how much has come.
 const PROGRESS: Duration = Duration::from_secs(10);
 
+/// The id of each other member, and its peer URLs.
+type Peers = Vec<(u64, Vec<String>)>;
+
 /// A member that has not begun to take part.
 pub(crate) struct Starting<'a> {
     pub identity: &'a Identity,
     pub disk: &'a Arc<dyn Disk>,
-    pub log: &'a Arc<dyn Engine>,
     pub damage: &'a Arc<Damage>,
     pub transport: &'a dyn Transport,
     /// Ends the wait for a state.
     pub stop: &'a CancellationToken,
+    /// For how long the others may be without a leader.
+    pub patience: Duration,
 }
 
 impl Starting<'_> {
-    /// Has `open` open the state: another member's, where this one's is damaged. If none is to be had, its own, as far as that can be read.
-    pub async fn state(&self, open: impl Fn() -> io::Result<State> + Clone + Send + 'static) -> io::Result<State> {
-        let (damage, log) = (self.damage.clone(), self.log.clone());
-        let (noted, purged) = blocking_io(move || Ok((damage.recall()?, log::purged(log.as_ref())?.map(|purged| purged.index)))).await?;
+    /// Opens the log's engine, and has `open` open the state.
+    pub async fn open(&self, open: impl Fn() -> io::Result<State> + Clone + Send + 'static) -> io::Result<(Arc<dyn Engine>, State)> {
+        let disk = self.disk.clone();
+        match blocking_io(move || log::open_whole(disk.as_ref())).await {
+            Ok(log) => Ok((log.clone(), self.state_for(log, open).await?)),
+            Err(error) if is_damage(&error) => self.both_anew(error.to_string(), open).await,
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The state for a log that is whole: another member's, where this one's is damaged. If none is to be had, its own, as far as that can be read.
+    async fn state_for(&self, log: Arc<dyn Engine>, open: impl Fn() -> io::Result<State> + Clone + Send + 'static) -> io::Result<State> {
+        let (damage, read) = (self.damage.clone(), log.clone());
+        let (noted, (purged, is_gone)) = blocking_io(move || Ok((damage.recall()?, log::beginning(read.as_ref())?))).await?;
         let open = move || open().and_then(|state| reaches(state, purged));
         let reason = match noted {
             Some(reason) => reason,
@@ -61,10 +85,9 @@ impl Starting<'_> {
             },
         };
         tracing::error!(%reason, "the state is damaged: asking the other members for theirs");
-        let fetched = self.stop.run_until_cancelled(self.fetch(purged.unwrap_or(0), &reason)).await;
-        let fetched =
-            fetched.ok_or_else(|| io::Error::other("stopped before another member had sent its state: the next start asks again"))?;
-        let (damage, log, me) = (self.damage.clone(), self.log.clone(), self.identity.member_id);
+        let fetch = async { self.fetch(&self.peers().await?, purged.unwrap_or(0), &reason).await };
+        let fetched = if is_gone { Err("its log is gone, too".into()) } else { self.unless_stopped(fetch).await? };
+        let (damage, me) = (self.damage.clone(), self.identity.member_id);
         blocking_io(move || {
             let state = open().map_err(|error| match &fetched {
                 Ok(()) => error,
@@ -85,19 +108,85 @@ impl Starting<'_> {
         .await
     }
 
-    /// Puts the state of another member that has applied `index` in the place of this one's; or says of each why not.
-    async fn fetch(&self, index: u64, reason: &str) -> Result<(), String> {
-        let (disk, log) = (self.disk.clone(), self.log.clone());
-        let known = blocking_io(move || Ok((disk.read(PEERS)?, log::is_pristine(log.as_ref())?))).await;
-        let (peers, has_no_log) = known.map_err(|error| error.to_string())?;
-        if has_no_log {
-            return Err("its log is gone, too".into());
+    /// Another member's state and a log that begins behind it, for one whose log is not whole. What it has stays until that state is here.
+    async fn both_anew(
+        &self,
+        reason: String,
+        open: impl Fn() -> io::Result<State> + Send + 'static,
+    ) -> io::Result<(Arc<dyn Engine>, State)> {
+        tracing::error!(%reason, "the log is damaged: asking the other members for their state");
+        let fetch = async {
+            let peers = self.peers().await?;
+            let index = if active(Mutation::PromisesForgotten) { 0 } else { self.outrun(&peers).await? };
+            self.fetch(&peers, index, &reason).await
+        };
+        if let Err(why) = self.unless_stopped(fetch).await? {
+            let what = format!("{reason}; to mend a log takes a quorum of the other members, and a state from one: {why}");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
-        let peers = peers_in(&String::from_utf8_lossy(&peers.unwrap_or_default()));
-        let mut answers = join_all(peers.iter().map(async |(id, urls)| (*id, self.ask(*id, urls).await))).await;
-        answers.sort_by_key(|(_, answer)| std::cmp::Reverse(answer.as_ref().map_or(0, |(_, applied)| *applied)));
+        let (disk, damage, me) = (self.disk.clone(), self.damage.clone(), self.identity.member_id);
+        blocking_io(move || {
+            let state = open()?;
+            let applied = state.position()?.applied.ok_or_else(|| io::Error::other("the state that has come is empty"))?;
+            let log = log::replace(disk.as_ref(), applied, me)?;
+            damage.clear().map(|()| (log, state))
+        })
+        .await
+    }
+
+    async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> io::Result<T> {
+        let done = self.stop.run_until_cancelled(work).await;
+        done.ok_or_else(|| io::Error::other("stopped before another member had sent its state: the next start asks again"))
+    }
+
+    /// At least one.
+    async fn peers(&self) -> Result<Peers, String> {
+        let disk = self.disk.clone();
+        let text = blocking_io(move || disk.read(PEERS)).await.map_err(|error| error.to_string())?;
+        let peers = peers_in(&String::from_utf8_lossy(&text.unwrap_or_default()));
+        if peers.is_empty() { Err("none is known".into()) } else { Ok(peers) }
+    }
+
+    /// Has the others commit an entry, which they must do without this member. Returns its index or a later one, or why they have not.
+    async fn outrun(&self, peers: &Peers) -> Result<u64, String> {
+        let deadline = Instant::now() + self.patience;
+        loop {
+            let mut refusals = Vec::new();
+            for (member, answer) in self.ask_all(peers).await {
+                match async { self.commit_nothing(&answer?.1).await }.await {
+                    Ok(index) => return Ok(index),
+                    Err(error) => refusals.push(format!("{member:x}: {error}")),
+                }
+            }
+            if Instant::now() >= deadline {
+                return Err(refusals.join(", "));
+            }
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+
+    /// Has the leader of a group commit a command that changes nothing, and returns an index that is not before it.
+    async fn commit_nothing(&self, group: &peer::GroupReply) -> io::Result<u64> {
+        let mut members = group.membership.iter().flat_map(|membership| &membership.members);
+        let leader = members.find(|member| member.id == group.leader && member.id != self.identity.member_id);
+        let leader = leader.ok_or_else(|| io::Error::other("it has no leader"))?;
+        let (link, _) = self.ask(leader.id, &leader.peer_urls).await?;
+        let command = peer::Command { op: Some(Op::LeaseCheckpoint(LeaseCheckpointRequest::default())), ..peer::Command::default() };
+        let answer = link.forward(peer::ForwardRequest { command: command.encode_to_vec().into() }, self.patience).await;
+        match answer.map_err(io::Error::other)?.reply {
+            Some(Reply::LeaseCheckpoint(_)) => {}
+            Some(Reply::Failure(failure)) => return Err(io::Error::other(Error::from_failure(&failure))),
+            _ => return Err(io::Error::other("its leader has answered something else")),
+        }
+        // The answer has no index. What it says of itself would not do: it may have started again since, and applied less.
+        let read = link.read_index(peer::ReadIndexRequest::default(), self.patience).await.map_err(io::Error::other)?;
+        read.failure.map_or(Ok(read.index), |failure| Err(io::Error::other(Error::from_failure(&failure))))
+    }
+
+    /// Puts the state of another member that has applied `index` in the place of this one's; or says of each why not.
+    async fn fetch(&self, peers: &Peers, index: u64, reason: &str) -> Result<(), String> {
         let mut refusals = Vec::new();
-        for (member, answer) in answers {
+        for (member, answer) in self.ask_all(peers).await {
             let member = format!("{member:x}");
             match async { self.take(answer?.0.as_ref(), index, reason).await }.await {
                 Ok(revision) => {
@@ -107,11 +196,18 @@ impl Starting<'_> {
                 Err(error) => refusals.push(format!("{member}: {error}")),
             }
         }
-        Err(if refusals.is_empty() { "none is known".into() } else { refusals.join(", ") })
+        Err(refusals.join(", "))
     }
 
-    /// A link to a member that counts this one among its group, and how far that has applied.
-    async fn ask(&self, member: u64, urls: &[String]) -> io::Result<(Arc<dyn Link>, u64)> {
+    /// Those that have applied most come first.
+    async fn ask_all(&self, peers: &Peers) -> Vec<(u64, io::Result<(Arc<dyn Link>, peer::GroupReply)>)> {
+        let mut answers = join_all(peers.iter().map(async |(id, urls)| (*id, self.ask(*id, urls).await))).await;
+        answers.sort_by_key(|(_, answer)| std::cmp::Reverse(answer.as_ref().map_or(0, |(_, group)| group.applied)));
+        answers
+    }
+
+    /// A link to a member that counts this one among its group, and what it says of that.
+    async fn ask(&self, member: u64, urls: &[String]) -> io::Result<(Arc<dyn Link>, peer::GroupReply)> {
         let link = self.transport.link(Some(member), urls, Lane::Bulk);
         let mut answer = link.group(ASK).await;
         for _next_url in urls.iter().skip(1) {
@@ -120,11 +216,11 @@ impl Starting<'_> {
             }
         }
         let group = answer.map_err(io::Error::other)?;
-        let knows_me = group.membership.unwrap_or_default().members.iter().any(|known| known.id == self.identity.member_id);
+        let knows_me = group.membership.iter().flat_map(|membership| &membership.members).any(|known| known.id == self.identity.member_id);
         if group.cluster_id != self.identity.cluster_id || !knows_me {
             return Err(io::Error::other("this member is not in its group"));
         }
-        Ok((link, group.applied))
+        Ok((link, group))
     }
 
     /// The damaged state stays until the other is whole. Returns the revision of that.
@@ -183,6 +279,8 @@ pub(crate) fn give(node: Arc<Node>, request: peer::StateRequest) -> BoxStream<'s
         if is_unfit(&node) {
             return Err(io::Error::other("its state is damaged, too"));
         }
+        // What is asked for may have been committed a moment ago.
+        let _seen_below = node.await_applied(request.index, Instant::now() + ASK).await;
         // One member is away already: this one is not to end, too, for what nobody else wants to read.
         let (head, chunks) = snapshot::send(&node.state, node.cluster_id, snapshot::stream_rows, None, Damage::remark).await?;
         if head.position.applied.is_none_or(|applied| applied.index < request.index) {
@@ -220,7 +318,7 @@ pub(crate) fn write_peers<'a>(disk: &dyn Disk, me: u64, members: impl Iterator<I
 }
 
 /// The file has no checksum: whoever is not meant refuses to answer.
-fn peers_in(text: &str) -> Vec<(u64, Vec<String>)> {
+fn peers_in(text: &str) -> Peers {
     let peer = |line: &str| {
         let mut words = line.split_whitespace();
         Some((u64::from_str_radix(words.next()?, 16).ok()?, words.map(str::to_owned).collect()))

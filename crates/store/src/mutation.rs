@@ -35,11 +35,13 @@ pub enum Mutation {
     DeposedRenews,
     /// The log is written on after a write has failed.
     WriteAfterFailure,
+    /// A member that has lost its log goes on from any other's state.
+    PromisesForgotten,
 }
 
 /// Every planted bug.
 #[cfg(feature = "mutations")]
-pub const MUTATIONS: [Mutation; 15] = [
+pub const MUTATIONS: [Mutation; 16] = [
     Mutation::StaleRead,
     Mutation::AckBeforeFsync,
     Mutation::LostTruncation,
@@ -55,6 +57,7 @@ pub const MUTATIONS: [Mutation; 15] = [
     Mutation::ForwardedTwice,
     Mutation::DeposedRenews,
     Mutation::WriteAfterFailure,
+    Mutation::PromisesForgotten,
 ];
 
 #[cfg(feature = "mutations")]

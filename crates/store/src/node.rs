@@ -58,6 +58,8 @@ pub(crate) struct Node {
     pub has_caught_up: AtomicBool,
     /// The last term that this member has handed over; 0 for none.
     pub handed_over: AtomicU64,
+    /// Up to this index the log is to go as soon as it can: it lies in damaged files.
+    pub doomed: AtomicU64,
     /// What this member says of itself.
     pub own: Member,
     pub permits: Arc<Semaphore>,

@@ -6,7 +6,7 @@ use crate::engine::{Engine, Purpose, RocksOptions};
 use crate::error::{Error, Result};
 use crate::foreign::Foreign;
 use crate::identity::{FORMAT, Identity};
-use crate::log::seed;
+use crate::log;
 use crate::snapshot::{Decoder, Loader};
 use crate::start::{disk_of, founded_cluster, founder_id};
 use crate::state::{Position, RAFT};
@@ -185,9 +185,9 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
     let position = fresh_position(applied, members)?;
     let row = Change { table: Table::META, key: Bytes::from_static(RAFT), value: Some(position.to_wire().encode_to_vec().into()) };
     engine.write(vec![row], false).and_then(|()| engine.flush()).map_err(written)?;
-    let log = disk.open("raft", Purpose::Log).map_err(written)?;
+    let log = disk.open(log::ENGINE, Purpose::Log).map_err(written)?;
     if let Some(applied) = position.applied {
-        seed(log.as_ref(), applied, identity.member_id).map_err(written)?;
+        log::seed(log.as_ref(), applied, identity.member_id).map_err(written)?;
     }
     // Last: a directory without it counts as empty or broken, never as restored.
     identity.write(disk.as_ref())?;

@@ -1,6 +1,7 @@
-//! Reads all files of the state now and then. Else damage to what nobody reads would wait for the day on which it is the last copy.
+//! Reads all files of the state and of the log now and then. Else damage to what nobody reads would wait for the day on which it is the last copy.
 
 use crate::damage::is_damage;
+use crate::engine::Engine;
 use crate::host;
 use crate::node::Node;
 use crate::store::Waiting;
@@ -9,6 +10,7 @@ use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tricorn_mvcc::Reader;
 use tricorn_proto::peer::GroupReply;
@@ -17,6 +19,8 @@ use tricorn_proto::peer::GroupReply;
 const BYTES_A_SECOND: f64 = (8 << 20) as f64;
 /// So often in a period it is looked whether a scrub is due: each hour of a day.
 const LOOKS: u32 = 24;
+/// How long it may take until the state has made the entries needless that lie in damaged files. Else that is tried again at the next look.
+const PURGE: Duration = Duration::from_secs(60);
 
 /// Scrubs until the member stops: at the first look, a period after one that has found nothing, and at each look while damage is known of.
 /// That has harmed nobody yet, so the member ends for it only if it can be mended and is not missed.
@@ -29,28 +33,54 @@ pub(crate) async fn drive(node: Arc<Node>, period: Duration) {
     tokio::time::sleep(pause.mul_f64(0.5 + (host::random() % 500) as f64 / 1000.0)).await;
     for look in 0_u64.. {
         if look >= due || damage.is_noted() {
-            let scrubbed = scrub(&node).await;
+            let of_log = scrub_log(&node).await;
+            let scrubbed = scrub_state(&node).await.and(of_log);
             node.counters.scrubs.add(scrubbed.as_ref().err().is_none_or(is_damage).into());
             match scrubbed {
                 Ok(()) => due = look + u64::from(LOOKS),
                 Err(error) if is_damage(&error) => found(&node, error.to_string(), look >= stays_until).await,
-                Err(error) => tracing::warn!(%error, "the state's files could not be checked"),
+                Err(error) => tracing::warn!(%error, "a scrub has not come to its end"),
             }
         }
         tokio::time::sleep(pause).await;
     }
 }
 
-async fn scrub(node: &Node) -> io::Result<()> {
-    let engine = node.state.engine();
+async fn read_back(node: &Node, engine: Arc<dyn Engine>) -> io::Result<()> {
     let mut steps = host::blocking(move || engine.scrub()).await.map_err(io::Error::other)?;
     loop {
         let step;
         (step, steps) = host::blocking(move || (steps.next(), steps)).await.map_err(io::Error::other)?;
-        let Some(bytes) = step.transpose()? else { break };
+        let Some(bytes) = step.transpose()? else { return Ok(()) };
         node.counters.scrubbed_bytes.add(bytes);
         tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / BYTES_A_SECOND)).await;
     }
+}
+
+/// A member that runs needs nobody for damage to its log, and no error is of that: it knows its vote, and the entries go into its state.
+async fn scrub_log(node: &Node) -> io::Result<()> {
+    match read_back(node, node.log.engine.clone()).await {
+        Err(reason) if is_damage(&reason) => {
+            tracing::error!(%reason, "the log is damaged: leaving its files for new ones. See to the disk")
+        }
+        read => return read,
+    }
+    node.counters.damaged_logs.add(1);
+    // Until the first time is over, entries go on into a file that may be damaged.
+    for _ in 0..2 {
+        let last = node.log.last_index();
+        node.doomed.store(last, Ordering::Relaxed);
+        let wait = node.raft.wait(Some(PURGE));
+        let purged = wait.metrics(|now| now.purged.is_some_and(|purged| purged.index >= last), "purged").await;
+        purged.map_err(|_| io::Error::other(format!("the damaged log is still needed up to entry {last}")))?;
+        node.log.reclaim().await.map_err(io::Error::other)?;
+    }
+    tracing::info!("the damaged files of the log are gone");
+    Ok(())
+}
+
+async fn scrub_state(node: &Node) -> io::Result<()> {
+    read_back(node, node.state.engine()).await?;
     if !node.state.damage.is_noted() {
         return Ok(());
     }

@@ -4,7 +4,7 @@ use crate::config::{AutoCompaction, Bootstrap, InitialMember, PeerListen, Storag
 use crate::corruption::Moment;
 use crate::counters::Counters;
 use crate::damage::Damage;
-use crate::engine::{Disk, Purpose, RocksDisk};
+use crate::engine::{Disk, RocksDisk};
 use crate::error::{Error, Result};
 use crate::grpc::{self, GrpcTransport};
 use crate::handler::Handler;
@@ -297,18 +297,15 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     let counters = Arc::new(Counters::default());
     let (remover, to_remove) = Remover::new();
     let unusable = |error: std::io::Error| Error::disk(format!("open {}", disk.location()), &error);
-    let log = {
-        let disk = disk.clone();
-        host::blocking(move || disk.open("raft", Purpose::Log)).await.map_err(|_| Error::Stopped)?.map_err(unusable)?
-    };
     let damage = Arc::new(Damage::new(disk.clone()));
     let open = {
         let (disk, damage, counters, remover, token_ttl) = (disk.clone(), damage.clone(), counters.clone(), remover, config.auth.token_ttl);
         move || State::open(disk.clone(), damage.clone(), counters.clone(), Tokens::new(token_ttl), remover.clone())
     };
-    let starting =
-        Starting { identity: &identity, disk: &disk, log: &log, damage: &damage, transport: transport.as_ref(), stop: &config.give_up };
-    let state = Arc::new(starting.state(open).await.map_err(unusable)?);
+    let (stop, patience) = (&config.give_up, config.timing.request);
+    let starting = Starting { identity: &identity, disk: &disk, damage: &damage, transport: transport.as_ref(), stop, patience };
+    let (log, state) = starting.open(open).await.map_err(unusable)?;
+    let state = Arc::new(state);
     // Only now is it certain that no earlier build is still running here. Nothing has been applied yet.
     if identity.format != FORMAT {
         Identity { format: FORMAT, ..identity.clone() }.write(disk.as_ref())?;
@@ -326,8 +323,8 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     let mut workers = vec![log_worker];
     let run = async {
         if pristine && state.position()?.applied.is_some() {
-            let what = "the log is gone, and with it what this member has promised to the others: bring the directory raft back, or remove \
-                        the member and add it anew; where it is all that is left, force a new cluster of what its state holds";
+            let what = "the log is gone, and with it what this member has promised to the others: bring the directory raft back, or, if \
+                        it is gone for good, make a file raft.lost beside it to have all sent anew; where it is all that is left, force a new cluster of what its state holds";
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, what));
         }
         let (machine, apply_worker) = StateMachine::start(state.clone(), identity.cluster_id, log.last())?;
@@ -372,6 +369,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         told: AtomicI64::new(0),
         has_caught_up: AtomicBool::new(false),
         handed_over: AtomicU64::new(0),
+        doomed: AtomicU64::new(0),
         own: Member { name: config.name, client_urls: config.client_urls, ..Member::default() },
         max_proposals: config.timing.max_proposals,
         max_apply_gap: config.timing.max_apply_gap,

@@ -8,6 +8,7 @@ use crate::ticks::Ticks;
 use openraft::async_runtime::WatchReceiver;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -72,20 +73,21 @@ pub(crate) async fn drive(node: Arc<Node>, Timing { keep_entries, keep_bytes, ..
     let mut has_flushed = false;
     while ticks.next().await {
         let now = look();
-        let mut asked = Ok(());
-        if now.is_due(&last, keep_bytes / SNAPSHOTS) {
-            // One for which nothing was applied takes no place.
-            earlier.extend((now.applied_bytes - last.applied_bytes >= keep_bytes / SNAPSHOTS).then_some(last));
-            last = now;
-            asked = node.raft.trigger().snapshot().await;
-        }
         let [snapshot, purged] = {
             let metrics = node.raft.metrics();
             let metrics = metrics.borrow_watched();
             [metrics.snapshot, metrics.purged].map(|id| id.map_or(0, |id| id.index))
         };
+        let doomed = node.doomed.load(Ordering::Relaxed);
+        let mut asked = Ok(());
+        if now.is_due(&last, keep_bytes / SNAPSHOTS) || (snapshot < doomed && doomed <= now.index) {
+            // One for which nothing was applied takes no place.
+            earlier.extend((now.applied_bytes - last.applied_bytes >= keep_bytes / SNAPSHOTS).then_some(last));
+            last = now;
+            asked = node.raft.trigger().snapshot().await;
+        }
         earlier.retain(|then| then.index > purged);
-        let wanted = snapshot.saturating_sub(keep_entries).max(behind(&earlier, &now, keep_bytes)).min(snapshot);
+        let wanted = snapshot.saturating_sub(keep_entries).max(behind(&earlier, &now, keep_bytes)).max(doomed).min(snapshot);
         let followers = node.followers();
         let mut allowed = rebuilt.allow(&followers, purged, wanted);
         if followers.iter().any(|one| one.has < wanted) {

@@ -1,4 +1,4 @@
-//! Damaged disks: a member whose files were damaged serves what is right, or refuses to and says why. If they were of its state, it serves
+//! Damaged disks: a member whose files were damaged serves what is right, or refuses to and says why. If they were of its state or log, it serves
 //! when it is started again.
 //!
 //! What it serves is judged by all other checkers; this one reads what the nemesis notes of each damage.

@@ -1,5 +1,5 @@
 //! Files that are damaged while their member is off: bits that flip, ends that are gone. The member must notice, or not be harmed. A damaged
-//! state is sent anew when its member starts; one that refuses to serve for other files is replaced from its peers.
+//! state or log is mended when its member starts; one that refuses to serve for other files is replaced from its peers.
 //!
 //! An end of the log that is gone cannot be told from one that was never written, and Raft does not allow for it. So a member is damaged
 //! only when all others hold all that it holds.
@@ -172,7 +172,8 @@ impl Fault for Corrupt {
         let since = log.get(usize::try_from(logged).unwrap_or(0)..).unwrap_or_default();
         let said = if ended { named(&String::from_utf8_lossy(since)) } else { String::new() };
         let file = path.strip_prefix(&data).unwrap_or(path).display().to_string();
-        let mended = if ended && file.starts_with("state") { Some(started(store, &member).await?.1) } else { None };
+        let mended =
+            if ended && (file.starts_with("state") || file.ends_with(".wal")) { Some(started(store, &member).await?.1) } else { None };
         Ok(serde_json::to_value(Damage { member, file, damage: done, ended, answers, said, mended })?)
     }
 

@@ -85,3 +85,27 @@ async fn a_member_that_has_itself_removed_answers_and_ends() {
     assert!(status.success() && log.contains("the member has been permanently removed from the cluster"), "{status}: {log}");
     group.etcdctl(0, &["put", "/after", "x"]).await.ok();
 }
+
+#[tokio::test]
+async fn a_member_whose_log_is_damaged_comes_back_as_itself_with_a_log_in_the_same_place() {
+    let mut group = Members::start().await;
+    for member in 0..3 {
+        group.healthy(member).await;
+    }
+    group.etcdctl(2, &["put", "/before", "x"]).await.ok();
+    let listed = group.etcdctl(0, &["member", "list"]).await.ok();
+    group.kill(2).await;
+    let (link, fast) = (group.scratch("m2/raft"), group.scratch("fast"));
+    std::fs::create_dir(&fast).unwrap();
+    std::fs::rename(&link, fast.join("raft")).unwrap();
+    group.flags(2).push(format!("--wal-dir={}", fast.display()));
+    std::fs::write(fast.join("raft/00000001.wal"), "rotten").unwrap();
+    group.start_again(2);
+    group.healthy(2).await;
+    assert!(link.is_symlink() && std::fs::metadata(fast.join("raft/00000001.wal")).unwrap().len() > 1000);
+    // Its vote counts: without it there is no quorum now.
+    group.kill(0).await;
+    group.healthy(2).await;
+    assert_eq!(group.etcdctl(2, &["get", "/before"]).await.ok(), "/before\nx\n");
+    assert_eq!(group.etcdctl(2, &["member", "list"]).await.ok(), listed);
+}

@@ -15,7 +15,7 @@ use tricorn_proto::etcdserverpb::{RangeResponse, RangeStreamResponse};
 use super::refusal::chunk;
 use super::text::{PIECE, Text};
 use super::{by, json_response, stream_refused};
-use crate::leaving::Share;
+use crate::leaving::Keeper;
 
 /// A line of up to so many bytes is one chunk of HTTP, as with etcd: clients such as etcd3gw take each chunk for a document. That is room for the
 /// largest value and the one before it.
@@ -26,7 +26,7 @@ pub(crate) struct Messages {
     pub messages: Streaming<Bytes>,
     pub deadline: Option<Instant>,
     /// The place of a large one, which is held here as a copy.
-    pub _share: Option<Share>,
+    pub _keeper: Option<Keeper>,
 }
 
 impl Messages {

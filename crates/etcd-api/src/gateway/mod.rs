@@ -115,7 +115,7 @@ impl Call {
             return Ok(stream_refused(status));
         }
         let (_, messages, mut extensions) = called?.into_parts();
-        let messages = Messages { messages, deadline, _share: extensions.remove() };
+        let messages = Messages { messages, deadline, _keeper: extensions.remove() };
         if self.method.is_server_streaming() {
             return Ok(Lines::new(self.method.output(), messages).into_response().await);
         }

@@ -9,7 +9,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::Status;
+use tonic::{Code, Status};
 use tricorn_proto::etcdserverpb::range_request::SortOrder;
 use tricorn_proto::etcdserverpb::request_op::Request;
 use tricorn_proto::etcdserverpb::{
@@ -20,6 +20,9 @@ use tricorn_proto::mvccpb::KeyValue;
 
 /// A chunk may have so much beyond the mebibyte at which it ends: its last value, and what the message adds.
 const CHUNK: usize = (1 << 20) + 600_000;
+
+/// The second goes the long way through the server.
+const KINDS: [&str; 2] = ["application/grpc", "application/grpc+proto"];
 
 /// Sizes of values that follow each other: what has come so far says nothing of what will.
 #[tokio::test]
@@ -56,9 +59,77 @@ async fn untaken(ours: &Ours, call: &str, kind: &str, message: &[u8]) -> impl Si
     (response, sender, connection)
 }
 
-async fn read_waits(ours: &Ours) -> u64 {
+async fn metric(ours: &Ours, name: &str) -> u64 {
     let (_, metrics) = get(ours.address, "/metrics").await;
-    metrics.lines().find_map(|line| line.strip_prefix("tricorn_store_read_waits_total ")?.parse().ok()).unwrap()
+    metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()
+}
+
+async fn read_waits(ours: &Ours) -> u64 {
+    metric(ours, "tricorn_store_read_waits_total").await
+}
+
+/// A member with one large key, and room for one and a half answers with it.
+async fn cramped() -> (Ours, PutRequest) {
+    let ours = Ours::start(|config| config.max_leaving_bytes = 450_000).await;
+    let put = PutRequest { key: "k".into(), value: vec![b'x'; 300_000].into(), ..PutRequest::default() };
+    ours.store.put(put.clone(), None).await.unwrap();
+    (ours, put)
+}
+
+#[tokio::test]
+async fn keys_and_pages_that_are_not_taken_make_their_like_wait() {
+    for (call, kind) in [("Range", KINDS[0]), ("Range", KINDS[1]), ("RangeStream", KINDS[0])] {
+        let (ours, put) = cramped().await;
+        let key = RangeRequest { key: put.key, ..RangeRequest::default() };
+        let all = RangeRequest { range_end: "l".into(), ..key.clone() };
+        let (like, unlike) = if call == "Range" { (key, all) } else { (all, key) };
+        let mut held = Vec::new();
+        for _ in 0..2 {
+            held.push(untaken(&ours, call, kind, &like.encode_to_vec()).await);
+        }
+        let mut kv = ours.clients().await.kv;
+        // The head of a stream comes before its first page is read.
+        within(async { while read_waits(&ours).await < 1 {} }).await;
+        let mut client = kv.clone();
+        let third = tokio::spawn(async move { client.range(like).await });
+        within(async { while read_waits(&ours).await < 2 {} }).await;
+        within(kv.range(unlike)).await.unwrap();
+        assert!(!third.is_finished(), "{call}, {kind}");
+        drop(held);
+        assert_eq!(within(third).await.unwrap().unwrap().into_inner().kvs.len(), 1);
+        ours.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_write_stands_though_its_answer_finds_no_room_among_those_that_are_not_taken() {
+    for kind in KINDS {
+        let (ours, put) = cramped().await;
+        let swap = PutRequest { prev_kv: true, ..put.clone() };
+        let held = [untaken(&ours, "Put", kind, &swap.encode_to_vec()).await, untaken(&ours, "Put", kind, &swap.encode_to_vec()).await];
+        let mut kv = ours.clients().await.kv;
+        let refused = kv.put(swap.clone()).await.unwrap_err();
+        assert!(refused.code() == Code::ResourceExhausted && refused.message().contains("larger than max"), "{refused}");
+        assert_eq!(metric(&ours, "tricorn_store_dropped_answers_total").await, 1);
+        kv.put(put.clone()).await.unwrap();
+        assert_eq!(kv.range(RangeRequest { key: put.key, ..RangeRequest::default() }).await.unwrap().into_inner().kvs[0].version, 5);
+        drop(held);
+        within(async { while kv.put(swap.clone()).await.is_err() {} }).await;
+        ours.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_stream_that_is_taken_gets_by_with_room_for_less_than_a_page() {
+    let (ours, put) = cramped().await;
+    for n in 0..20 {
+        ours.store.put(PutRequest { key: format!("k{n}").into(), ..put.clone() }, None).await.unwrap();
+    }
+    let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
+    let pages = ours.clients().await.kv.range_stream(all).await.unwrap().into_inner();
+    let keys: Vec<usize> = within(pages.map(|page| page.unwrap().range_response.unwrap().kvs.len()).collect()).await;
+    assert!(keys.len() > 3 && keys.iter().sum::<usize>() == 21, "{keys:?}");
+    ours.stop().await;
 }
 
 #[tokio::test]
@@ -67,8 +138,7 @@ async fn answers_that_are_not_taken_make_large_reads_wait_and_nothing_else() {
     let all = RangeRequest { key: "s/".into(), range_end: "s0".into(), ..RangeRequest::default() };
     let sorted = RangeRequest { sort_order: SortOrder::Descend.into(), ..all.clone() };
     let txn = TxnRequest { success: vec![RequestOp { request: Some(Request::RequestRange(all.clone())) }], ..TxnRequest::default() };
-    // The second kind goes the long way through the server.
-    for (kind, form) in ["application/grpc", "application/grpc+proto"].into_iter().flat_map(|kind| [0, 1, 2].map(|form| (kind, form))) {
+    for (kind, form) in KINDS.into_iter().flat_map(|kind| [0, 1, 2].map(|form| (kind, form))) {
         // Room for one answer and a half.
         let ours = Ours::start(|config| config.max_leaving_bytes = 1_800_000).await;
         for n in 0..40 {

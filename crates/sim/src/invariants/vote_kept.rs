@@ -1,5 +1,5 @@
 //! A server votes for at most one candidate in a given term, and its term never goes back (Raft, sections 5.1 and 5.2): what it has
-//! written down of a vote and synced holds over a restart.
+//! written down of a vote and synced holds over a restart, unless its log is lost.
 
 use super::Invariant;
 use crate::event::Event;
@@ -18,6 +18,9 @@ impl Invariant for VoteKept {
     }
 
     fn before(&mut self, event: &Event, _ledger: &Ledger, _now_ms: u64) -> Result<(), String> {
+        if let Event::Forgot { member } = event {
+            self.votes.remove(member);
+        }
         let Event::Voted { member, vote } = event else { return Ok(()) };
         let now = (vote.term, vote.candidate, vote.committed);
         let Some(before) = self.votes.insert(*member, now) else { return Ok(()) };

@@ -2,6 +2,7 @@
 //! what would survive a crash.
 
 mod memory;
+mod readback;
 mod rocks;
 mod trash;
 mod wal;
@@ -65,7 +66,7 @@ pub trait Engine: Send + Sync + 'static {
     /// Bytes on disk and in memory, about.
     fn size(&self) -> u64;
 
-    /// Gives space back that deleted rows still take, and checks what [`Engine::scrub`] does.
+    /// Gives space back that deleted rows still take. A state's checks what [`Engine::scrub`] does; a log's goes on in a new file.
     fn reclaim(&self) -> io::Result<()>;
 
     /// Checks what it has on the disk now. The steps do not keep it open.

@@ -1,4 +1,4 @@
-//! A log whose bits have flipped is refused: what was acknowledged and can no longer be read must not be forgotten in silence.
+//! A log whose bits have flipped is refused where nobody can mend it: what was acknowledged and can no longer be read must not be forgotten in silence.
 
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
@@ -41,6 +41,8 @@ async fn a_log_that_is_gone_is_not_begun_anew_unless_by_force() {
     std::fs::remove_dir_all(dir.path().join("raft")).unwrap();
     let refused = Store::start(StoreConfig::new("a", dir.path())).await.err().expect("it has forgotten its votes").to_string();
     assert!(refused.contains("the log is gone"), "{refused}");
+    // Nobody answers to that.
+    std::fs::write(dir.path().join("raft.lost"), "").unwrap();
     let mut config = StoreConfig::new("a", dir.path());
     config.force_new_cluster = true;
     let store = Store::start(config).await.unwrap();

@@ -1,11 +1,12 @@
-//! States on RocksDB are damaged in a group of three: they are sent anew, and nobody has to be removed or added.
+//! States and logs are damaged in a group of three: they are mended, and nobody has to be removed or added.
 
 use crate::damage::{files, flip};
-use crate::group::{Group, calm, put, until, within};
+use crate::group::{Group, calm, put, until, value, within};
 use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::StdRng;
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Duration;
 use tricorn_store::mvcc::{Change, Table};
@@ -191,5 +192,103 @@ async fn a_member_that_nobody_can_mend_is_cleared_by_a_scrub_that_finds_nothing(
     group.revive(0).await;
     until("it is cleared", async || !group.store(0).status().is_damaged).await;
     assert!(!dir(&group, 0).join("damaged").exists());
+    group.shutdown().await;
+}
+
+/// Damages the first batch of a member's first log file in its place, and returns the file.
+fn rot_log(group: &Group, n: usize) -> PathBuf {
+    let path = dir(group, n).join("raft/00000001.wal");
+    fs::File::options().write(true).open(&path).unwrap().write_all_at(b"rotten", 50).unwrap();
+    path
+}
+
+async fn refusal(group: &Group, n: usize) -> String {
+    let mut config = group.config(n, PeerListen::Nowhere);
+    config.timing.request = Duration::from_secs(2);
+    within(Store::start(config)).await.err().expect("it does not start").to_string()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_whose_log_is_damaged_or_given_up_stays_who_it_is() {
+    let mut group = written().await;
+    for is_gone in [false, true] {
+        let n = group.leader().await;
+        let (id, lost) = (group.store(n).member_id(), dir(&group, n).join("raft.lost"));
+        group.stop(n).await;
+        if is_gone {
+            fs::remove_dir_all(dir(&group, n).join("raft")).unwrap();
+            assert!(refusal(&group, n).await.contains("make a file raft.lost"));
+            fs::write(&lost, "").unwrap();
+        } else {
+            rot_log(&group, n);
+        }
+        group.revive(n).await;
+        assert_eq!((group.store(n).member_id(), lost.exists()), (id, false));
+        all_are_well(&group).await;
+    }
+    group.shutdown().await;
+}
+
+/// With the state of the one that is left, the two would be a quorum that has never heard of the write.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_only_a_lost_log_and_a_member_that_is_off_have_is_waited_for() {
+    let mut group = written().await;
+    group.stop(0).await;
+    until("two write", async || group.store(1).put(put("promised", "v"), None).await.is_ok()).await;
+    for n in [1, 2] {
+        group.stop(n).await;
+    }
+    let log = rot_log(&group, 1);
+    let rotten = fs::read(&log).unwrap();
+    group.revive(0).await;
+    let refused = refusal(&group, 1).await;
+    assert!(refused.contains("00000001.wal") && refused.contains("takes a quorum of the other members"), "{refused}");
+    assert!(fs::read(&log).unwrap() == rotten && dir(&group, 1).join("state-1").exists(), "what it has is left alone");
+
+    for n in [2, 1] {
+        group.revive(n).await;
+    }
+    group.stop(2).await;
+    until("the two are a quorum", async || group.store(1).put(put("after", "v"), None).await.is_ok()).await;
+    assert_eq!(value(group.store(1), "promised").await.unwrap(), "v");
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scrub_finds_damage_to_the_log_and_its_member_moves_on_without_help() {
+    let mut group = Group::of(1, true, calm()).await;
+    group.stop(0).await;
+    group.scrub_interval = Duration::from_secs(1);
+    group.revive(0).await;
+    within(group.store(group.leader().await).put(put("k", "v"), None)).await.unwrap();
+    let (log, counters) = (rot_log(&group, 0), group.store(0).counters());
+    until("the file has gone", async || group.store(0).put(put("meanwhile", "v"), None).await.is_ok() && !log.exists()).await;
+    let scrubs = counters.scrubs.get();
+    until("it has looked again", async || counters.scrubs.get() > scrubs + 1).await;
+    assert_eq!((counters.damaged_logs.get(), group.store(0).status().is_damaged), (1, false));
+    group.stop(0).await;
+    group.revive(0).await;
+    assert_eq!(value(group.store(0), "k").await.unwrap(), "v");
+    group.shutdown().await;
+}
+
+/// Else it would end at every look.
+#[tokio::test(flavor = "multi_thread")]
+async fn who_could_not_be_mended_stays_for_a_period() {
+    let mut group = written().await;
+    for n in 0..3 {
+        group.stop(n).await;
+    }
+    flip(&file(&group, 0, ".blob"), 8);
+    fs::write(dir(&group, 0).join("damaged"), "a read has failed").unwrap();
+    group.scrub_interval = Duration::from_secs(12);
+    group.revive(0).await;
+    group.scrub_interval = Duration::ZERO;
+    for n in [1, 2] {
+        group.revive(n).await;
+    }
+    let counters = group.store(0).counters();
+    ended(&mut group, 0).await;
+    assert!(counters.scrubs.get() > 24, "it has ended at look {}", counters.scrubs.get());
     group.shutdown().await;
 }

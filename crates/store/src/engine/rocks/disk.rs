@@ -279,7 +279,8 @@ impl Disk for RocksDisk {
         for inside in removable(&path)? {
             removed(if inside.is_dir() { fs::remove_dir_all(inside) } else { self.hooks.trash.remove(&inside) })?;
         }
-        removed(fs::remove_dir_all(path))
+        // A link says where the next one is to lie, too.
+        if path.is_symlink() { Ok(()) } else { removed(fs::remove_dir_all(path)) }
     }
 
     fn engines(&self) -> io::Result<Vec<String>> {

@@ -1,20 +1,14 @@
 //! Reads files of tables and of large values back from the disk, and holds each to the CRC-32C that RocksDB has noted of it. No other read goes over
 //! all of them: ranges pass filters by, and a get passes by a whole file when a newer one has its key.
 
+use crate::engine::readback::{Readback, damaged, judged};
 use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, DB, Options};
 use std::collections::BTreeMap;
 use std::ffi::{CStr, c_char, c_void};
-use std::fs::File;
-use std::io::{self, Read, Seek};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-
-/// Bytes that are read at once.
-const STEP: usize = 256 << 10;
-/// To what the address of a direct read's buffer must be rounded.
-const PAGE: usize = 4 << 10;
 
 /// Names of files, each with its checksum.
 pub(super) type Sealed = BTreeMap<String, u32>;
@@ -56,35 +50,26 @@ pub(super) struct Scrub {
     /// The first of them is being read.
     left: Sealed,
     /// That one, and the checksum of what has been read of it.
-    open: Option<(File, u32)>,
-    room: Vec<u8>,
+    open: Option<(Readback, u32)>,
 }
 
 impl Scrub {
     pub fn of(db: &Arc<DB>, files: Sealed) -> Self {
-        Self { db: Arc::downgrade(db), dir: db.path().to_owned(), left: files, open: None, room: vec![0; STEP + PAGE] }
+        Self { db: Arc::downgrade(db), dir: db.path().to_owned(), left: files, open: None }
     }
 
     /// Reads on in a file, which is left open unless it has ended.
     fn read(&mut self, path: &Path, noted: u32) -> io::Result<u64> {
-        let (mut file, sum) = self.open.take().map_or_else(|| open(path).map(|file| (file, 0)), Ok)?;
-        let skipped = self.room.as_ptr().addr().wrapping_neg() % PAGE;
-        let room = &mut self.room[skipped..][..STEP];
-        let bytes = file.read(room)?;
-        let sum = crc32c::crc32c_append(sum, &room[..bytes]);
-        // A direct read behind the end, inside its block, would be refused.
-        if bytes > 0 && file.stream_position()? < file.metadata()?.len() {
+        let (mut file, sum) = self.open.take().map_or_else(|| Readback::open(path).map(|file| (file, 0)), Ok)?;
+        let piece = file.step()?;
+        let (bytes, sum) = (piece.len(), crc32c::crc32c_append(sum, piece));
+        if bytes > 0 {
             self.open = Some((file, sum));
         } else if sum != noted {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("file checksum mismatch: stored = {noted}, computed = {sum}")));
+            return Err(damaged(path, &format!("file checksum mismatch: stored = {noted}, computed = {sum}")));
         }
         Ok(bytes as u64)
     }
-}
-
-/// Past the kernel's cache, where the file system allows it: what is there says nothing of the disk, and is wanted by others.
-fn open(path: &Path) -> io::Result<File> {
-    File::options().read(true).custom_flags(libc::O_DIRECT).open(path).or_else(|_| File::open(path))
 }
 
 impl Iterator for Scrub {
@@ -97,18 +82,8 @@ impl Iterator for Scrub {
         if self.open.is_none() {
             self.left.remove(&name);
         }
-        Some(read.or_else(|error| {
-            // One that has been merged into others is cut shorter and shorter.
-            if self.db.upgrade().is_none_or(|db| !sealed(&db).contains_key(&name)) {
-                return Ok(0);
-            }
-            let is_lost = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound)
-                || matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN));
-            Err(if is_lost {
-                io::Error::new(io::ErrorKind::InvalidData, format!("Corruption: {}: {error}", path.display()))
-            } else {
-                error
-            })
-        }))
+        // One that has been merged into others is cut shorter and shorter.
+        let counts = || self.db.upgrade().is_some_and(|db| sealed(&db).contains_key(&name));
+        Some(read.or_else(|error| if counts() { Err(judged(&path, error)) } else { Ok(0) }))
     }
 }

@@ -4,6 +4,7 @@
 //! its own bytes alone, and not for the file system's journal with all that others write meanwhile, a flush of the state for one. The next
 //! file is made ready, on a thread of its own, while the current one fills: in small steps with rests between them, as long as that keeps it ahead.
 
+use crate::engine::readback::{damaged, judged};
 use crate::engine::sync_dir;
 use crate::engine::trash::Trash;
 use std::fs::{self, File, TryLockError};
@@ -36,6 +37,8 @@ const MAGIC: &[u8; 8] = b"TRILOG01";
 const EXTENSION: &str = "wal";
 const FRESH: &str = "new";
 const LOCK: &str = "LOCK";
+/// What is said where [`begins`] finds nothing.
+pub(super) const NO_BEGINNING: &str = "it does not begin like a log file";
 
 /// An open file.
 #[derive(Debug, Clone)]
@@ -45,11 +48,6 @@ pub(super) struct Ready {
     /// What every batch in it begins with.
     pub mark: u32,
     pub file: Arc<File>,
-}
-
-/// What is said of a file that is not as it was written.
-pub(super) fn damaged(path: &Path, what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("Corruption: {}: {what}", path.display()))
 }
 
 /// A place in a file, as it is written down.
@@ -116,7 +114,7 @@ fn opened(dir: &Path, number: u32, file: Arc<File>) -> io::Result<Ready> {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
         read => read?,
     }
-    let (size, mark) = begins(&bytes, number).ok_or_else(|| damaged(&path(dir, number), "it does not begin like a log file"))?;
+    let (size, mark) = begins(&bytes, number).ok_or_else(|| damaged(&path(dir, number), NO_BEGINNING))?;
     Ok(Ready { number, size, mark, file })
 }
 
@@ -125,12 +123,14 @@ pub(super) fn open(dir: &Path, number: u32, bytes: &mut Vec<u8>) -> io::Result<R
     let path = path(dir, number);
     let mut file = File::options().read(true).write(true).open(&path)?;
     bytes.clear();
-    file.read_to_end(bytes)?;
+    file.read_to_end(bytes).map_err(|error| judged(&path, error))?;
     let ready = opened(dir, number, Arc::new(file))?;
-    if bytes.len() != ready.size as usize {
-        return Err(damaged(&path, &format!("it has {} bytes and was made with {}", bytes.len(), ready.size)));
-    }
-    Ok(ready)
+    check_size(&path, bytes.len() as u64, ready.size).map(|()| ready)
+}
+
+/// A file that has so many `bytes` keeps the size with which it was `made`.
+pub(super) fn check_size(path: &Path, bytes: u64, made: u32) -> io::Result<()> {
+    if bytes == u64::from(made) { Ok(()) } else { Err(damaged(path, &format!("it has {bytes} bytes and was made with {made}"))) }
 }
 
 /// The rest, and the bytes to write after it, for a file of which so many are `made` and so many `due`.
@@ -228,14 +228,14 @@ impl Supply {
         }
     }
 
-    /// Takes back files that hold nothing any more. A few are kept, if nobody is looking at them, and become later ones.
-    pub fn give_back(&mut self, files: Vec<(u32, Arc<File>)>) -> io::Result<()> {
+    /// Takes back files that hold nothing any more. Those that nobody is looking at become later ones, as long as fewer than `most` wait for that.
+    pub fn give_back(&mut self, files: Vec<(u32, Arc<File>)>, most: usize) -> io::Result<()> {
         for (number, file) in files {
             let path = path(&self.dir, number);
             if Arc::strong_count(&file) > 1 {
                 // It has to stay as it is, and its room comes back when its last reader has done.
                 fs::remove_file(&path)?;
-            } else if self.old.len() < KEPT && file.metadata()?.len() == u64::from(SIZE) {
+            } else if self.old.len() < most && file.metadata()?.len() == u64::from(SIZE) {
                 // Out of the way: it is no part of the log any more.
                 let aside = path.with_extension(FRESH);
                 fs::rename(&path, &aside)?;

@@ -6,11 +6,13 @@
 mod files;
 mod record;
 mod rows;
+mod scrub;
 #[cfg(test)]
 mod tests;
 
-use super::Engine;
+use super::readback::damaged;
 use super::trash::Trash;
+use super::{Engine, Steps};
 use bytes::Bytes;
 use files::{BEGIN, Ready, Supply};
 use parking_lot::Mutex;
@@ -21,14 +23,15 @@ use std::fs::File;
 use std::io;
 use std::ops::Bound;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
 
 /// An open log.
 pub(super) struct Wal {
     writer: Mutex<Writer>,
-    rows: Mutex<Arc<Rows>>,
+    dir: PathBuf,
+    rows: Arc<Mutex<Arc<Rows>>>,
     /// Is used again for each write.
     batch: Mutex<Batch>,
     _lock: File,
@@ -52,7 +55,8 @@ impl Wal {
         super::private_dir(dir)?;
         let lock = files::lock(dir)?;
         let (rows, writer) = recover(dir, trash)?;
-        Ok(Self { writer: Mutex::new(writer), rows: Mutex::new(Arc::new(rows)), batch: Mutex::new(Batch::new()), _lock: lock })
+        let rows = Arc::new(Mutex::new(Arc::new(rows)));
+        Ok(Self { writer: Mutex::new(writer), dir: dir.to_owned(), rows, batch: Mutex::new(Batch::new()), _lock: lock })
     }
 
     fn rows(&self) -> Arc<Rows> {
@@ -62,7 +66,7 @@ impl Wal {
     fn append(&self, batch: &mut Batch, sync: bool) -> io::Result<()> {
         let mut writer = self.writer.lock();
         if writer.at + batch.size() > writer.current.size as usize {
-            self.turn(&mut writer, batch.size())?;
+            self.turn(&mut writer, batch.size(), files::KEPT)?;
         }
         self.put(&mut writer, batch)?;
         if sync { writer.sync() } else { Ok(()) }
@@ -76,11 +80,14 @@ impl Wal {
         current.file.write_all_at(bytes, base as u64)?;
         writer.at += bytes.len();
         writer.supply.filled(writer.at);
-        Arc::make_mut(&mut self.rows.lock()).apply(current.number, base, bytes, &operations)
+        let mut rows = self.rows.lock();
+        let rows = Arc::make_mut(&mut rows);
+        rows.set_end(current.number, base + bytes.len());
+        rows.apply(current.number, base, bytes, &operations)
     }
 
-    /// Goes on in the next file, which begins with the rows that are not the log's own; then files with no rows can go.
-    fn turn(&self, writer: &mut Writer, needed: usize) -> io::Result<()> {
+    /// Goes on in the next file, which begins with the rows that are not the log's own; then files with no rows can go, or be `kept` up to so many.
+    fn turn(&self, writer: &mut Writer, needed: usize, kept: usize) -> io::Result<()> {
         writer.sync()?;
         let rows = self.rows();
         let mut first = Batch::new();
@@ -99,7 +106,7 @@ impl Wal {
         writer.current.file.sync_data()?;
         writer.synced = writer.at;
         let gone = Arc::make_mut(&mut self.rows.lock()).drop_empty(number);
-        writer.supply.give_back(gone)?;
+        writer.supply.give_back(gone, kept)?;
         writer.supply.prepare(number + 1)
     }
 }
@@ -140,7 +147,7 @@ fn walk(bytes: &[u8], mark: u32, mut each: impl FnMut(&[Operation]) -> io::Resul
 
 /// The count of changes in a file of the log with this number, or what is wrong with it. The zeros at its end may be missing.
 pub fn inspect_log(number: u32, bytes: &[u8]) -> io::Result<usize> {
-    let (_, mark) = files::begins(bytes, number).ok_or_else(|| io::Error::other("it does not begin like a log file"))?;
+    let (_, mark) = files::begins(bytes, number).ok_or_else(|| io::Error::other(files::NO_BEGINNING))?;
     let (mut rows, mut changes) = (Rows::default(), 0);
     let apply = |operations: &[Operation]| {
         changes += operations.len();
@@ -157,12 +164,13 @@ fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
     let mut current: Option<(Ready, usize)> = None;
     let (mut spare, mut bytes) = (None, Vec::new());
     for (place, number) in numbers.iter().copied().enumerate() {
-        let damaged = |what: &str| files::damaged(&files::path(dir, number), what);
+        let damaged = |what: &str| damaged(&files::path(dir, number), what);
         let ready = files::open(dir, number, &mut bytes)?;
         rows.open(number, ready.file.clone());
         let apply = |operations: &[Operation]| rows.apply(number, 0, &bytes, operations);
         let Walked { before, end: at, looks_to } = walk(&bytes, ready.mark, apply).map_err(|error| damaged(&error.to_string()))?;
         files::wipe(&ready.file, at..looks_to)?;
+        rows.set_end(number, at);
         match (&current, before) {
             (Some((last, _)), _) if last.number + 1 != number => {
                 return Err(damaged(&format!("it follows {:08x}, so that one between them is missing", last.number)));
@@ -230,7 +238,11 @@ impl Engine for Wal {
     }
 
     fn reclaim(&self) -> io::Result<()> {
-        Ok(())
+        self.turn(&mut self.writer.lock(), 0, 0)
+    }
+
+    fn scrub(&self) -> Steps {
+        Box::new(scrub::Scrub::of(&self.rows, &self.dir))
     }
 }
 

@@ -23,11 +23,12 @@ pub(super) struct Place {
     sum: u32,
 }
 
-/// A file, and how many rows lie in it.
+/// A file, how many rows lie in it, and where its batches end.
 #[derive(Debug, Clone)]
 struct Holder {
     file: Arc<File>,
     rows: usize,
+    end: usize,
 }
 
 /// The rows at one moment. Cheap to share, copied when it is changed while somebody looks at it.
@@ -54,7 +55,19 @@ impl Rows {
 
     /// A file that rows may lie in from now on.
     pub fn open(&mut self, number: u32, file: Arc<File>) {
-        self.files.insert(number, Holder { file, rows: 0 });
+        self.files.insert(number, Holder { file, rows: 0, end: 0 });
+    }
+
+    /// Notes where the batches of a file end.
+    pub fn set_end(&mut self, number: u32, end: usize) {
+        if let Some(holder) = self.files.get_mut(&number) {
+            holder.end = end;
+        }
+    }
+
+    /// The number of each file, and where its batches end.
+    pub fn ends(&self) -> impl Iterator<Item = (u32, usize)> {
+        self.files.iter().map(|(number, holder)| (*number, holder.end))
     }
 
     /// Takes the operations of a batch. `bytes` hold them, and lie at `base` in the file.

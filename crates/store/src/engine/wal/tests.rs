@@ -283,3 +283,44 @@ proptest! {
         }
     }
 }
+
+fn scrubbed(steps: Steps) -> io::Result<u64> {
+    steps.sum()
+}
+
+#[test]
+fn a_scrub_finds_whatever_a_start_would_refuse_and_damage_to_the_last_batch() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |wal: &Wal, indexes: std::ops::Range<u64>| indexes.for_each(|index| wal.write(vec![entry(index, 200_000)], true).unwrap());
+    write(&open(dir.path()).unwrap(), 0..45);
+    let wal = open(dir.path()).unwrap();
+    write(&wal, 45..47);
+    assert!(scrubbed(wal.scrub()).unwrap() > 47 * 200_000);
+    let ends: Vec<(u32, usize)> = wal.rows().ends().collect();
+    assert_eq!(ends.len(), 2);
+    for (number, end) in ends {
+        let path = files::path(dir.path(), number);
+        let (whole, file) = (fs::read(&path).unwrap(), File::options().write(true).open(&path).unwrap());
+        for at in [3, BEGIN + 1, end / 2, end - 10, end + 10] {
+            if at < end { file.write_all_at(&[!whole[at]], at as u64) } else { file.set_len(at as u64) }.unwrap();
+            let found = scrubbed(wal.scrub()).unwrap_err();
+            assert!(found.kind() == io::ErrorKind::InvalidData && found.to_string().contains(path.to_str().unwrap()), "{at}: {found}");
+            file.write_all_at(&whole, 0).unwrap();
+        }
+    }
+}
+
+#[test]
+fn files_that_go_beside_a_scrub_are_no_damage_and_reclaimed_ones_are_not_used_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = open(dir.path()).unwrap();
+    wal.write(vec![put(Table::META, b"vote", b"v"), entry(1, 100)], true).unwrap();
+    let steps = wal.scrub();
+    wal.delete_range(Table::LOG, &[], &[1]).unwrap();
+    wal.reclaim().unwrap();
+    assert_eq!(scrubbed(steps).unwrap(), 0);
+    drop(wal);
+    assert_eq!(numbers(dir.path()), [2, 3]);
+    assert!(fs::read(files::path(dir.path(), 3)).unwrap()[BEGIN..].iter().all(|byte| *byte == 0));
+    assert_eq!(rows(&open(dir.path()).unwrap(), Table::META).len(), 1);
+}
