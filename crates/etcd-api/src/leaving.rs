@@ -16,7 +16,7 @@ use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Response, Status};
-use tricorn_store::{Counter, Error, Result, Store, mvcc};
+use tricorn_store::{Counter, Error, Result, Store};
 
 use crate::error::status_of;
 use crate::room::{Claim, FREE_BYTES, Room};
@@ -92,7 +92,8 @@ impl Leaving {
         self.in_turn(|share| read().inspect_ok(move |found| _ = share.covers(found.encoded_len()))).await
     }
 
-    /// The answer to a write. Where there is no place for it the write stands, so the error is not one that has clients try again.
+    /// The answer to a write. Where there is no place for it the write stands. So the error has words of its own: clients take "too many requests"
+    /// for a write that has not happened, and kube-apiserver does so with "larger than max".
     pub fn written<T: Message>(&self, answer: Result<T>) -> Result<Response<T>, Status> {
         let answer = answer.map_err(|error| status_of(&error))?;
         let bytes = answer.encoded_len();
@@ -103,7 +104,9 @@ impl Leaving {
         let inside = claim.cover(bytes).ok().map(|()| Place::Inside(claim));
         let Some(place) = inside.or_else(|| self.outside.clone().try_acquire_owned().ok().map(|_turn| Place::Outside { _turn })) else {
             self.shortages.add(1);
-            return Err(status_of(&mvcc::Error::AnswerTooLarge { bytes, most: FREE_BYTES }.into()));
+            return Err(Status::resource_exhausted(
+                "etcdserver: request was applied, but too many large answers are waiting for their clients",
+            ));
         };
         Ok(Share::of(place).around(answer))
     }
@@ -215,6 +218,7 @@ mod tests {
     use futures::FutureExt;
     use proptest::prelude::*;
     use std::cell::Cell;
+    use tricorn_store::mvcc;
 
     const MIB: usize = 1 << 20;
 

@@ -109,7 +109,7 @@ impl Nemesis {
             Fault::Membership => self.change_members().await,
             Fault::Loss => self.lose(),
             Fault::Rot => self.rot(),
-            Fault::Amnesia => self.amnesia(),
+            Fault::Amnesia => self.amnesia().await,
         }
     }
 
@@ -143,8 +143,12 @@ impl Nemesis {
             None => all.iter().copied().filter(|_| self.dice.often(400)).collect(),
         };
         let (out, back) = [(true, true), (true, true), (true, false), (false, true)][self.dice.place(4)];
+        self.cut_off(&side, &all, out, back);
+    }
+
+    fn cut_off(&self, side: &[usize], all: &[usize], out: bool, back: bool) {
         self.note(&format!("cuts {side:?} off, out {out}, back {back}"));
-        for inside in &side {
+        for inside in side {
             for outside in all.iter().filter(|member| !side.contains(member)) {
                 if out {
                     self.world.net.cut(&url(*inside), &url(*outside));
@@ -232,16 +236,30 @@ impl Nemesis {
         disk.damage_state(is_hidden);
     }
 
-    /// Damages the log of a member that runs. Whether the others have what it has acknowledged is left to chance.
-    fn amnesia(&mut self) {
-        let Some(member) = self.somebody().filter(|_| self.can_lose_one()) else { return };
-        let Some(disk) = self.world.disk(member).filter(|disk| !disk.log().is_empty()) else { return };
-        let is_hidden = self.dice.often(300);
+    /// Damages the log of a member that runs. Often that is the worst moment: a bare quorum with it has just been writing, and it comes back
+    /// among those who have missed that.
+    async fn amnesia(&mut self) {
+        let Some(member) = self.somebody() else { return };
+        let (all, is_worst) = (self.world.living(Life::On), self.dice.often(400));
+        let mut behind: Vec<usize> = all.iter().copied().filter(|other| *other != member && Some(*other) != self.world.leader()).collect();
+        behind.truncate(all.len().saturating_sub(1) / 2);
+        if is_worst {
+            self.mend();
+            self.cut_off(&behind, &all, true, true);
+            sleep(self.dice.ms(50, 1000)).await;
+        }
+        let Some(disk) = self.world.disk(member).filter(|disk| self.can_lose_one() && !disk.log().is_empty()) else { return };
+        let is_hidden = !is_worst && self.dice.often(500);
         self.note(&format!("damages the log of s{member}, hidden {is_hidden}"));
         disk.damage_log();
         if !is_hidden {
             self.world.crash(member);
             self.revive(member);
+        }
+        if is_worst {
+            self.mend();
+            behind.push(member);
+            self.cut_off(&behind, &all, true, true);
         }
     }
 

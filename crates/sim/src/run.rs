@@ -8,6 +8,7 @@ use crate::tower::{Broken, Tower};
 use crate::trace::Trace;
 use crate::watching::Watch;
 use crate::world::{Life, World};
+use futures::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -127,9 +128,8 @@ async fn recover(world: &Arc<World>, seen: &[Arc<AtomicI64>]) {
     // Trouble under way ends by itself first: frozen members go on, others come back.
     sleep(Duration::from_secs(7)).await;
     loop {
-        for member in world.living(Life::Off) {
-            bring_up(world, member).await;
-        }
+        // One may need the others for it.
+        join_all(world.living(Life::Off).into_iter().map(|member| bring_up(world, member))).await;
         let trouble = works(world).await;
         let Some(trouble) = trouble else { break };
         if Instant::now() >= deadline {

@@ -72,7 +72,7 @@ fn faults_for(mutation: Mutation) -> Option<&'static str> {
     match mutation {
         Mutation::LostTruncation => Some("Restart,Partition"),
         Mutation::WriteAfterFailure => Some("SyncError"),
-        Mutation::PromisesForgotten => Some("Amnesia,Partition"),
+        Mutation::PromisesForgotten => Some("Amnesia"),
         _ => None,
     }
 }

@@ -36,7 +36,7 @@ pub struct StoreConfig {
     pub auto_compaction: AutoCompaction,
     /// When members compare what they hold.
     pub corruption_checks: CorruptionChecks,
-    /// Between two times that this member reads all files of its state, to find damage; zero for never.
+    /// Between two times that this member reads all files of its state and its log, to find damage; zero for never.
     pub scrub_interval: Duration,
     /// The member begins anew as the only one of its group, with everything that its directory holds; the others are forgotten, and
     /// strangers from then on. For groups that have lost their quorum for good. Nothing in an empty directory, or where it is alone.

@@ -4,6 +4,7 @@
 //! they were. The others are not asked, for they are gone; should one come back it finds another cluster's id here, and is refused.
 
 use crate::current;
+use crate::damage::is_damage;
 use crate::engine::{Disk, Purpose};
 use crate::error::{Error, Result};
 use crate::identity::Identity;
@@ -16,10 +17,18 @@ use std::io;
 
 /// Makes the stopped member on `disk` the only one of a new cluster. Blocks.
 pub(crate) fn alone(disk: &dyn Disk, mine: &Member) -> Result<()> {
+    forget_others(disk, mine)?;
+    // Nobody is left to whom anything was promised.
+    disk.replace(log::LOST, &[]).map_err(|error| Error::disk(format!("remove {} in {}", log::LOST, disk.location()), &error))
+}
+
+fn forget_others(disk: &dyn Disk, mine: &Member) -> Result<()> {
     let Some(identity) = Identity::read(disk)? else { return Ok(()) };
     let failed = |error: io::Error| Error::disk(format!("begin a new cluster in {}", disk.location()), &error);
     let position = position(disk).map_err(failed)?;
-    let log = disk.open(log::ENGINE, Purpose::Log).map_err(failed)?;
+    let cure = "move the directory raft away to go on with the state alone, which lacks the latest writes";
+    let with_cure = |error: io::Error| if is_damage(&error) { io::Error::new(error.kind(), format!("{error}: {cure}")) } else { error };
+    let log = disk.open(log::ENGINE, Purpose::Log).map_err(with_cure).map_err(failed)?;
     // A snapshot, or what the others had committed, may have come to the state and not to the log: that goes on behind it then.
     position.applied.map_or(Ok(()), |applied| log::fit(log.as_ref(), applied, identity.member_id)).map_err(failed)?;
     let tail = log::tail(log.as_ref()).map_err(failed)?;
@@ -43,9 +52,7 @@ pub(crate) fn alone(disk: &dyn Disk, mine: &Member) -> Result<()> {
     let last = tail.last.max(position.applied);
     let term = last.map_or(0, |last| last.leader_id.term).max(tail.term);
     let next = log_id(term, last.map_or(0, |last| last.index) + 1);
-    log::append_members(log.as_ref(), next, alone, me, ahead).map_err(failed)?;
-    // Nobody is left to whom anything was promised.
-    disk.replace(log::LOST, &[]).map_err(failed)
+    log::append_members(log.as_ref(), next, alone, me, ahead).map_err(failed)
 }
 
 fn position(disk: &dyn Disk) -> io::Result<Position> {

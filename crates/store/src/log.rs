@@ -241,10 +241,11 @@ fn read_rows(engine: &dyn Engine, start: u64, end: u64, limit: usize) -> io::Res
 
 /// Opens the engine of a log that is whole. Blocks.
 pub(crate) fn open_whole(disk: &dyn Disk) -> io::Result<Arc<dyn Engine>> {
+    // First, whatever it holds: it may be in use, or have no place.
+    let engine = disk.open(ENGINE, Purpose::Log)?;
     if disk.read(LOST)?.is_some() {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the log is damaged or gone, says the file {LOST}")));
     }
-    let engine = disk.open(ENGINE, Purpose::Log)?;
     load(engine.as_ref()).map(|_| engine)
 }
 

@@ -19,6 +19,8 @@ use tricorn_proto::peer::GroupReply;
 const BYTES_A_SECOND: f64 = (8 << 20) as f64;
 /// So often in a period it is looked whether a scrub is due: each hour of a day.
 const LOOKS: u32 = 24;
+/// So often in one scrub the log moves on. Entries go on into a damaged file until the first time, and the next one may be damaged before it is used.
+const RENEWALS: usize = 4;
 /// How long it may take until the state has made the entries needless that lie in damaged files. Else that is tried again at the next look.
 const PURGE: Duration = Duration::from_secs(60);
 
@@ -59,24 +61,20 @@ async fn read_back(node: &Node, engine: Arc<dyn Engine>) -> io::Result<()> {
 
 /// A member that runs needs nobody for damage to its log, and no error is of that: it knows its vote, and the entries go into its state.
 async fn scrub_log(node: &Node) -> io::Result<()> {
-    match read_back(node, node.log.engine.clone()).await {
-        Err(reason) if is_damage(&reason) => {
-            tracing::error!(%reason, "the log is damaged: leaving its files for new ones. See to the disk")
+    for round in 0..RENEWALS {
+        match read_back(node, node.log.engine.clone()).await {
+            Err(reason) if is_damage(&reason) => tracing::error!(%reason, "the log is damaged: moving on to new files. See to the disk"),
+            read => return read,
         }
-        read => return read,
-    }
-    node.counters.damaged_logs.add(1);
-    // Until the first time is over, entries go on into a file that may be damaged.
-    for _ in 0..2 {
+        node.counters.damaged_logs.add((round == 0).into());
         let last = node.log.last_index();
         node.doomed.store(last, Ordering::Relaxed);
         let wait = node.raft.wait(Some(PURGE));
         let purged = wait.metrics(|now| now.purged.is_some_and(|purged| purged.index >= last), "purged").await;
-        purged.map_err(|_| io::Error::other(format!("the damaged log is still needed up to entry {last}")))?;
+        purged.map_err(|_| io::Error::other(format!("damaged files of the log are still needed, up to entry {last}")))?;
         node.log.reclaim().await.map_err(io::Error::other)?;
     }
-    tracing::info!("the damaged files of the log are gone");
-    Ok(())
+    Err(io::Error::other("new files of the log have been damaged, too"))
 }
 
 async fn scrub_state(node: &Node) -> io::Result<()> {

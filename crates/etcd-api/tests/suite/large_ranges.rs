@@ -109,7 +109,7 @@ async fn a_write_stands_though_its_answer_finds_no_room_among_those_that_are_not
         let held = [untaken(&ours, "Put", kind, &swap.encode_to_vec()).await, untaken(&ours, "Put", kind, &swap.encode_to_vec()).await];
         let mut kv = ours.clients().await.kv;
         let refused = kv.put(swap.clone()).await.unwrap_err();
-        assert!(refused.code() == Code::ResourceExhausted && refused.message().contains("larger than max"), "{refused}");
+        assert!(refused.code() == Code::ResourceExhausted && refused.message().contains("was applied"), "{refused}");
         assert_eq!(metric(&ours, "tricorn_store_dropped_answers_total").await, 1);
         kv.put(put.clone()).await.unwrap();
         assert_eq!(kv.range(RangeRequest { key: put.key, ..RangeRequest::default() }).await.unwrap().into_inner().kvs[0].version, 5);

@@ -79,7 +79,7 @@ pub struct Args {
     /// How much of the past can be read and watched from: an age such as 5m, or a number of revisions. 0: all of it, for ever
     #[arg(long, env = "TRICORN_AUTO_COMPACTION_RETENTION", default_value = "1h")]
     auto_compaction_retention: String,
-    /// How often all files of the store's state are read, to find damage before it matters; 0 for never
+    /// How often the store's state and log are read back from the disk, to find damage before it matters; 0 for never
     #[arg(long, env = "TRICORN_SCRUB_INTERVAL", default_value = "24h", value_parser = age_or_none)]
     scrub_interval: Duration,
     /// Go on with this server alone and everything it holds: for a cluster that has lost two of its three servers for good. The others

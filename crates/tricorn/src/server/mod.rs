@@ -357,8 +357,8 @@ pub async fn close_store(store: &Store, data_dir: &Path, stop: &CancellationToke
             closed.context("close the store")
         }
         Some(End::Broken(reason)) => bail!(
-            "{} could not be written or read: {reason}: if the disk is full or broken, see to it and start again; if its log is damaged, remove \
-             this member, empty the directory and let it join again",
+            "{} could not be written or read: {reason}: if the disk is full or broken, see to it; then start again, and a damaged log \
+             is mended by the other members",
             data_dir.display()
         ),
         Some(End::Damaged(reason)) => bail!(

@@ -11,6 +11,7 @@ use rocksdb::{
 };
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tricorn_mvcc::Table;
@@ -276,11 +277,12 @@ impl Disk for RocksDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let path = self.root.join(name);
-        for inside in removable(&path)? {
-            removed(if inside.is_dir() { fs::remove_dir_all(inside) } else { self.hooks.trash.remove(&inside) })?;
+        for file in removable(&path)?.into_iter().filter(|inside| !inside.is_dir()) {
+            removed(self.hooks.trash.remove(&file))?;
         }
-        // A link says where the next one is to lie, too.
-        if path.is_symlink() { Ok(()) } else { removed(fs::remove_dir_all(path)) }
+        // A link or a mount point says where the next one is to lie, too.
+        let is_mounted = || path.metadata().ok().map(|it| it.dev()) != self.root.metadata().ok().map(|root| root.dev());
+        if path.is_symlink() || is_mounted() { Ok(()) } else { removed(fs::remove_dir_all(&path)) }
     }
 
     fn engines(&self) -> io::Result<Vec<String>> {

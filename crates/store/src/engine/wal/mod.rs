@@ -89,14 +89,8 @@ impl Wal {
     /// Goes on in the next file, which begins with the rows that are not the log's own; then files with no rows can go, or be `kept` up to so many.
     fn turn(&self, writer: &mut Writer, needed: usize, kept: usize) -> io::Result<()> {
         writer.sync()?;
-        let rows = self.rows();
         let mut first = Batch::new();
-        for table in Table::ALL.into_iter().filter(|table| *table != Table::LOG) {
-            for (key, place) in rows.table(table.0)? {
-                first.put(table.0, key, &rows.read(*place)?)?;
-            }
-        }
-        drop(rows);
+        self.rows().few().try_for_each(|(table, key, value)| first.put(table, key, value))?;
         let number = writer.current.number + 1;
         let next = writer.supply.take(number, first.size() + needed)?;
         Arc::make_mut(&mut self.rows.lock()).open(number, next.file.clone());
@@ -162,14 +156,14 @@ fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
     let numbers = files::list(dir, &trash)?;
     let mut rows = Rows::default();
     let mut current: Option<(Ready, usize)> = None;
-    let (mut spare, mut bytes) = (None, Vec::new());
+    let (mut spare, mut bytes, mut torn) = (None, Vec::new(), Vec::new());
     for (place, number) in numbers.iter().copied().enumerate() {
         let damaged = |what: &str| damaged(&files::path(dir, number), what);
         let ready = files::open(dir, number, &mut bytes)?;
         rows.open(number, ready.file.clone());
         let apply = |operations: &[Operation]| rows.apply(number, 0, &bytes, operations);
         let Walked { before, end: at, looks_to } = walk(&bytes, ready.mark, apply).map_err(|error| damaged(&error.to_string()))?;
-        files::wipe(&ready.file, at..looks_to)?;
+        torn.push((ready.file.clone(), at..looks_to));
         rows.set_end(number, at);
         match (&current, before) {
             (Some((last, _)), _) if last.number + 1 != number => {
@@ -186,6 +180,8 @@ fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
             _ => current = Some((ready, at)),
         }
     }
+    // Not sooner: only the next file tells whether the end of one is damaged.
+    torn.into_iter().try_for_each(|(file, part)| files::wipe(&file, part))?;
     let mut supply = Supply::new(dir, spare, trash);
     let (current, at) = match current {
         Some(current) => current,

@@ -35,6 +35,8 @@ struct Holder {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Rows {
     tables: [BTreeMap<Key, Place>; Table::ALL.len()],
+    /// The values of the few that are not the log's own: they must outlast damage to their file.
+    few: BTreeMap<(u8, Key), Key>,
     files: BTreeMap<u32, Holder>,
     bytes: u64,
 }
@@ -51,6 +53,11 @@ impl Rows {
 
     pub fn table(&self, number: u8) -> io::Result<&BTreeMap<Key, Place>> {
         self.tables.get(usize::from(number)).ok_or_else(|| no_table(number))
+    }
+
+    /// Table, key and value of each row that is not the log's own.
+    pub fn few(&self) -> impl Iterator<Item = (u8, &[u8], &[u8])> {
+        self.few.iter().map(|((table, key), value)| (*table, &key[..], &value[..]))
     }
 
     /// A file that rows may lie in from now on.
@@ -77,12 +84,13 @@ impl Rows {
                 Operation::Put { table, key, value } => {
                     let (offset, length) = (offset(base + value.start)?, offset(value.len())?);
                     let place = Place { number, offset, length, sum: crc32c::crc32c(&bytes[value.clone()]) };
-                    self.put(*table, Key::from_slice(&bytes[key.clone()]), place)?;
+                    let key = Key::from_slice(&bytes[key.clone()]);
+                    if *table != Table::LOG.0 {
+                        self.few.insert((*table, key.clone()), Key::from_slice(&bytes[value.clone()]));
+                    }
+                    self.put(*table, key, place)?;
                 }
-                Operation::Delete { table, key } => {
-                    let old = self.table_mut(*table)?.remove(&bytes[key.clone()]);
-                    self.left(old);
-                }
+                Operation::Delete { table, key } => self.delete(*table, Key::from_slice(&bytes[key.clone()]))?,
                 Operation::DeleteRange { table, start, end } => {
                     let (start, end) = (&bytes[start.clone()], &bytes[end.clone()]);
                     if start >= end {
@@ -92,8 +100,7 @@ impl Rows {
                     let bounds = (Bound::Included(start), Bound::Excluded(end));
                     let keys: Vec<Key> = rows.range::<[u8], _>(bounds).map(|(key, _)| key.clone()).collect();
                     for key in keys {
-                        let old = self.table_mut(*table)?.remove(&key);
-                        self.left(old);
+                        self.delete(*table, key)?;
                     }
                 }
             }
@@ -111,6 +118,13 @@ impl Rows {
         if let Some(holder) = self.files.get_mut(&place.number) {
             holder.rows += 1;
         }
+        self.left(old);
+        Ok(())
+    }
+
+    fn delete(&mut self, table: u8, key: Key) -> io::Result<()> {
+        let old = self.table_mut(table)?.remove(&key);
+        self.few.remove(&(table, key));
         self.left(old);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Reads the log's files back from the disk, and finds in them what a start would refuse.
+//! Reads the files that the log has been written to back from the disk, and finds in them what a start would refuse.
 
 use super::files::{self, BEGIN};
 use super::rows::Rows;

@@ -324,3 +324,17 @@ fn files_that_go_beside_a_scrub_are_no_damage_and_reclaimed_ones_are_not_used_ag
     assert!(fs::read(files::path(dir.path(), 3)).unwrap()[BEGIN..].iter().all(|byte| *byte == 0));
     assert_eq!(rows(&open(dir.path()).unwrap(), Table::META).len(), 1);
 }
+
+#[test]
+fn a_vote_outlasts_damage_to_its_file_and_a_log_that_is_refused_is_left_as_it_is() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = open(dir.path()).unwrap();
+    wal.write(vec![entry(1, 100), put(Table::META, b"vote", b"for me")], true).unwrap();
+    let (path, (_, end)) = (files::path(dir.path(), 1), wal.rows().ends().next().unwrap());
+    File::options().write(true).open(&path).unwrap().write_all_at(&[7; 20], end as u64 - 20).unwrap();
+    wal.reclaim().unwrap();
+    assert_eq!(rows(&wal, Table::META), Model::from([(b"vote".to_vec(), b"for me".to_vec())]));
+    drop(wal);
+    let damaged = fs::read(&path).unwrap();
+    assert!(refused(dir.path()).contains("before it ends at") && fs::read(&path).unwrap() == damaged);
+}

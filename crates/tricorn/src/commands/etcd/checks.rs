@@ -25,7 +25,7 @@ pub struct CheckArgs {
     /// The same switches under other names: InitialCorruptCheck=true, CompactHashCheck=true. Other features are passed over
     #[arg(long, env = "ETCD_FEATURE_GATES", value_delimiter = ',', value_parser = gate)]
     feature_gates: Vec<Gate>,
-    /// How often all files of the store's state are read, to find damage before it matters; 0 for never
+    /// How often the store's state and log are read back from the disk, to find damage before it matters; 0 for never
     #[arg(long, env = "ETCD_SCRUB_INTERVAL", default_value = "24h", value_parser = age_or_none)]
     pub scrub_interval: Duration,
 }
