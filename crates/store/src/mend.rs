@@ -8,7 +8,7 @@
 
 use crate::current;
 use crate::damage::{Damage, is_damage};
-use crate::engine::{Disk, Engine, Purpose};
+use crate::engine::{Disk, Engine};
 use crate::error::Error;
 use crate::host::blocking_io;
 use crate::identity::Identity;
@@ -238,13 +238,7 @@ impl Starting<'_> {
             Ok(data)
         });
         let disk = self.disk.clone();
-        let (engine, unless_kept) = blocking_io(move || {
-            let name = current::unused(disk.as_ref())?;
-            disk.remove(&name)?;
-            let engine = disk.open(&name, Purpose::State)?;
-            Ok((engine.clone(), Retired { name, engine: Some(engine), disk, _place: None }))
-        })
-        .await?;
+        let (engine, unless_kept) = blocking_io(move || Retired::fresh(disk.clone(), current::unused(disk.as_ref())?, None)).await?;
         let (head, mut fresh) = snapshot::receive(engine, unless_kept, self.identity.cluster_id, chunks.boxed()).await?;
         let (damage, reason) = (self.damage.clone(), reason.to_owned());
         blocking_io(move || {

@@ -1,7 +1,7 @@
 //! States that are of no more use: one that a snapshot has replaced, or a snapshot that has not arrived whole. To close one and remove its
 //! gigabytes takes seconds, for which neither apply nor the tasks of Raft can wait. So a thread of its own does it.
 
-use crate::engine::{Disk, Engine};
+use crate::engine::{Disk, Engine, Purpose};
 use crate::worker::Worker;
 use std::io;
 use std::sync::Arc;
@@ -21,6 +21,13 @@ pub(crate) struct Retired {
 }
 
 impl Retired {
+    /// An empty engine for a state that is to come, and what removes it unless that arrives. Blocks.
+    pub fn fresh(disk: Arc<dyn Disk>, name: String, place: Option<OwnedSemaphorePermit>) -> io::Result<(Arc<dyn Engine>, Self)> {
+        disk.remove(&name)?;
+        let engine = disk.open(&name, Purpose::State)?;
+        Ok((engine.clone(), Self { name, engine: Some(engine), disk, _place: place }))
+    }
+
     /// Whether somebody else has the engine, and would be the one to close it.
     pub fn is_read(&self) -> bool {
         self.engine.as_ref().is_some_and(|engine| Arc::strong_count(engine) > 1)

@@ -280,10 +280,7 @@ impl State {
     pub fn stage(&self) -> io::Result<Staged> {
         let place = self.staging.clone().try_acquire_owned();
         let place = place.map_err(|_| io::Error::new(io::ErrorKind::WouldBlock, "a snapshot is coming in already"))?;
-        let name = current::next(&self.current.load().name);
-        self.disk.remove(&name)?;
-        let engine = self.disk.open(&name, Purpose::State)?;
-        let unless_kept = Retired { name, engine: Some(engine), disk: self.disk.clone(), _place: Some(place) };
+        let (_, unless_kept) = Retired::fresh(self.disk.clone(), current::next(&self.current.load().name), Some(place))?;
         Ok(Staged { unless_kept: Some(unless_kept), remover: self.remover.clone() })
     }
 }

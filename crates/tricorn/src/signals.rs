@@ -19,7 +19,13 @@ pub fn shutdown() -> Result<CancellationToken> {
         tracing::info!("ending in good order; a second signal ends at once");
         cancelled.cancel();
         tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
-        std::process::exit(FORCED);
+        end_at_once(FORCED);
     });
     Ok(token)
+}
+
+/// Ends the process as a crash would. `exit` runs RocksDB's destructors, which wait for its threads, and those may wait for the disk.
+pub fn end_at_once(code: i32) -> ! {
+    // SAFETY: it takes a number, touches no memory and does not return.
+    unsafe { libc::_exit(code) }
 }

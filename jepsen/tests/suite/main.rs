@@ -1,5 +1,17 @@
 //! The checkers on histories whose worth is known, and every workload for some seconds.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
+mod hanging;
 mod histories;
 mod short;
+
+use std::path::PathBuf;
+
+/// The binary that is to be tested.
+fn binary() -> PathBuf {
+    let named = std::env::var_os("TRICORN_BINARY").map(PathBuf::from);
+    let beside = || std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("tricorn");
+    let path = named.unwrap_or_else(beside);
+    assert!(path.is_file(), "{} is not there: cargo build --release -p tricorn", path.display());
+    path.canonicalize().unwrap()
+}

@@ -17,19 +17,12 @@ use tricorn_jepsen::target::{GroupOptions, Program};
 use tricorn_jepsen::workload::{self, Needs, Workload};
 use tricorn_testbed::is_root;
 
+use crate::binary;
+
 /// Most faults suit a group of three; for the others there is a larger one.
 const MEMBERS: [u8; 2] = [3, 5];
 /// Fewer clients than in `make jepsen`: three groups share the machine, and each is judged by how soon it recovers.
 const PROCESSES: u64 = 3;
-
-/// The binary that is to be tested.
-fn binary() -> PathBuf {
-    let named = std::env::var_os("TRICORN_BINARY").map(PathBuf::from);
-    let beside = || std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("tricorn");
-    let path = named.unwrap_or_else(beside);
-    assert!(path.is_file(), "{} is not there: cargo build --release -p tricorn", path.display());
-    path.canonicalize().unwrap()
-}
 
 /// The same faults in every run, unless others are asked for: `make jepsen` is there to look for what nobody has seen.
 fn seed() -> u64 {

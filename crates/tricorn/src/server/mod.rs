@@ -40,6 +40,8 @@ use trust::{Certificates, Names, Trust};
 const HAND_OVER: Duration = Duration::from_secs(3);
 /// How often a server that waits for a quorum says so.
 const STILL_WAITING: Duration = Duration::from_secs(10);
+/// How long the store may take to close. One that has failed gets no signal that would end the wait.
+const CLOSING: Duration = Duration::from_secs(20);
 /// How long a server that has joined waits for its vote before it serves all the same.
 const VOTE: Duration = Duration::from_secs(30);
 /// A file in `pki/` of a server that did not make those keys.
@@ -350,7 +352,11 @@ async fn open_store(
 /// again, from what is really there; or it was removed, which is no error, so that whoever restarts what fails leaves it alone.
 pub async fn close_store(store: &Store, data_dir: &Path, stop: &CancellationToken) -> Result<()> {
     let failed = if stop.is_cancelled() { None } else { Some(store.failure().await) };
-    let closed = store.shutdown().await;
+    let Ok(closed) = tokio::time::timeout(CLOSING, store.shutdown()).await else {
+        let (data_dir, reason) = (data_dir.display(), failed.map(|end| end.to_string()));
+        tracing::error!(%data_dir, reason, "the store has not closed within {CLOSING:?}: see to the disk. What was acknowledged is in its log");
+        crate::signals::end_at_once(1);
+    };
     match failed {
         Some(End::Removed) => {
             tracing::warn!(data_dir = %data_dir.display(), "data-dir used by this member must be removed before it joins again");
