@@ -90,7 +90,7 @@ impl Pages {
         if self.done {
             return Ok(None);
         }
-        let page = self.exits.ranges.read(&self.store, self.rest.clone(), async |store, rest| store.range_page(rest, CHUNK_BYTES).await);
+        let page = self.exits.ranges.read_one(|| self.store.range_page(self.rest.clone(), CHUNK_BYTES));
         let mut found = self.keeper.next(page).await?;
         self.header = self.header.or(found.header);
         let keys = i64::try_from(found.kvs.len()).unwrap_or(i64::MAX);

@@ -84,7 +84,7 @@ impl Leaving {
         Box::pin(self.in_turn(|share| read(store.metered(move |bytes| share.covers(bytes)), request.clone()))).await
     }
 
-    /// The same for an answer that does not grow: it is hardly larger than a request.
+    /// The same for one key or one page, which is not much larger than a request: it is weighed when it is whole.
     pub async fn read_one<T: Message, F>(&self, read: impl Fn() -> F) -> Result<Response<T>, Status>
     where
         F: Future<Output = Result<T>>,

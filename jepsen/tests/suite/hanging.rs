@@ -29,14 +29,14 @@ async fn ending(is_told_twice: bool) -> (Option<i32>, String) {
     let shim = Shim::prepare(dir.path(), &data).unwrap();
     let mut command = Command::new(binary());
     command.args(["etcd", "--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0", "--data-dir"]).arg(&data);
-    let mut member = command.envs(shim.environment()).stderr(File::create(&log).unwrap()).kill_on_drop(true).spawn().unwrap();
+    command.envs(shim.environment()).env("TRICORN_LOG", "info,rocksdb=debug");
+    let mut member = command.stderr(File::create(&log).unwrap()).kill_on_drop(true).spawn().unwrap();
     let (pid, said) = (Pid::from_raw(member.id().unwrap().cast_signed()), || fs::read_to_string(&log).unwrap());
     until("it serves", || said().contains("ready to serve client requests")).await;
     shim.hang(true).unwrap();
     kill(pid, Signal::SIGTERM).unwrap();
     if is_told_twice {
-        let files = || fs::read_dir(data.join("state-1")).unwrap().map(|file| file.unwrap().path());
-        until("a thread of RocksDB hangs", || files().any(|file| file.extension().is_some_and(|kind| kind == "sst"))).await;
+        until("RocksDB sets out to write", || said().contains("New memtable created")).await;
         kill(pid, Signal::SIGTERM).unwrap();
     }
     (timeout(SOON, member.wait()).await.expect("it ends").unwrap().code(), said())

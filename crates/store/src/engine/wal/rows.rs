@@ -1,6 +1,6 @@
 //! Which rows there are, and where in which file each lies.
 
-use super::files::offset;
+use super::files::{BEGIN, offset};
 use super::record::Operation;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -72,9 +72,9 @@ impl Rows {
         }
     }
 
-    /// The number of each file, and where its batches end.
+    /// The number of each file that has batches, and where they end.
     pub fn ends(&self) -> impl Iterator<Item = (u32, usize)> {
-        self.files.iter().map(|(number, holder)| (*number, holder.end))
+        self.files.iter().map(|(number, holder)| (*number, holder.end)).filter(|(_, end)| *end > BEGIN)
     }
 
     /// Takes the operations of a batch. `bytes` hold them, and lie at `base` in the file.

@@ -1,6 +1,6 @@
 //! Reads the files that the log has been written to back from the disk, and finds in them what a start would refuse.
 
-use super::files::{self, BEGIN};
+use super::files;
 use super::rows::Rows;
 use super::walk;
 use crate::engine::readback::{Readback, damaged, judged};
@@ -50,7 +50,7 @@ impl Iterator for Scrub {
     fn next(&mut self) -> Option<Self::Item> {
         let (number, end) = *self.left.last()?;
         let path = files::path(&self.dir, number);
-        let read = self.read(&path, number, end.max(BEGIN));
+        let read = self.read(&path, number, end);
         if self.open.is_none() {
             self.left.pop();
             self.bytes.clear();
