@@ -239,14 +239,24 @@ fn read_rows(engine: &dyn Engine, start: u64, end: u64, limit: usize) -> io::Res
     Ok(entries)
 }
 
-/// Opens the engine of a log that is whole. Blocks.
-pub(crate) fn open_whole(disk: &dyn Disk) -> io::Result<Arc<dyn Engine>> {
+/// A stopped member's log in which no damage was found.
+pub(crate) struct Whole {
+    pub engine: Arc<dyn Engine>,
+    /// The index of the last entry that it has let go.
+    pub purged: Option<u64>,
+    /// Nothing was ever written to it.
+    pub is_pristine: bool,
+}
+
+/// Opens a log, unless it is damaged or [`LOST`]. Blocks.
+pub(crate) fn open_whole(disk: &dyn Disk) -> io::Result<Whole> {
     // First, whatever it holds: it may be in use, or have no place.
     let engine = disk.open(ENGINE, Purpose::Log)?;
     if disk.read(LOST)?.is_some() {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the log is damaged or gone, says the file {LOST}")));
     }
-    load(engine.as_ref()).map(|_| engine)
+    let log = load(engine.as_ref())?;
+    Ok(Whole { engine, purged: log.purged.map(|purged| purged.index), is_pristine: log.is_pristine() })
 }
 
 /// Puts a log that is [seeded](seed) in the place of one that is not whole, and not open. Blocks.
@@ -257,12 +267,6 @@ pub(crate) fn replace(disk: &dyn Disk, last: LogId, member: u64) -> io::Result<A
     let engine = disk.open(ENGINE, Purpose::Log)?;
     seed(engine.as_ref(), last, member)?;
     disk.replace(LOST, &[]).map(|()| engine)
-}
-
-/// The index of the last entry that a stopped member's log has let go, and whether nothing was ever written to it.
-pub(crate) fn beginning(engine: &dyn Engine) -> io::Result<(Option<u64>, bool)> {
-    let log = load(engine)?;
-    Ok((log.purged.map(|purged| purged.index), log.is_pristine()))
 }
 
 fn load(engine: &dyn Engine) -> io::Result<Inner> {

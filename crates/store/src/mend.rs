@@ -19,6 +19,7 @@ use crate::node::Node;
 use crate::retired::Retired;
 use crate::snapshot;
 use crate::state::State;
+use crate::types::member_of;
 use futures::future::join_all;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -66,16 +67,16 @@ impl Starting<'_> {
     pub async fn open(&self, open: impl Fn() -> io::Result<State> + Clone + Send + 'static) -> io::Result<(Arc<dyn Engine>, State)> {
         let disk = self.disk.clone();
         match blocking_io(move || log::open_whole(disk.as_ref())).await {
-            Ok(log) => Ok((log.clone(), self.state_for(log, open).await?)),
+            Ok(log) => Ok((log.engine.clone(), self.state_for(log, open).await?)),
             Err(error) if is_damage(&error) => self.both_anew(error.to_string(), open).await,
             Err(error) => Err(error),
         }
     }
 
     /// The state for a log that is whole: another member's, where this one's is damaged. If none is to be had, its own, as far as that can be read.
-    async fn state_for(&self, log: Arc<dyn Engine>, open: impl Fn() -> io::Result<State> + Clone + Send + 'static) -> io::Result<State> {
-        let (damage, read) = (self.damage.clone(), log.clone());
-        let (noted, (purged, is_gone)) = blocking_io(move || Ok((damage.recall()?, log::beginning(read.as_ref())?))).await?;
+    async fn state_for(&self, log: log::Whole, open: impl Fn() -> io::Result<State> + Clone + Send + 'static) -> io::Result<State> {
+        let (damage, purged) = (self.damage.clone(), log.purged);
+        let noted = blocking_io(move || damage.recall()).await?;
         let open = move || open().and_then(|state| reaches(state, purged));
         let reason = match noted {
             Some(reason) => reason,
@@ -86,7 +87,7 @@ impl Starting<'_> {
         };
         tracing::error!(%reason, "the state is damaged: asking the other members for theirs");
         let fetch = async { self.fetch(&self.peers().await?, purged.unwrap_or(0), &reason).await };
-        let fetched = if is_gone { Err("its log is gone, too".into()) } else { self.unless_stopped(fetch).await? };
+        let fetched = if log.is_pristine { Err("its log is gone, too".into()) } else { self.unless_stopped(fetch).await? };
         let (damage, me) = (self.damage.clone(), self.identity.member_id);
         blocking_io(move || {
             let state = open().map_err(|error| match &fetched {
@@ -97,7 +98,7 @@ impl Starting<'_> {
             })?;
             // Also where none has come now: one may have before a crash.
             if let Some(applied) = state.position()?.applied {
-                log::fit(log.as_ref(), applied, me)?;
+                log::fit(log.engine.as_ref(), applied, me)?;
             }
             match fetched {
                 Ok(()) => damage.clear()?,
@@ -167,8 +168,7 @@ impl Starting<'_> {
 
     /// Has the leader of a group commit a command that changes nothing, and returns an index that is not before it.
     async fn commit_nothing(&self, group: &peer::GroupReply) -> io::Result<u64> {
-        let mut members = group.membership.iter().flat_map(|membership| &membership.members);
-        let leader = members.find(|member| member.id == group.leader && member.id != self.identity.member_id);
+        let leader = member_of(group, group.leader).filter(|leader| leader.id != self.identity.member_id);
         let leader = leader.ok_or_else(|| io::Error::other("it has no leader"))?;
         let (link, _) = self.ask(leader.id, &leader.peer_urls).await?;
         let command = peer::Command { op: Some(Op::LeaseCheckpoint(LeaseCheckpointRequest::default())), ..peer::Command::default() };
@@ -216,8 +216,7 @@ impl Starting<'_> {
             }
         }
         let group = answer.map_err(io::Error::other)?;
-        let knows_me = group.membership.iter().flat_map(|membership| &membership.members).any(|known| known.id == self.identity.member_id);
-        if group.cluster_id != self.identity.cluster_id || !knows_me {
+        if group.cluster_id != self.identity.cluster_id || member_of(&group, self.identity.member_id).is_none() {
             return Err(io::Error::other("this member is not in its group"));
         }
         Ok((link, group))

@@ -7,11 +7,12 @@
 use crate::failure::End;
 use crate::node::Node;
 use crate::ticks::Ticks;
+use crate::types::member_of;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tricorn_proto::peer::{GroupReply, Member, ReadIndexRequest};
+use tricorn_proto::peer::{Member, ReadIndexRequest};
 
 /// Between two rounds of questions while there is no leader.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -38,7 +39,7 @@ async fn is_removed(node: &Node) -> bool {
 /// The leader of another member, if that member answers and does not know this one.
 async fn leader_of_stranger(node: &Node, other: u64) -> Option<Member> {
     let hearsay = node.group_of(other, node.election_timeout * 2).await?;
-    find(&hearsay, hearsay.leader).filter(|_| find(&hearsay, node.id).is_none()).cloned()
+    member_of(&hearsay, hearsay.leader).filter(|_| member_of(&hearsay, node.id).is_none()).cloned()
 }
 
 /// Whether one who is said to lead does, and has a committed membership without this member.
@@ -47,9 +48,8 @@ async fn has_removed(node: &Node, leader: &Member) -> bool {
     let link = node.links.once(leader.id, &leader.peer_urls);
     let leads = link.read_index(ReadIndexRequest::default(), node.election_timeout * 2).await.is_ok_and(|reply| reply.failure.is_none());
     leads
-        && node.group_over(link.as_ref(), node.election_timeout * 2).await.is_some_and(|now| now.committed && find(&now, node.id).is_none())
-}
-
-fn find(group: &GroupReply, id: u64) -> Option<&Member> {
-    group.membership.as_ref()?.members.iter().find(|member| member.id == id)
+        && node
+            .group_over(link.as_ref(), node.election_timeout * 2)
+            .await
+            .is_some_and(|now| now.committed && member_of(&now, node.id).is_none())
 }

@@ -139,6 +139,11 @@ pub(crate) fn members_to_wire(members: &Members) -> peer::Membership {
     }
 }
 
+/// One of those whom another member counts among its group.
+pub(crate) fn member_of(group: &peer::GroupReply, id: u64) -> Option<&peer::Member> {
+    group.membership.as_ref()?.members.iter().find(|member| member.id == id)
+}
+
 pub(crate) fn members_from_wire(wire: peer::Membership) -> io::Result<Members> {
     let voters: Vec<BTreeSet<u64>> = wire.voters.into_iter().map(|set| set.ids.into_iter().collect()).collect();
     let members: BTreeMap<u64, Member> = wire.members.into_iter().map(member_from_wire).collect();
