@@ -1,6 +1,7 @@
 //! `tricorn etcd`: three members started with etcd's own flags, driven by etcdctl.
 
 mod members;
+mod takeover;
 
 use std::path::Path;
 use std::process::Stdio;

@@ -38,6 +38,18 @@ impl Members {
     /// # Panics
     /// As [`Members::start`].
     pub async fn with(scheme: &str, flags: &str) -> Self {
+        Self::of(spawn, scheme, flags).await
+    }
+
+    /// Three members of the machine's etcd, each of which is Tricorn's when it is [started again](Members::start_again).
+    ///
+    /// # Panics
+    /// As [`Members::start`].
+    pub async fn of_etcd(flags: &str) -> Self {
+        Self::of(spawn_etcd, "http", flags).await
+    }
+
+    async fn of(spawn: fn(&[String], &Path) -> Child, scheme: &str, flags: &str) -> Self {
         let turn = together().await;
         let (clients, peers) = (free_urls::<3>(), free_ports::<3>().map(|port| format!("{scheme}://127.0.0.1:{port}")));
         let cluster = peers.iter().enumerate().map(|(n, peer)| format!("m{n}={peer}")).collect::<Vec<_>>().join(",");
@@ -104,6 +116,11 @@ impl Members {
         self.members[member].1 = spawn(&self.members[member].0, &self.log(member));
     }
 
+    /// Starts the machine's etcd in its place.
+    pub fn start_etcd(&mut self, member: usize) {
+        self.members[member].1 = spawn_etcd(&self.members[member].0, &self.log(member));
+    }
+
     /// Runs etcdctl against one member.
     pub async fn etcdctl(&self, member: usize, arguments: &[&str]) -> Ran {
         let endpoint = format!("--endpoints={}", self.endpoints[member]);
@@ -143,8 +160,16 @@ impl Members {
 /// # Panics
 /// When it cannot be started.
 pub fn spawn(arguments: &[String], log: &Path) -> Child {
+    logged(Command::new(binary()), arguments, log)
+}
+
+/// The first argument is `etcd`.
+fn spawn_etcd(arguments: &[String], log: &Path) -> Child {
+    logged(Command::new(&arguments[0]), &arguments[1..], log)
+}
+
+fn logged(mut command: Command, arguments: &[String], log: &Path) -> Child {
     let log = std::fs::File::options().create(true).append(true).open(log).unwrap();
-    let mut command = Command::new(binary());
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).kill_on_drop(true);
     command.spawn().unwrap()
 }

@@ -27,11 +27,23 @@ macro_rules! handed_on {
             }
 
             async fn user_list(&self, request: Request<AuthUserListRequest>) -> Result<Response<AuthUserListResponse>, Status> {
-                answer(self.admit(&request)?.user_list().await)
+                let store = self.admit(&request)?;
+                self.exits.keys.read_one(|| store.user_list()).await
             }
 
             async fn role_list(&self, request: Request<AuthRoleListRequest>) -> Result<Response<AuthRoleListResponse>, Status> {
-                answer(self.admit(&request)?.role_list().await)
+                let store = self.admit(&request)?;
+                self.exits.keys.read_one(|| store.role_list()).await
+            }
+
+            async fn user_get(&self, request: Request<AuthUserGetRequest>) -> Result<Response<AuthUserGetResponse>, Status> {
+                let store = self.admit(&request)?;
+                self.exits.keys.read_one(|| store.user_get(request.get_ref().clone())).await
+            }
+
+            async fn role_get(&self, request: Request<AuthRoleGetRequest>) -> Result<Response<AuthRoleGetResponse>, Status> {
+                let store = self.admit(&request)?;
+                self.exits.keys.read_one(|| store.role_get(request.get_ref().clone())).await
             }
         }
     };
@@ -41,13 +53,11 @@ handed_on! {
     auth_enable(AuthEnableRequest) -> AuthEnableResponse;
     auth_disable(AuthDisableRequest) -> AuthDisableResponse;
     user_add(AuthUserAddRequest) -> AuthUserAddResponse;
-    user_get(AuthUserGetRequest) -> AuthUserGetResponse;
     user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse;
     user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse;
     user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse;
     user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse;
     role_add(AuthRoleAddRequest) -> AuthRoleAddResponse;
-    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse;
     role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse;
     role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse;
     role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse;

@@ -1,5 +1,6 @@
 //! Requests that go the long way: tonic reads them, and has other words than Go's gRPC for a message that is too large.
 
+use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -15,11 +16,20 @@ use crate::unary::{PREFIX, check};
 pub(crate) struct Bounded {
     body: axum::body::Body,
     messages: Messages,
+    largest: usize,
+    claim: Option<Claim>,
 }
 
 impl Bounded {
     pub fn new(body: axum::body::Body, largest: usize, claim: Option<Claim>) -> Self {
-        Self { body, messages: Messages { largest, claim, prefix: Vec::with_capacity(PREFIX), left: 0 } }
+        Self { body, messages: Messages::default(), largest, claim }
+    }
+
+    fn pass(&mut self, data: &[u8]) -> Result<(), Status> {
+        self.messages.pass(data, |prefix| {
+            let length = check(prefix, self.largest)?;
+            self.claim.as_mut().zip(length).map_or(Ok(()), |(claim, length)| claim.cover(length))
+        })
     }
 }
 
@@ -31,7 +41,7 @@ impl Body for Bounded {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
-            && let Err(status) = self.messages.pass(data)
+            && let Err(status) = self.pass(data)
         {
             return Poll::Ready(Some(Err(Error::new(status))));
         }
@@ -48,31 +58,41 @@ impl Body for Bounded {
 }
 
 /// Follows the messages in a body.
-struct Messages {
-    largest: usize,
-    claim: Option<Claim>,
+#[derive(Default)]
+pub(crate) struct Messages {
     /// What has come of the next message's prefix.
-    prefix: Vec<u8>,
+    prefix: [u8; PREFIX],
+    known: usize,
     /// Bytes of the present message that are still to come.
     left: usize,
 }
 
 impl Messages {
-    fn pass(&mut self, mut data: &[u8]) -> Result<(), Status> {
-        while !data.is_empty() {
+    /// Shows `begins` the prefix of each message that begins in the next piece.
+    pub fn pass<E>(&mut self, mut data: &[u8], mut begins: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        loop {
             let inside = self.left.min(data.len());
             self.left -= inside;
             data.advance(inside);
-            let (start, rest) = data.split_at((PREFIX - self.prefix.len()).min(data.len()));
-            self.prefix.extend_from_slice(start);
-            data = rest;
-            if let Some(length) = check(&self.prefix, self.largest)? {
-                self.claim.as_mut().map_or(Ok(()), |claim| claim.cover(length))?;
-                self.left = length;
-                self.prefix.clear();
+            let more = (PREFIX - self.known).min(data.len());
+            data.copy_to_slice(&mut self.prefix[self.known..][..more]);
+            self.known += more;
+            if self.known < PREFIX {
+                return Ok(());
             }
+            begins(&self.prefix)?;
+            (self.known, self.left) = (0, (&self.prefix[1..]).get_u32() as usize);
         }
-        Ok(())
+    }
+
+    /// How many begin in it.
+    pub fn count(&mut self, data: &[u8]) -> u64 {
+        let mut count = 0;
+        let Ok(()) = self.pass(data, |_| {
+            count += 1;
+            Ok::<(), Infallible>(())
+        });
+        count
     }
 }
 
@@ -87,9 +107,11 @@ mod tests {
         let large = [&small[..], &[0, 0, 0, 0, 5]].concat();
         for piece in 1..=large.len() {
             let pass = |bytes: &[u8]| {
-                let mut messages = Messages { largest: 4, claim: None, prefix: Vec::new(), left: 0 };
-                bytes.chunks(piece).try_for_each(|piece| messages.pass(piece))
+                let mut body = Bounded::new(axum::body::Body::empty(), 4, None);
+                bytes.chunks(piece).try_for_each(|piece| body.pass(piece))
             };
+            let mut messages = Messages::default();
+            assert_eq!(large.chunks(piece).map(|piece| messages.count(piece)).sum::<u64>(), 4);
             assert!(pass(&small).is_ok(), "in pieces of {piece}");
             let refused = pass(&large).unwrap_err();
             assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, "grpc: received message larger than max (5 vs. 4)"));

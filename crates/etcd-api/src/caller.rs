@@ -30,7 +30,12 @@ impl Caller {
     }
 
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        passed_on(Kv::range(&self.shared, self.asking(request)).await)
+        self.range_with_place(request).await.map(Response::into_inner)
+    }
+
+    /// The same for an answer that goes on to the client: it keeps its place among those that have not been taken.
+    pub async fn range_with_place(&self, request: RangeRequest) -> Result<Response<RangeResponse>, Status> {
+        Kv::range(&self.shared, self.asking(request)).await.map_err(without_code)
     }
 
     pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
@@ -59,12 +64,12 @@ impl Caller {
     }
 }
 
+fn passed_on<T>(answer: Result<Response<T>, Status>) -> Result<T, Status> {
+    answer.map(Response::into_inner).map_err(without_code)
+}
+
 /// etcd's own client stands between these services and those that they are made of. What it passes on has kept its text and
 /// lost its code. "Unavailable" is kept all the same: clients go to another member because of it.
-fn passed_on<T>(answer: Result<Response<T>, Status>) -> Result<T, Status> {
-    match answer {
-        Ok(answer) => Ok(answer.into_inner()),
-        Err(status) if status.code() == Code::Unavailable => Err(status),
-        Err(status) => Err(Status::unknown(status.message())),
-    }
+fn without_code(status: Status) -> Status {
+    if status.code() == Code::Unavailable { status } else { Status::unknown(status.message()) }
 }

@@ -36,9 +36,9 @@ impl Election for Shared {
     async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
         self.screen(&request)?;
         let (caller, LeaderRequest { name }) = Caller::of(self, request);
-        let found = caller.range(oldest(&prefix_of(&name))).await?;
+        let (metadata, found, place) = caller.range_with_place(oldest(&prefix_of(&name))).await?.into_parts();
         let kv = found.kvs.into_iter().next().ok_or_else(|| Status::unknown("election: no leader"))?;
-        Ok(Response::new(LeaderResponse { header: found.header, kv: Some(kv) }))
+        Ok(Response::from_parts(metadata, LeaderResponse { header: found.header, kv: Some(kv) }, place))
     }
 
     type ObserveStream = BoxStream<'static, Result<LeaderResponse, Status>>;

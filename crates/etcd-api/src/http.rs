@@ -93,7 +93,9 @@ async fn health(State(endpoints): State<Endpoints>, RawQuery(query): RawQuery) -
         read.err().map(|error| format!("RANGE ERROR:{error}")).unwrap_or_default()
     };
     let healthy = reason.is_empty();
-    let status = if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let Metrics { healthy: yes, unhealthy: no, .. } = &*endpoints.metrics;
+    let (status, count) = if healthy { (StatusCode::OK, yes) } else { (StatusCode::SERVICE_UNAVAILABLE, no) };
+    count.add(1);
     json_response(status, &json!({ "health": healthy.to_string(), "reason": reason }))
 }
 

@@ -62,11 +62,11 @@ impl Lease for Shared {
 
     async fn lease_time_to_live(&self, request: Request<LeaseTimeToLiveRequest>) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let store = self.admit(&request)?;
-        answer(store.lease_time_to_live(request.into_inner()).await)
+        self.exits.keys.read_one(|| store.lease_time_to_live(*request.get_ref())).await
     }
 
     async fn lease_leases(&self, request: Request<LeaseLeasesRequest>) -> Result<Response<LeaseLeasesResponse>, Status> {
         let store = self.admit(&request)?;
-        answer(store.leases().await)
+        self.exits.keys.read_one(|| store.leases()).await
     }
 }

@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) struct Exits {
     /// Of ranges and their pages, and of transactions that only read.
     pub ranges: Leaving,
-    /// Of single keys.
+    /// Of single keys, and about leases, users and roles.
     pub keys: Leaving,
     pub writes: Leaving,
 }
@@ -84,7 +84,7 @@ impl Leaving {
         Box::pin(self.in_turn(|share| read(store.metered(move |bytes| share.covers(bytes)), request.clone()))).await
     }
 
-    /// The same for one key or one page, which is not much larger than a request: it is weighed when it is whole.
+    /// The same for what no meter hears of, such as one key or one page: it is weighed when it is whole.
     pub async fn read_one<T: Message, F>(&self, read: impl Fn() -> F) -> Result<Response<T>, Status>
     where
         F: Future<Output = Result<T>>,

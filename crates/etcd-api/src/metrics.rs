@@ -90,6 +90,15 @@ struct Method {
     handled: [Counter; CODES.len()],
     buckets: [Counter; HANDLING.len()],
     micros: Counter,
+    /// Messages, where a call has any number of them.
+    streamed_in: Counter,
+    streamed_out: Counter,
+}
+
+impl Method {
+    fn ended(&self) -> u64 {
+        self.handled.iter().map(Counter::get).sum()
+    }
 }
 
 /// What the door counts itself.
@@ -97,12 +106,16 @@ pub(crate) struct Metrics {
     methods: Vec<Method>,
     sent: Counter,
     received: Counter,
+    /// Answers of `/health`.
+    pub healthy: Counter,
+    pub unhealthy: Counter,
 }
 
 impl Metrics {
     pub fn new() -> Self {
         let methods = METHODS.iter().map(|_| Method::default()).collect();
-        Self { methods, sent: Counter::default(), received: Counter::default() }
+        let [sent, received, healthy, unhealthy] = Default::default();
+        Self { methods, sent, received, healthy, unhealthy }
     }
 
     pub fn sent(&self, bytes: usize) {
@@ -126,6 +139,16 @@ impl Metrics {
         METHODS.get(method).is_some_and(|(.., kind)| *kind != "unary")
     }
 
+    /// Notes messages of a client's stream.
+    pub fn streamed_in(&self, method: usize, messages: u64) {
+        self.methods.get(method).into_iter().for_each(|method| method.streamed_in.add(messages));
+    }
+
+    /// Notes messages of a stream to a client.
+    pub fn streamed_out(&self, method: usize, messages: u64) {
+        self.methods.get(method).into_iter().for_each(|method| method.streamed_out.add(messages));
+    }
+
     /// Notes that a call has been answered: with a result, the end of a stream, or an error.
     pub fn handled(&self, method: usize, code: usize, took: std::time::Duration) {
         let Some(method) = self.methods.get(method) else { return };
@@ -147,6 +170,11 @@ impl Metrics {
         self.call_metrics(&mut text);
         text.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", self.sent.get());
         text.counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from clients.", self.received.get());
+        text.counter("etcd_server_health_success", "Times /health has said yes.", self.healthy.get());
+        text.counter("etcd_server_health_failures", "Times it has said no.", self.unhealthy.get());
+        let watches = METHODS.iter().zip(&self.methods).filter(|((_, name, _), _)| *name == "Watch");
+        let open: u64 = watches.map(|(_, watch)| watch.started.get().saturating_sub(watch.ended())).sum();
+        text.gauge("etcd_debugging_mvcc_watch_stream_total", "Streams of watches that are open.", open);
         let waits = exits.ranges.shortages.get() + exits.keys.shortages.get();
         text.counter("tricorn_store_read_waits_total", "Times a read had to wait for room for its answer.", waits);
         text.counter("tricorn_store_dropped_answers_total", "Writes whose large answer found no room.", exits.writes.shortages.get());
@@ -171,14 +199,23 @@ impl Metrics {
                 }
             }
         }
+        text.head("grpc_server_msg_received_total", "counter", "Messages from clients.");
+        for (names, method) in called() {
+            let count = if names.2 == "bidi_stream" { &method.streamed_in } else { &method.started };
+            text.sample("grpc_server_msg_received_total", &labels(names), count.get());
+        }
+        text.head("grpc_server_msg_sent_total", "counter", "Messages to clients.");
+        for (names, method @ Method { handled: [answered, ..], .. }) in called() {
+            let count = if names.2 == "unary" { answered } else { &method.streamed_out };
+            text.sample("grpc_server_msg_sent_total", &labels(names), count.get());
+        }
         text.head("grpc_server_handling_seconds", "histogram", "Time until a call was answered, or its stream ended.");
         for (names, method) in called() {
-            let count = method.handled.iter().map(|counter| counter.get()).sum();
             let buckets: Vec<(f64, u64)> = HANDLING.iter().zip(&method.buckets).map(|(bound, bucket)| (*bound, bucket.get())).collect();
             // Microseconds of years fit into the 53 bits.
             #[allow(clippy::cast_precision_loss)]
             let sum = method.micros.get() as f64 / 1e6;
-            text.buckets("grpc_server_handling_seconds", &labels(names), &buckets, count, sum);
+            text.buckets("grpc_server_handling_seconds", &labels(names), &buckets, method.ended(), sum);
         }
     }
 }
@@ -211,6 +248,9 @@ fn store_metrics(text: &mut Text, store: &Store) {
     text.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of it that are in use.", now.db_size);
     text.gauge("etcd_debugging_mvcc_current_revision", "The newest revision here.", now.revision);
     text.gauge("etcd_debugging_mvcc_compact_revision", "The last compaction.", now.compacted);
+    text.gauge("etcd_debugging_auth_revision", "The revision of users and roles.", store.auth_state().revision);
+    text.gauge("etcd_disk_defrag_inflight", "1 while it is defragmented.", u8::from(now.is_defragmenting));
+    text.gauge("etcd_server_snapshot_apply_in_progress_total", "1 while a leader sends it a state.", u8::from(now.is_installing));
     text.gauge("etcd_debugging_mvcc_watcher_total", "Watches that are open.", now.watchers);
     let name = "etcd_network_peer_sent_failures_total";
     text.head(name, "counter", "Heartbeats of a leader that got no answer in time.");
@@ -227,6 +267,7 @@ fn store_metrics(text: &mut Text, store: &Store) {
 fn counts(text: &mut Text, counters: &Counters) {
     for (name, help, counter) in [
         ("etcd_debugging_lease_granted_total", "Leases that came.", &counters.granted_leases),
+        ("etcd_debugging_lease_renewed_total", "Renewals while this member led.", &counters.renewed_leases),
         ("etcd_debugging_lease_revoked_total", "Leases that went.", &counters.revoked_leases),
         ("etcd_debugging_server_lease_expired_total", "Leases that ran out while this member led.", &counters.expired_leases),
         ("etcd_mvcc_delete_total", "Deletions applied here.", &counters.deletes),

@@ -38,7 +38,7 @@ use tricorn_store::{Store, outbox};
 
 use crate::arriving::{Arriving, is_endless};
 use crate::authority::Mended;
-use crate::bounded::Bounded;
+use crate::bounded::{Bounded, Messages};
 use crate::compressed;
 use crate::config::EtcdApiConfig;
 use crate::counted::Counted;
@@ -216,6 +216,17 @@ fn counting(app: Router, metrics: Arc<Metrics>) -> Router {
         async move {
             let Some(method) = metrics.started(request.uri().path()) else { return next.run(request).await };
             let begun = Instant::now();
+            let request = if is_endless(request.uri().path()) {
+                let (metrics, mut messages) = (metrics.clone(), Messages::default());
+                request.map(|body| {
+                    Body::new(body.map_frame(move |frame| {
+                        metrics.streamed_in(method, frame.data_ref().map_or(0, |data| messages.count(data)));
+                        frame
+                    }))
+                })
+            } else {
+                request
+            };
             let response = next.run(request).await;
             // An error before the first message is in the headers; a stream that is left by its client has none.
             let (code, is_stream) = (grpc_code(response.headers()), metrics.is_stream(method));
@@ -224,10 +235,12 @@ fn counting(app: Router, metrics: Arc<Metrics>) -> Router {
             if code.is_some() || !is_stream {
                 return response;
             }
+            let mut messages = Messages::default();
             response.map(|body| {
                 Body::new(body.map_frame(move |frame| {
                     // All of it moves in here, not only its code.
                     let answering = &mut answering;
+                    answering.metrics.streamed_out(method, frame.data_ref().map_or(0, |data| messages.count(data)));
                     answering.code = frame.trailers_ref().and_then(grpc_code).unwrap_or(answering.code);
                     frame
                 }))

@@ -16,6 +16,7 @@ use tricorn_proto::etcdserverpb::{
 };
 use tricorn_proto::peer::command::Op;
 use tricorn_proto::peer::{AppendRequest, Command, Entry, LogId, SetQuota, Vote, entry};
+use tricorn_proto::takeover;
 use tricorn_store::{Disk, MemoryDisk, Purpose, RocksDisk, RocksOptions, SnapshotStream, Storage, Store, StoreConfig};
 
 fn put() -> PutRequest {
@@ -110,6 +111,29 @@ pub fn log_files() -> Result<Vec<Vec<u8>>> {
     let mut bytes = std::fs::read(dir.path().join(format!("raft/{LOG_FILE:08x}.wal"))).context("read the log")?;
     bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
     Ok(vec![bytes])
+}
+
+/// A file of etcd's log with these records, each with its checksum, and without padding.
+pub fn etcd_log(records: impl Iterator<Item = takeover::Record>) -> Vec<u8> {
+    let (mut file, mut crc) = (Vec::new(), 0);
+    for record in records {
+        crc = crc32c::crc32c_append(crc, &record.data);
+        let record = takeover::Record { crc, ..record }.encode_to_vec();
+        file.extend((record.len() as u64).to_le_bytes().into_iter().chain(record));
+    }
+    file
+}
+
+/// One with a member and a put.
+pub fn etcd_logs() -> Result<Vec<Vec<u8>>> {
+    use takeover::{ConfChange, Entry, InternalRaftRequest, entry, internal_raft_request, record};
+    let member = ConfChange { kind: 0, member_id: 7, context: r#"{"peerURLs":["http://a:2380"],"isLearner":false}"#.into() };
+    let put = internal_raft_request::Request::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() });
+    let put = InternalRaftRequest { header: Some(takeover::RequestHeader::default()), request: Some(put) };
+    let entries = [(entry::Kind::ConfChange, 1, member.encode_to_vec()), (entry::Kind::Normal, 2, put.encode_to_vec())];
+    let entries = entries.map(|(kind, index, data)| Entry { kind: kind.into(), term: 1, index, data: data.into() }.encode_to_vec());
+    let records = [(record::Kind::Crc, Vec::new())].into_iter().chain(entries.map(|entry| (record::Kind::Entry, entry)));
+    Ok(vec![etcd_log(records.map(|(kind, data)| takeover::Record { kind: kind.into(), crc: 0, data: data.into() }))])
 }
 
 /// A database with keys as we write it; and that of an etcd that has just been started, where there is an etcd.

@@ -13,10 +13,12 @@ use tricorn_mvcc::{Change, HistoryLimits, Limits, Machine, Pending, Place, Reade
 use tricorn_patch::{FieldSet, Writer, apply, json_patch, merge_patch, reset_fields, strategic_merge, track_update};
 use tricorn_proto::etcdserverpb::{RangeRequest, WatchRequest};
 use tricorn_proto::peer::{AppendRequest, Command};
+use tricorn_proto::takeover::Record;
 use tricorn_registry::Continuation;
 use tricorn_schema::{Node, Resource, catalog, protobuf};
 use tricorn_store::{
-    Disk, InitialMember, MemoryDisk, Purpose, RestoreConfig, Storage, inspect, inspect_etcd, inspect_log, is_etcd, restore_etcd,
+    Disk, InitialMember, MemoryDisk, Purpose, RestoreConfig, Storage, inspect, inspect_etcd, inspect_etcd_log, inspect_log, is_etcd,
+    restore_etcd,
 };
 
 use crate::{credentials, custom, seeds};
@@ -36,6 +38,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "snapshot", seeds: seeds::snapshots, read: |bytes| inspect(bytes).is_ok() },
     Target { name: "snapshot-rows", seeds: seeds::snapshots, read: snapshot_rows },
     Target { name: "etcd-snapshot", seeds: seeds::etcd_snapshots, read: etcd_snapshot },
+    Target { name: "etcd-log", seeds: seeds::etcd_logs, read: etcd_log },
     Target { name: "log-file", seeds: seeds::log_files, read: |bytes| inspect_log(seeds::LOG_FILE, bytes).is_ok() },
     Target { name: "log-batches", seeds: seeds::log_files, read: log_batches },
     Target { name: "command", seeds: seeds::commands, read: command },
@@ -105,6 +108,18 @@ fn etcd_snapshot(bytes: &[u8]) -> bool {
         mark_compacted: true,
     };
     written.is_ok() && is_etcd(&file).is_ok_and(|is| is) && inspect_etcd(&file, true).is_ok() && restore_etcd(&file, true, config).is_ok()
+}
+
+/// A file of etcd's log: as it is, and with the right checksums, whatever its records hold.
+fn etcd_log(bytes: &[u8]) -> bool {
+    let mut rest = bytes;
+    let records = std::iter::from_fn(|| {
+        let (head, frame) = rest.split_first_chunk::<8>()?;
+        let record;
+        (record, rest) = frame.split_at_checked(usize::from(u16::from_le_bytes([head[0], head[1]])))?;
+        Record::decode(record).ok()
+    });
+    [inspect_etcd_log(bytes), inspect_etcd_log(&seeds::etcd_log(records))].iter().any(Result::is_ok)
 }
 
 /// A log file whose batches have the right checksums, whatever is in them. `store/src/engine/wal/record.rs` says how they lie.

@@ -49,6 +49,10 @@ package!(
     peer, "peer"
 );
 package!(
+    /// The files of an etcd, and what members say to each other while they take those over.
+    takeover, "takeover"
+);
+package!(
     /// The Container Runtime Interface: pods, containers and images of a node's container runtime.
     cri, "runtime.v1"
 );

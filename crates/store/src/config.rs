@@ -49,7 +49,7 @@ pub struct StoreConfig {
     /// other work: however busy that is, heartbeats, votes and the writes of other members do not wait for it. While that runtime
     /// stands still for longer than a request may take, the member does not keep the lead.
     pub has_own_thread: bool,
-    /// Has a start fail that waits for another member's state, which may take minutes. It means nothing once the member runs.
+    /// Has a start fail that waits for other members or for the state of one, which may take minutes. It means nothing once the member runs.
     pub give_up: CancellationToken,
 }
 
@@ -148,6 +148,12 @@ pub enum Bootstrap {
     Join {
         /// Peer URLs of members of the group.
         peers: Vec<String>,
+    },
+    /// The directory is that of an etcd which has been stopped (see `Store::takes_over`). This member goes on in its place, with its data and
+    /// its ids, once all voters of that group do: until then the start waits.
+    Takeover {
+        /// Where etcd's log is, if not in its directory.
+        wal_dir: Option<PathBuf>,
     },
 }
 

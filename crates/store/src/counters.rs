@@ -120,6 +120,8 @@ pub struct Counters {
     pub damaged_logs: Counter,
     /// Leases that came.
     pub granted_leases: Counter,
+    /// Times that this member has renewed one, as leader.
+    pub renewed_leases: Counter,
     /// Leases that went, for any reason.
     pub revoked_leases: Counter,
     /// Leases that this member has ended as leader, because their time was up.

@@ -3,7 +3,6 @@
 //! What the member's directory holds is kept, log entries too that nobody knows to have been committed: a client may have been told that
 //! they were. The others are not asked, for they are gone; should one come back it finds another cluster's id here, and is refused.
 
-use crate::current;
 use crate::damage::is_damage;
 use crate::engine::{Disk, Purpose};
 use crate::error::{Error, Result};
@@ -25,7 +24,7 @@ pub(crate) fn alone(disk: &dyn Disk, mine: &Member) -> Result<()> {
 fn forget_others(disk: &dyn Disk, mine: &Member) -> Result<()> {
     let Some(identity) = Identity::read(disk)? else { return Ok(()) };
     let failed = |error: io::Error| Error::disk(format!("begin a new cluster in {}", disk.location()), &error);
-    let position = position(disk).map_err(failed)?;
+    let position = Position::stored(disk).map_err(failed)?;
     let cure = "move the directory raft away to go on with the state alone, which lacks the latest writes";
     let with_cure = |error: io::Error| if is_damage(&error) { io::Error::new(error.kind(), format!("{error}: {cure}")) } else { error };
     let log = disk.open(log::ENGINE, Purpose::Log).map_err(with_cure).map_err(failed)?;
@@ -55,16 +54,11 @@ fn forget_others(disk: &dyn Disk, mine: &Member) -> Result<()> {
     log::append_members(log.as_ref(), next, alone, me, ahead).map_err(failed)
 }
 
-fn position(disk: &dyn Disk) -> io::Result<Position> {
-    let engine = disk.open(current::read(disk)?.as_deref().unwrap_or(current::FIRST), Purpose::State)?;
-    let view = engine.view()?;
-    Position::read(view.as_ref())
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::current;
     use crate::engine::MemoryDisk;
     use crate::identity::FORMAT;
     use crate::state::RAFT;

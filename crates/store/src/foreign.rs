@@ -5,10 +5,12 @@ use crate::engine::Engine;
 use crate::error::{Error, Result};
 use crate::restore::SnapshotInfo;
 use prost::Message;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use tricorn_mvcc::{AuthState, Import, Pending};
 use tricorn_proto::authpb::{Role, User};
+use tricorn_proto::etcdserverpb::AlarmMember;
 use tricorn_proto::mvccpb::KeyValue;
 
 /// Bytes of rows that are written at once.
@@ -84,6 +86,22 @@ impl<'a> Foreign<'a> {
         });
         read.map_err(read_failed)?;
         Ok(all)
+    }
+
+    /// The ids of the members that are there, or have been.
+    pub fn member_ids(&self) -> Result<BTreeSet<u64>> {
+        let mut ids = BTreeSet::new();
+        let mut take =
+            |key: &[u8], _: &[u8]| u64::from_str_radix(&String::from_utf8_lossy(key), 16).map(|id| _ = ids.insert(id)).map_err(unsound);
+        [&b"members"[..], b"members_removed"].into_iter().try_for_each(|bucket| self.bolt.rows(bucket, &mut take)).map_err(read_failed)?;
+        Ok(ids)
+    }
+
+    /// The alarms that are on. A snapshot is restored without them.
+    pub fn alarms(&self) -> Result<Vec<AlarmMember>> {
+        let mut alarms = Vec::new();
+        let read = self.bolt.rows(b"alarm", &mut |key, _| AlarmMember::decode(key).map(|alarm| alarms.push(alarm)).map_err(unsound));
+        read.map(|()| alarms).map_err(read_failed)
     }
 
     /// Whether users and roles count there.

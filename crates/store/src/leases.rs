@@ -191,6 +191,7 @@ impl Node {
                 cleared => cleared?,
             }
         }
+        self.counters.renewed_leases.add(matches!(renewal, Renewal::Renewed { .. }).into());
         Ok(renewal)
     }
 

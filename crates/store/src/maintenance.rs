@@ -51,6 +51,10 @@ pub struct Status {
     pub is_learner: bool,
     /// Its state is known to be damaged, and has not been sent anew yet.
     pub is_damaged: bool,
+    /// It is being defragmented.
+    pub is_defragmenting: bool,
+    /// A leader's state is coming in, or waits to be put in use.
+    pub is_installing: bool,
     /// Watches that are open here.
     pub watchers: usize,
     /// Proposals without an answer yet.
@@ -105,6 +109,8 @@ impl Store {
         }
         Status {
             is_damaged,
+            is_defragmenting: node.defragmenting.available_permits() == 0,
+            is_installing: node.state.is_staging(),
             member_id: node.id,
             cluster_id: node.cluster_id,
             leader: leadership.leader,

@@ -184,7 +184,7 @@ impl Starting<'_> {
     }
 
     /// Puts the state of another member that has applied `index` in the place of this one's; or says of each why not.
-    async fn fetch(&self, peers: &Peers, index: u64, reason: &str) -> Result<(), String> {
+    pub async fn fetch(&self, peers: &Peers, index: u64, reason: &str) -> Result<(), String> {
         let mut refusals = Vec::new();
         for (member, answer) in self.ask_all(peers).await {
             let member = format!("{member:x}");

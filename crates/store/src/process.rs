@@ -18,6 +18,7 @@ pub fn process_metrics() -> String {
         ("cpu_seconds_total", "counter", "Processor time used.", cpu),
         ("start_time_seconds", "gauge", "When it began, since 1970.", start),
         ("resident_memory_bytes", "gauge", "Memory in use.", behind("/proc/self/status", "VmRSS:").map(|kibibytes| kibibytes * 1024.0)),
+        ("virtual_memory_bytes", "gauge", "Addresses in use.", field(23)),
         ("open_fds", "gauge", "Open files and sockets.", open),
         ("max_fds", "gauge", "How many may be open.", behind("/proc/self/limits", "Max open files")),
     ];

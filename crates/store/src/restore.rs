@@ -9,16 +9,14 @@ use crate::identity::{FORMAT, Identity};
 use crate::log;
 use crate::snapshot::{Decoder, Loader};
 use crate::start::{disk_of, founded_cluster, founder_id};
-use crate::state::{Position, RAFT};
-use crate::types::{LogId, Member, Members, StoredMembers, log_id};
-use bytes::Bytes;
-use prost::Message;
-use std::collections::{BTreeMap, BTreeSet};
+use crate::state::Position;
+use crate::types::{LogId, Member};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
-use tricorn_mvcc::{Change, Pending, Table};
+use tricorn_mvcc::Pending;
 
 const CHUNK: usize = 1 << 20;
 
@@ -182,9 +180,8 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
             tricorn_mvcc::bump(&mut pending, config.bump_revision, config.mark_compacted).map_err(|error| damaged(&error.into()))?;
         pending.store(|changes| engine.write(changes, false)).map_err(written)?;
     }
-    let position = fresh_position(applied, members)?;
-    let row = Change { table: Table::META, key: Bytes::from_static(RAFT), value: Some(position.to_wire().encode_to_vec().into()) };
-    engine.write(vec![row], false).and_then(|()| engine.flush()).map_err(written)?;
+    let position = Position::behind(applied, members.keys().copied().collect(), members).map_err(written)?;
+    position.store(engine.as_ref()).map_err(written)?;
     let log = disk.open(log::ENGINE, Purpose::Log).map_err(written)?;
     if let Some(applied) = position.applied {
         log::seed(log.as_ref(), applied, identity.member_id).map_err(written)?;
@@ -192,13 +189,4 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
     // Last: a directory without it counts as empty or broken, never as restored.
     identity.write(disk.as_ref())?;
     Ok(info)
-}
-
-/// Where a restored group begins: behind everything the snapshot stands for, in a term of its own, so that whoever joins
-/// later must be sent the restored state and cannot begin from an empty one.
-fn fresh_position(applied: Option<LogId>, members: BTreeMap<u64, Member>) -> Result<Position> {
-    let begin = log_id(applied.map_or(0, |id| id.leader_id.term) + 1, applied.map_or(0, |id| id.index) + 1);
-    let voters: BTreeSet<u64> = members.keys().copied().collect();
-    let members = Members::new(vec![voters], members).map_err(|error| Error::Config(error.to_string()))?;
-    Ok(Position { applied: Some(begin), members: StoredMembers::new(Some(begin), members) })
 }

@@ -23,7 +23,9 @@ use crate::store::Store;
 use crate::tokens::Tokens;
 use crate::types::Member;
 use crate::worker::Worker;
-use crate::{compactor, corruption, force, host, leases, members, proposer, reads, removal, scrub, succession, timers, trim, watchdog};
+use crate::{
+    compactor, corruption, force, host, leases, members, proposer, reads, removal, scrub, succession, takeover, timers, trim, watchdog,
+};
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
 use sha2::{Digest, Sha256};
@@ -82,6 +84,11 @@ pub(crate) fn random_id() -> u64 {
 }
 
 fn raft_config(config: &StoreConfig) -> Result<Config> {
+    if config.limits.request_bytes > REQUEST_BYTES {
+        return Err(Error::Config(format!(
+            "--max-request-bytes may be {REQUEST_BYTES} at most: a larger write could not be sent to other members"
+        )));
+    }
     let timing = &config.timing;
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let raft = Config {
@@ -114,7 +121,7 @@ pub(crate) fn disk_of(storage: &Storage) -> Arc<dyn Disk> {
     }
 }
 
-async fn listen(listen: PeerListen) -> Result<Vec<TcpListener>> {
+pub(crate) async fn listen(listen: &PeerListen) -> Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     match listen {
         PeerListen::Nowhere => {}
@@ -125,7 +132,7 @@ async fn listen(listen: PeerListen) -> Result<Vec<TcpListener>> {
             }
         }
         PeerListen::Listener(listener) => {
-            let adopted = listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener));
+            let adopted = listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener.try_clone()?));
             listeners.push(adopted.map_err(|error| Error::disk("take over the peer socket", &error))?);
         }
     }
@@ -158,7 +165,7 @@ fn founders(config: &StoreConfig, me: u64) -> Founders {
             Some(BTreeMap::from([(me, Member { client_urls: config.client_urls.clone(), ..alone })]))
         }
         Bootstrap::Group { members, token } => Some(members.iter().map(|member| (founder_id(member, token), member.into())).collect()),
-        Bootstrap::Join { .. } => None,
+        Bootstrap::Join { .. } | Bootstrap::Takeover { .. } => None,
     }
 }
 
@@ -176,7 +183,7 @@ async fn begin(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transport)
             let me = me.ok_or_else(|| Error::Config(format!("member {} is not in its own initial group", config.name)))?;
             let cluster_id = founded_cluster(all.iter().map(|member| founder_id(member, token)), token);
             let identity = new(cluster_id, founder_id(me, token));
-            refuse_who_has_begun(&identity, all, transport).await?;
+            refuse_who_has_begun(&identity, &me.peer_urls, all, transport).await?;
             let members = all.iter().map(|member| (founder_id(member, token), &member.peer_urls[..]));
             mend::write_peers(disk, identity.member_id, members).map_err(unwritten)?;
             Ok(identity)
@@ -186,21 +193,24 @@ async fn begin(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transport)
             mend::write_peers(disk, me, all.iter().map(|member| (member.id, &member.peer_urls[..]))).map_err(unwritten)?;
             Ok(new(cluster_id, me))
         }
+        Bootstrap::Takeover { .. } => Err(Error::Config("an etcd is taken over only by members that reach each other over gRPC".into())),
     }
 }
 
 /// A member that has promised votes and acknowledged writes, and comes back without them, would let the group lose what the others were told:
 /// the others know that it was there. Where none of them can be reached nobody can tell, and it begins, as with etcd. One that
 /// began alone ends when the group finds it: see `handler`.
-async fn refuse_who_has_begun(identity: &Identity, all: &[InitialMember], transport: &dyn Transport) -> Result<()> {
+async fn refuse_who_has_begun(identity: &Identity, urls: &[String], all: &[InitialMember], transport: &dyn Transport) -> Result<()> {
     let others = all.iter().filter(|member| member.name != identity.name);
     let links: Vec<_> = others.map(|member| transport.link(None, &member.peer_urls, Lane::Control)).collect();
     for answer in futures::future::join_all(links.iter().map(|link| link.group(ASK))).await {
         let Ok(group) = answer else { continue };
-        let me = group.membership.unwrap_or_default().members.into_iter().find(|member| member.id == identity.member_id);
-        if let Some(me) = me.filter(|_| group.cluster_id == identity.cluster_id) {
-            refuse_again(&me)?;
-        }
+        // A group that has been restored or taken over has other ids than its flags would give it.
+        let is_me = |member: &&peer::Member| {
+            (group.cluster_id, member.id) == (identity.cluster_id, identity.member_id)
+                || member.peer_urls.iter().any(|url| urls.contains(url))
+        };
+        group.membership.iter().flat_map(|known| &known.members).filter(is_me).try_for_each(refuse_again)?;
     }
     Ok(())
 }
@@ -275,6 +285,11 @@ pub(crate) async fn start(config: StoreConfig) -> Result<Store> {
 
 async fn start_here(config: StoreConfig) -> Result<Store> {
     let transport = Arc::new(GrpcTransport::new(config.peer_tls.as_ref().map(|tls| &tls.client)));
+    if let Bootstrap::Takeover { wal_dir } = &config.bootstrap {
+        // What would keep the member from running is to be known before etcd is shut out.
+        raft_config(&config)?;
+        takeover::run(&config, wal_dir.as_deref(), &transport).await?;
+    }
     start_on(config, transport).await
 }
 
@@ -282,11 +297,6 @@ async fn start_here(config: StoreConfig) -> Result<Store> {
 pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transport>) -> Result<Store> {
     let disk = disk_of(&config.storage);
     let raft_config = Arc::new(raft_config(&config)?);
-    if config.limits.request_bytes > REQUEST_BYTES {
-        return Err(Error::Config(format!(
-            "--max-request-bytes may be {REQUEST_BYTES} at most: a larger write could not be sent to other members"
-        )));
-    }
     if config.force_new_cluster {
         let mine = Member { name: config.name.clone(), peer_urls: config.peer_urls.clone(), ..Member::default() };
         let disk = disk.clone();
@@ -315,7 +325,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         corruption::check_at_start(identity.member_id, &state, &links, disk.location()).await?;
     }
     // Not sooner: others who start at the same time would wait for answers here.
-    let listeners = listen(std::mem::replace(&mut config.peer_listen, PeerListen::Nowhere)).await?;
+    let listeners = listen(&std::mem::replace(&mut config.peer_listen, PeerListen::Nowhere)).await?;
     let failure = damage.failure.clone();
     let (log, log_worker) = Log::open(log, counters.clone(), failure.clone()).await.map_err(unusable)?;
     let pristine = log.is_pristine();
@@ -386,7 +396,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         stop: stop.clone(),
     });
     let handler = Arc::new(Handler::new(node.clone()));
-    let served = grpc::serve(listeners, config.peer_tls.as_ref().map(|tls| &tls.server), handler.clone(), &stop);
+    let served = grpc::serve(listeners, config.peer_tls.as_ref().map(|tls| &tls.server), grpc::member(handler.clone()), &stop);
     if let (true, Some(founders)) = (pristine, founders) {
         match node.raft.initialize(founders).await {
             // Another founder was faster and has asked for a vote already: the group reaches this member from there.

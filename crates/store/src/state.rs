@@ -12,8 +12,8 @@ use crate::recent::{Recent, Remembered};
 use crate::retired::{Remover, Retired};
 use crate::tokens::Tokens;
 use crate::types::{
-    EntryOf, LogId, Outcome, Proposal, SnapshotMeta, StoredMembers, Types, decode_command, from_wire, members_from_wire, members_to_wire,
-    to_wire,
+    EntryOf, LogId, Member, Members, Outcome, Proposal, SnapshotMeta, StoredMembers, Types, decode_command, from_wire, log_id,
+    members_from_wire, members_to_wire, to_wire,
 };
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -22,12 +22,13 @@ use openraft::storage::ApplyResponder;
 use parking_lot::Mutex;
 use prost::Message;
 use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use tokio::sync::{Semaphore, watch};
 use tricorn_mvcc::{
-    Access, Answers, AuthState, Counts, LeaseChange, Machine, Pending, Place, Reader, RightsCache, Table, TokenChange, View,
+    Access, Answers, AuthState, Change, Counts, LeaseChange, Machine, Pending, Place, Reader, RightsCache, Table, TokenChange, View,
 };
 use tricorn_proto::etcdserverpb::{AlarmMember, RangeRequest, RangeResponse};
 use tricorn_proto::peer;
@@ -114,6 +115,27 @@ impl Position {
         let Some(row) = view.get(Table::META, RAFT)? else { return Ok(Self::default()) };
         let meta = peer::SnapshotMeta::decode(row).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         Self::from_wire(meta)
+    }
+
+    /// That of a stopped member. Blocks.
+    pub fn stored(disk: &dyn Disk) -> io::Result<Self> {
+        let engine = disk.open(current::read(disk)?.as_deref().unwrap_or(current::FIRST), Purpose::State)?;
+        let view = engine.view()?;
+        Self::read(view.as_ref())
+    }
+
+    /// Where a group begins that has a state from elsewhere: behind all that this has `applied`, in a term of its own, so that whoever joins
+    /// later must be sent the state and cannot begin from an empty one.
+    pub fn behind(applied: Option<LogId>, voters: BTreeSet<u64>, members: BTreeMap<u64, Member>) -> io::Result<Self> {
+        let begin = applied.map_or(log_id(1, 1), |id| log_id(id.leader_id.term.saturating_add(1), id.index.saturating_add(1)));
+        let members = Members::new(vec![voters], members).map_err(io::Error::other)?;
+        Ok(Self { applied: Some(begin), members: StoredMembers::new(Some(begin), members) })
+    }
+
+    /// Makes it that of a state which nobody applies to yet, and all of that survive a crash. Blocks.
+    pub fn store(&self, engine: &dyn Engine) -> io::Result<()> {
+        let value = Some(self.to_wire().encode_to_vec().into());
+        engine.write(vec![Change { table: Table::META, key: Bytes::from_static(RAFT), value }], false).and_then(|()| engine.flush())
     }
 
     pub fn from_wire(meta: peer::SnapshotMeta) -> io::Result<Self> {
@@ -273,6 +295,11 @@ impl State {
         let engine = self.engine();
         let view = engine.view()?;
         Position::read(view.as_ref())
+    }
+
+    /// Whether one that is [staged](Self::stage) is still there.
+    pub fn is_staging(&self) -> bool {
+        self.staging.available_permits() == 0
     }
 
     /// An engine to fill with a snapshot. The next one is to be had when it is in use, or gone: whoever sends it may give up before that,
@@ -592,7 +619,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::engine::MemoryDisk;
-    use crate::types::log_id;
     use std::sync::atomic::AtomicBool;
     use std::time::Duration;
     use tokio::sync::mpsc;

@@ -127,6 +127,12 @@ impl Store {
         written(&dir.join(identity::FILE)).is_some_and(|begun| written(file) <= Some(begun))
     }
 
+    /// Whether `dir` has the data of an etcd, and a member that starts there is to have [`crate::Bootstrap::Takeover`].
+    #[must_use]
+    pub fn takes_over(dir: &Path) -> bool {
+        crate::takeover::is_due(dir)
+    }
+
     /// Starts a member that reaches the others in a way of the caller's.
     pub fn start_on(config: StoreConfig, transport: Arc<dyn Transport>) -> BoxFuture<'static, Result<Self>> {
         Box::pin(start::start_on(config, transport))

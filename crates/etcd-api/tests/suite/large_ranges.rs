@@ -13,8 +13,8 @@ use tonic::{Code, Status};
 use tricorn_proto::etcdserverpb::range_request::SortOrder;
 use tricorn_proto::etcdserverpb::request_op::Request;
 use tricorn_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
-    TxnRequest,
+    AuthRoleAddRequest, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
+    RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
 use tricorn_proto::mvccpb::KeyValue;
 
@@ -53,7 +53,8 @@ async fn untaken(ours: &Ours, call: &str, kind: &str, message: &[u8]) -> impl Si
         http2::Builder::new(TokioExecutor::new()).initial_stream_window_size(1000).handshake(socket).await.unwrap();
     let connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let body = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat();
-    let request = http::Request::post(format!("http://t/etcdserverpb.KV/{call}")).header("content-type", kind);
+    let request = http::Request::post(format!("http://t/{}{call}", if call.contains('/') { "" } else { "etcdserverpb.KV/" }))
+        .header("content-type", kind);
     let response = within(sender.send_request(request.body(Full::new(Bytes::from(body))).unwrap())).await.unwrap();
     assert_eq!(response.headers().get("grpc-status"), None);
     (response, sender, connection)
@@ -97,6 +98,31 @@ async fn keys_and_pages_that_are_not_taken_make_their_like_wait() {
         assert!(!third.is_finished(), "{call}, {kind}");
         drop(held);
         assert_eq!(within(third).await.unwrap().unwrap().into_inner().kvs.len(), 1);
+        ours.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn answers_about_leases_users_and_elections_that_are_not_taken_make_their_like_wait() {
+    let name = "n".repeat(300_000);
+    let of_lease = LeaseTimeToLiveRequest { id: 7, keys: true }.encode_to_vec();
+    let of_election = tricorn_proto::v3electionpb::LeaderRequest { name: "e".into() }.encode_to_vec();
+    for (call, request) in [
+        ("etcdserverpb.Lease/LeaseTimeToLive", of_lease),
+        ("etcdserverpb.Auth/RoleList", Vec::new()),
+        ("v3electionpb.Election/Leader", of_election),
+    ] {
+        let (ours, put) = cramped().await;
+        ours.store.lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
+        ours.store.put(PutRequest { key: format!("e/{name}").into(), value: Bytes::new(), lease: 7, ..put }, None).await.unwrap();
+        ours.store.role_add(AuthRoleAddRequest { name: name.clone() }).await.unwrap();
+        let held = [untaken(&ours, call, KINDS[0], &request).await, untaken(&ours, call, KINDS[0], &request).await];
+        let third = untaken(&ours, call, KINDS[0], &request);
+        let frees = async {
+            while read_waits(&ours).await < 2 {}
+            drop(held);
+        };
+        drop(within(futures::future::join(third, frees)).await);
         ours.stop().await;
     }
 }

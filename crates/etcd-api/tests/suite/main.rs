@@ -14,3 +14,4 @@ mod restored_from_etcd;
 mod same_as_etcd;
 mod server;
 mod support;
+mod taken_over;

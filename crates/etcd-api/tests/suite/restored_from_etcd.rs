@@ -20,7 +20,7 @@ fn key(n: usize) -> Bytes {
 }
 
 /// A history with everything in it. The same numbers always make the same one.
-async fn write(c: &mut Clients) {
+pub async fn write(c: &mut Clients) {
     c.lease.lease_grant(LeaseGrantRequest { ttl: 3600, id: 77 }).await.unwrap();
     c.lease.lease_grant(LeaseGrantRequest { ttl: 7200, id: 78 }).await.unwrap();
     let mut seed: usize = 42;
@@ -49,7 +49,7 @@ async fn write(c: &mut Clients) {
 }
 
 /// Users and a role; authentication stays off, so that the comparison needs no password.
-async fn users(c: &mut Clients) {
+pub async fn users(c: &mut Clients) {
     c.auth.role_add(AuthRoleAddRequest { name: "reader".into() }).await.unwrap();
     for (name, password) in [("ann", "secret"), ("bob", "secret too")] {
         let user = AuthUserAddRequest { name: name.into(), password: password.into(), ..AuthUserAddRequest::default() };
@@ -58,7 +58,7 @@ async fn users(c: &mut Clients) {
     c.auth.user_grant_role(AuthUserGrantRoleRequest { user: "ann".into(), role: "reader".into() }).await.unwrap();
 }
 
-async fn save(c: &mut Clients, path: &Path) -> File {
+pub async fn save(c: &mut Clients, path: &Path) -> File {
     let mut file = File::options().create(true).truncate(true).write(true).read(true).open(path).unwrap();
     let mut chunks = c.maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     while let Some(chunk) = within(chunks.next()).await {
@@ -79,7 +79,7 @@ fn plan(dir: &Path) -> RestoreConfig {
 }
 
 /// Both answer the same about everything that [`write`] and [`users`] made.
-async fn the_same(c: &mut Clients, store: &Store) {
+pub async fn the_same(c: &mut Clients, store: &Store) {
     let newest = store.revision();
     let everything = |revision| RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..RangeRequest::default() };
     for revision in [0, 1000, 1001, 1500, 2000, newest] {

@@ -33,6 +33,10 @@ async fn http_shares_the_port() {
         for line in [
             "\netcd_server_has_leader 1\n",
             "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Put\"",
+            "grpc_server_msg_sent_total{grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 1\n",
+            "\netcd_server_health_failures 0\n",
+            "\netcd_disk_defrag_inflight 0\n",
+            "\netcd_server_snapshot_apply_in_progress_total 0\n",
             "process_resident_memory_bytes ",
         ] {
             assert!(metrics.contains(line), "{line} is not in\n{metrics}");
@@ -55,6 +59,8 @@ async fn http_shares_the_port() {
             "server_proposals_applied_total",
             "disk_wal_fsync_duration_seconds_count",
             "disk_backend_commit_duration_seconds_count",
+            "server_health_success",
+            "debugging_auth_revision",
             "mvcc_put_total",
             "mvcc_range_total",
             "mvcc_db_total_size_in_bytes",
@@ -110,11 +116,19 @@ async fn a_snapshot_comes_in_chunks_however_large_a_value_is() {
 async fn a_stream_is_handled_when_it_ends() {
     let ours = Ours::start(|_| {}).await;
     let mut clients = ours.clients().await;
-    let (ask, asked) = futures::channel::mpsc::channel::<WatchRequest>(1);
-    let watch = within(clients.watch.watch(asked)).await.unwrap();
+    let (mut ask, asked) = futures::channel::mpsc::channel::<WatchRequest>(1);
+    let mut watch = within(clients.watch.watch(asked)).await.unwrap().into_inner();
+    let create = WatchCreateRequest { key: "k".into(), ..WatchCreateRequest::default() };
+    ask.try_send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).unwrap();
+    assert!(within(watch.message()).await.unwrap().unwrap().created);
+    clients.kv.put(PutRequest { key: "k".into(), ..PutRequest::default() }).await.unwrap();
+    assert_eq!(within(watch.message()).await.unwrap().unwrap().events.len(), 1);
     let (_, metrics) = get(ours.address, "/metrics").await;
-    let watches = r#"{grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"} 1"#;
-    assert!(metrics.contains(&format!("grpc_server_started_total{watches}")), "{metrics}");
+    let watches = r#"{grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}"#;
+    for (name, count) in [("started", 1), ("msg_received", 1), ("msg_sent", 2)] {
+        assert!(metrics.contains(&format!("grpc_server_{name}_total{watches} {count}\n")), "{name}: {metrics}");
+    }
+    assert!(metrics.contains("\netcd_debugging_mvcc_watch_stream_total 1\n"), "{metrics}");
     assert!(!metrics.contains(r#",grpc_method="Watch""#), "{metrics}");
     drop((ask, watch));
     let begun = std::time::Instant::now();

@@ -130,6 +130,6 @@ fn private_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Makes what was made, renamed or removed in a directory survive a crash.
-fn sync_dir(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }

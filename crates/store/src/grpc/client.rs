@@ -26,6 +26,8 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 use tricorn_proto::peer;
 use tricorn_proto::peer::peer_client::PeerClient;
+use tricorn_proto::takeover::takeover_client::TakeoverClient;
+use tricorn_proto::takeover::{Standing, StandingRequest};
 
 const CONNECT: Duration = Duration::from_secs(2);
 
@@ -78,13 +80,28 @@ impl Transport for GrpcTransport {
     }
 
     fn link(&self, member: Option<u64>, urls: &[String], lane: Lane) -> Arc<dyn Link> {
-        let stamp = Stamp { cluster: self.cluster.clone(), to: member.and_then(written) };
+        let stamp = self.stamp(member);
         let clients = urls.iter().filter_map(|url| self.channel(url, lane)).map(|channel| client(channel, &stamp)).collect();
         Arc::new(GrpcLink { clients, turn: AtomicUsize::new(0), forwards: Line::default(), read_indices: Line::default() })
     }
 }
 
 impl GrpcTransport {
+    /// Where a member stands in taking over an etcd, if it says so in time at one of its `urls`.
+    pub async fn standing(&self, member: u64, urls: &[String], within: Duration) -> Option<Standing> {
+        for channel in urls.iter().filter_map(|url| self.channel(url, Lane::Control)) {
+            let mut client = TakeoverClient::with_interceptor(channel, self.stamp(Some(member)));
+            if let Ok(Ok(standing)) = tokio::time::timeout(within, client.ask(StandingRequest {})).await {
+                return Some(standing.into_inner());
+            }
+        }
+        None
+    }
+
+    fn stamp(&self, to: Option<u64>) -> Stamp {
+        Stamp { cluster: self.cluster.clone(), to: to.and_then(written) }
+    }
+
     fn channel(&self, url: &str, lane: Lane) -> Option<Channel> {
         let target: Uri = match url.parse() {
             Ok(target) => target,

@@ -5,7 +5,7 @@ mod line;
 mod server;
 
 pub(crate) use client::GrpcTransport;
-pub(crate) use server::serve;
+pub(crate) use server::{member, serve, taking_over};
 
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};

@@ -12,16 +12,19 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::metadata::{Ascii, MetadataValue};
+use tonic::service::Routes;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 use tricorn_proto::peer;
 use tricorn_proto::peer::peer_server::{Peer, PeerServer};
+use tricorn_proto::takeover::takeover_server::{Takeover, TakeoverServer};
+use tricorn_proto::takeover::{Standing, StandingRequest};
 
 /// How long a TLS handshake may take.
 const HANDSHAKE: Duration = Duration::from_secs(5);
@@ -35,11 +38,22 @@ pub(crate) struct Served {
     pub tasks: Vec<JoinHandle<()>>,
 }
 
+/// What a member answers.
+pub(crate) fn member(handler: Arc<Handler>) -> Routes {
+    let gate = Gate::new(handler.cluster_id(), handler.member_id());
+    Routes::new(PeerServer::new(Service { handler, gate }).max_decoding_message_size(MESSAGE_BYTES).max_encoding_message_size(ANSWER_BYTES))
+}
+
+/// What one answers that is taking over an etcd.
+pub(crate) fn taking_over(cluster_id: u64, member_id: u64, standing: watch::Receiver<Standing>) -> Routes {
+    Routes::new(TakeoverServer::new(TakingOver { standing, gate: Gate::new(cluster_id, member_id) }))
+}
+
 /// Serves the other members until `stop`.
 pub(crate) fn serve(
     listeners: Vec<TcpListener>,
     tls: Option<&Arc<rustls::ServerConfig>>,
-    handler: Arc<Handler>,
+    routes: Routes,
     stop: &CancellationToken,
 ) -> Served {
     if listeners.is_empty() {
@@ -53,10 +67,6 @@ pub(crate) fn serve(
     let (ready, connections) = mpsc::channel::<io::Result<Connection>>(64);
     let mut tasks: Vec<JoinHandle<()>> =
         listeners.into_iter().map(|listener| tokio::spawn(accept(listener, acceptor.clone(), ready.clone(), stop.clone()))).collect();
-    let (cluster, me) = (written(handler.cluster_id()), written(handler.member_id()));
-    let service = PeerServer::new(Service { handler, cluster, me, warned: AtomicBool::new(false) })
-        .max_decoding_message_size(MESSAGE_BYTES)
-        .max_encoding_message_size(ANSWER_BYTES);
     let server = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(SILENCE))
         .http2_keepalive_timeout(Some(SILENCE))
@@ -65,7 +75,7 @@ pub(crate) fn serve(
         .max_frame_size(FRAME_BYTES)
         .max_concurrent_streams(Some(65_536))
         .http2_max_pending_accept_reset_streams(Some(ABANDONED))
-        .add_service(service);
+        .add_routes(routes);
     let stop = stop.clone();
     tasks.push(tokio::spawn(async move {
         // Streams of a leader never end by themselves: connections are dropped, not drained.
@@ -160,8 +170,8 @@ impl AsyncWrite for Connection {
 
 type Answers<A> = BoxStream<'static, Result<A, Status>>;
 
-struct Service {
-    handler: Arc<Handler>,
+/// Lets through what is for this member.
+struct Gate {
     /// This member's cluster, as a request must name it.
     cluster: Option<MetadataValue<Ascii>>,
     /// This member, likewise.
@@ -170,7 +180,11 @@ struct Service {
     warned: AtomicBool,
 }
 
-impl Service {
+impl Gate {
+    fn new(cluster_id: u64, member_id: u64) -> Self {
+        Self { cluster: written(cluster_id), me: written(member_id), warned: AtomicBool::new(false) }
+    }
+
     /// The request's message, if its sender is of this cluster: a member that was forgotten, or is configured wrongly, must neither vote
     /// nor be heard here. Nor may this one answer for another whose address it has, as it may when it was removed and still runs: it would
     /// acknowledge what the other has never seen.
@@ -188,7 +202,26 @@ impl Service {
         }
         Err(Status::failed_precondition(refusal))
     }
+}
 
+struct TakingOver {
+    standing: watch::Receiver<Standing>,
+    gate: Gate,
+}
+
+#[tonic::async_trait]
+impl Takeover for TakingOver {
+    async fn ask(&self, request: Request<StandingRequest>) -> Result<Response<Standing>, Status> {
+        self.gate.ours(request).map(|StandingRequest {}| Response::new(*self.standing.borrow()))
+    }
+}
+
+struct Service {
+    handler: Arc<Handler>,
+    gate: Gate,
+}
+
+impl Service {
     /// Answers the questions of a stream one after the other.
     fn line<Q: 'static, F>(
         &self,
@@ -199,7 +232,7 @@ impl Service {
         F: Future + Send + 'static,
     {
         let handler = self.handler.clone();
-        Ok(Response::new(self.ours(request)?.and_then(move |question| answer(handler.clone(), question).map(Ok)).boxed()))
+        Ok(Response::new(self.gate.ours(request)?.and_then(move |question| answer(handler.clone(), question).map(Ok)).boxed()))
     }
 }
 
@@ -212,36 +245,36 @@ impl Peer for Service {
     type AppendStream = Answers<peer::AppendReply>;
 
     async fn append(&self, request: Request<Streaming<peer::AppendRequest>>) -> Result<Response<Self::AppendStream>, Status> {
-        let requests = self.ours(request)?.scan((), |(), request| alive(request));
+        let requests = self.gate.ours(request)?.scan((), |(), request| alive(request));
         let replies = self.handler.append(requests.boxed()).map(|reply| reply.map_err(internal));
         Ok(Response::new(replies.boxed()))
     }
 
     async fn ask_vote(&self, request: Request<peer::VoteRequest>) -> Result<Response<peer::VoteReply>, Status> {
-        Ok(Response::new(self.handler.vote(self.ours(request)?).await.map_err(internal)?))
+        Ok(Response::new(self.handler.vote(self.gate.ours(request)?).await.map_err(internal)?))
     }
 
     async fn transfer(&self, request: Request<peer::TransferRequest>) -> Result<Response<peer::TransferReply>, Status> {
-        Ok(Response::new(self.handler.transfer(self.ours(request)?).await.map_err(internal)?))
+        Ok(Response::new(self.handler.transfer(self.gate.ours(request)?).await.map_err(internal)?))
     }
 
     async fn install_snapshot(&self, request: Request<Streaming<peer::SnapshotChunk>>) -> Result<Response<peer::SnapshotReply>, Status> {
-        let chunks = self.ours(request)?.scan((), |(), chunk| alive(chunk));
+        let chunks = self.gate.ours(request)?.scan((), |(), chunk| alive(chunk));
         Ok(Response::new(self.handler.install(chunks.boxed()).await.map_err(internal)?))
     }
 
     type StateStream = Answers<peer::SnapshotChunk>;
 
     async fn state(&self, request: Request<peer::StateRequest>) -> Result<Response<Self::StateStream>, Status> {
-        Ok(Response::new(self.handler.state(self.ours(request)?).map_err(internal).boxed()))
+        Ok(Response::new(self.handler.state(self.gate.ours(request)?).map_err(internal).boxed()))
     }
 
     async fn forward(&self, request: Request<peer::ForwardRequest>) -> Result<Response<peer::Answer>, Status> {
-        Ok(Response::new(self.handler.forward(self.ours(request)?).await))
+        Ok(Response::new(self.handler.forward(self.gate.ours(request)?).await))
     }
 
     async fn read_index(&self, request: Request<peer::ReadIndexRequest>) -> Result<Response<peer::ReadIndexReply>, Status> {
-        Ok(Response::new(self.handler.read_index(self.ours(request)?).await))
+        Ok(Response::new(self.handler.read_index(self.gate.ours(request)?).await))
     }
 
     type ForwardLineStream = Answers<peer::Answer>;
@@ -260,19 +293,19 @@ impl Peer for Service {
     }
 
     async fn keep_alive(&self, request: Request<peer::KeepAliveRequest>) -> Result<Response<peer::LeaseReply>, Status> {
-        Ok(Response::new(self.handler.keep_alive(self.ours(request)?.lease).await))
+        Ok(Response::new(self.handler.keep_alive(self.gate.ours(request)?.lease).await))
     }
 
     async fn time_left(&self, request: Request<peer::TimeLeftRequest>) -> Result<Response<peer::LeaseReply>, Status> {
-        Ok(Response::new(self.handler.time_left(self.ours(request)?.lease)))
+        Ok(Response::new(self.handler.time_left(self.gate.ours(request)?.lease)))
     }
 
     async fn change(&self, request: Request<peer::ChangeRequest>) -> Result<Response<peer::ChangeReply>, Status> {
-        Ok(Response::new(self.handler.change(self.ours(request)?).await))
+        Ok(Response::new(self.handler.change(self.gate.ours(request)?).await))
     }
 
     async fn hash_kv(&self, request: Request<peer::HashKvRequest>) -> Result<Response<peer::HashKvReply>, Status> {
-        Ok(Response::new(self.handler.hash_kv(self.ours(request)?).await))
+        Ok(Response::new(self.handler.hash_kv(self.gate.ours(request)?).await))
     }
 
     /// Asked by those who are of no cluster yet.

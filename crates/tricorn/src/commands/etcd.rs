@@ -37,7 +37,7 @@ pub struct Args {
     /// This member's name
     #[arg(long, env = "ETCD_NAME", default_value = "default")]
     name: String,
-    /// Where it keeps its data [default: NAME.etcd]
+    /// Where it keeps its data; those of a stopped etcd there are taken over [default: NAME.etcd]
     #[arg(long, env = "ETCD_DATA_DIR")]
     data_dir: Option<PathBuf>,
     /// Where it keeps its log, if that is another disk
@@ -173,8 +173,8 @@ impl Args {
                 .with_context(|| format!("close {} to others", dir.display()))?;
         }
         doors.keep()?;
-        if let Some(elsewhere) = &self.wal_dir {
-            log_dir::lead(&dir, &std::path::absolute(elsewhere)?)?;
+        if let Some(elsewhere) = self.wal_dir(&dir)? {
+            log_dir::lead(&dir, &elsewhere)?;
         }
         let store = Store::start(StoreConfig { give_up: stop.clone(), ..config }).await?;
         serve(&store, door, self.wait_cluster_ready_timeout, &stop).await?;
@@ -183,33 +183,7 @@ impl Args {
 
     async fn store_config(&self, dir: &Path) -> Result<StoreConfig> {
         let mut config = StoreConfig::new(&self.name, dir);
-        let members = initial_members(&self.initial_cluster)?;
-        let foreign = dir.join("member/snap/db");
-        // How a group begins is not looked at any more when it has begun.
-        if !Store::has_begun(dir) {
-            // It would begin empty and without users, and look healthy.
-            if foreign.exists() {
-                bail!(
-                    "{0} holds the data of an etcd, which is not read here: restore a snapshot of it with `tricorn snapshot restore --data-dir {0}`",
-                    dir.display()
-                );
-            }
-            self.check_beginning(&members)?;
-        } else if !Store::has_begun_since(dir, &foreign) {
-            // Somebody has restored with etcd's tools, and would be served what was there before.
-            bail!(
-                "{} is newer than this member, and is not read here: restore with `tricorn snapshot restore` into an empty directory, or move that file away",
-                foreign.display()
-            );
-        }
-        config.bootstrap = match self.initial_cluster_state.as_str() {
-            "existing" => Bootstrap::Join { peers: members.into_iter().flat_map(|member| member.peer_urls).collect() },
-            _ if members.is_empty() => Bootstrap::Group {
-                members: vec![InitialMember { name: self.name.clone(), peer_urls: self.initial_advertise_peer_urls.clone() }],
-                token: self.initial_cluster_token.clone(),
-            },
-            _ => Bootstrap::Group { members, token: self.initial_cluster_token.clone() },
-        };
+        config.bootstrap = self.bootstrap(dir)?;
         config.peer_urls.clone_from(&self.initial_advertise_peer_urls);
         config.client_urls.clone_from(&self.advertise_client_urls);
         config.peer_listen = PeerListen::Addresses(try_join_all(self.listen_peer_urls.iter().map(|url| resolve(url, PEERS))).await?);
@@ -225,6 +199,42 @@ impl Args {
         let ttl = if self.auth_token_ttl == 0 { 300 } else { self.auth_token_ttl };
         config.auth = AuthConfig { bcrypt_cost: self.bcrypt_cost, token_ttl: Duration::from_secs(ttl) };
         Ok(config)
+    }
+
+    /// Where the log is to lie, unless that is only etcd's usual place spelled out.
+    fn wal_dir(&self, dir: &Path) -> Result<Option<PathBuf>> {
+        Ok(self.wal_dir.as_deref().map(std::path::absolute).transpose()?.filter(|wal_dir| *wal_dir != dir.join("member/wal")))
+    }
+
+    fn bootstrap(&self, dir: &Path) -> Result<Bootstrap> {
+        let members = initial_members(&self.initial_cluster)?;
+        if Store::takes_over(dir) {
+            let wal_dir = self.wal_dir(dir)?;
+            if let Some(inside) = wal_dir.as_ref().filter(|wal_dir| wal_dir.starts_with(dir.join("member"))) {
+                bail!("--wal-dir {}: `member` is put aside when etcd is taken over: move the log out of it", inside.display());
+            }
+            return Ok(Bootstrap::Takeover { wal_dir });
+        }
+        let foreign = dir.join("member/snap/db");
+        // How a group begins is not looked at any more when it has begun.
+        if !Store::has_begun(dir) {
+            self.check_beginning(&members)?;
+        } else if !Store::has_begun_since(dir, &foreign) {
+            // Somebody has restored with etcd's tools, and would be served what was there before.
+            bail!(
+                "{} is newer than this member, and is not read beside it: move `member` away, or into an empty directory to go on from that",
+                foreign.display()
+            );
+        }
+        let token = self.initial_cluster_token.clone();
+        Ok(match self.initial_cluster_state.as_str() {
+            "existing" => Bootstrap::Join { peers: members.into_iter().flat_map(|member| member.peer_urls).collect() },
+            _ if members.is_empty() => Bootstrap::Group {
+                members: vec![InitialMember { name: self.name.clone(), peer_urls: self.initial_advertise_peer_urls.clone() }],
+                token,
+            },
+            _ => Bootstrap::Group { members, token },
+        })
     }
 
     fn check_beginning(&self, members: &[InitialMember]) -> Result<()> {

@@ -275,7 +275,11 @@ impl TlsArgs {
         }
         let (certificate, key) = (own.join(CERTIFICATE), own.join(KEY));
         if certificate.exists() && key.exists() {
-            return identity(&certificate, &key);
+            // etcd makes its own with P-521.
+            match identity(&certificate, &key) {
+                Ok(known) => return Ok(known),
+                Err(error) => tracing::warn!("{} is of no use, and is made anew: {error:#}", certificate.display()),
+            }
         }
         let fresh = own_identity(door.urls, YEAR * self.self_signed_cert_validity)?;
         let shown = RotatingIdentity::new(&fresh)?;

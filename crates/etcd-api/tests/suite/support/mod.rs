@@ -1,7 +1,7 @@
 //! Servers for the tests: ours in this process, and the machine's etcd as a process of its own.
 
 use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -141,6 +141,11 @@ impl Theirs {
             .spawn()
             .unwrap();
         Some(Self { child, endpoint: client, dir, _ports: ports })
+    }
+
+    /// Its data directory.
+    pub fn data(&self) -> PathBuf {
+        self.dir.path().join("data")
     }
 
     pub async fn clients(&self) -> Clients {

@@ -1,0 +1,101 @@
+//! The etcd member that was here. All of it is read and checked before anything is changed: what is refused, etcd can still put right.
+
+use super::dir::Dir;
+use super::group::Group;
+use super::replay::{self, Request};
+use super::wal::{Log, is_change};
+use crate::foreign::Foreign;
+use crate::members::check_urls;
+use crate::types::{LogId, log_id};
+use std::fs::{File, TryLockError};
+use std::io;
+use tricorn_proto::etcdserverpb::{AlarmMember, AlarmType};
+
+const SETTLE: &str = "start etcd here once more, write a key, and stop it with SIGTERM";
+const RESTORE: &str = "start etcd here again, or restore a snapshot into an empty directory with `tricorn snapshot restore`";
+
+pub(super) struct Former {
+    /// Locked as etcd locks it.
+    db: File,
+    pub cluster_id: u64,
+    pub member_id: u64,
+    pub group: Group,
+    /// The last entry of its log.
+    pub last: LogId,
+    /// The highest term and the highest index that it knows of.
+    pub end: LogId,
+    pub alarms: Vec<AlarmMember>,
+    /// What the log has and the database has not. The last of it may not be committed: a new leader would do that, too.
+    pub unapplied: Vec<Request>,
+}
+
+fn refusal(what: impl std::fmt::Display, cure: &str) -> io::Error {
+    io::Error::other(format!("{what}: {cure}"))
+}
+
+impl Former {
+    /// With `is_forced` the other members do not matter. Blocks.
+    pub fn read(dir: &Dir, is_forced: bool) -> io::Result<Self> {
+        dir.check_unused()?;
+        let path = dir.snap().join("db");
+        let unreadable = |error: &dyn std::fmt::Display| refusal(format!("{}: {error}", path.display()), RESTORE);
+        let db = File::open(&path).map_err(|error| unreadable(&error))?;
+        db.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => refusal("etcd is still running", "stop it"),
+            TryLockError::Error(error) => unreadable(&error),
+        })?;
+        let read = Foreign::open(&db, true).and_then(|db| Ok((db.inspect()?.applied_index, db.alarms()?, db.member_ids()?)));
+        let (applied, alarms, heard_of) = read.map_err(|error| unreadable(&error))?;
+        let mut log = Log::read(&dir.wal(), applied).map_err(|error| refusal(error, RESTORE))?;
+        let committed = log.state.commit.max(applied);
+        let (snapshot, group) = Group::saved(&dir.snap(), &log.marks, committed).map_err(|error| refusal(error, RESTORE))?;
+        if group.has_keys_of_version_2 || log.of_version_2 > snapshot.index {
+            return Err(refusal("it has keys of API version 2, which is not served here", RESTORE));
+        }
+        // A snapshot that a leader has sent takes the place of all entries before it.
+        log.entries.retain(|entry| entry.term >= snapshot.leader_id.term && entry.index > snapshot.index);
+        let last = log.last.max(snapshot);
+        let behind = &log.entries[log.entries.partition_point(|entry| entry.index <= applied)..];
+        if behind.len() as u64 != last.index.saturating_sub(applied) {
+            return Err(refusal(format!("the log does not reach back to entry {applied}, with which the database ends"), SETTLE));
+        }
+        if !is_forced && behind.iter().any(|entry| is_change(entry) && entry.index > committed) {
+            return Err(refusal("a change of members is under way", SETTLE));
+        }
+        let group = log.entries.iter().filter(|entry| is_change(entry)).try_fold(group, |group, entry| group.changed(entry, &heard_of));
+        let unapplied = behind.iter().filter_map(|entry| replay::request(entry).transpose()).collect::<io::Result<_>>();
+        let former = Self {
+            group: group.map_err(|error| refusal(error, SETTLE))?,
+            unapplied: unapplied.map_err(|error| refusal(error, SETTLE))?,
+            end: log_id(log.state.term.max(last.leader_id.term), last.index.max(applied)),
+            cluster_id: log.member.cluster_id,
+            member_id: log.member.member_id,
+            db,
+            last,
+            alarms,
+        };
+        former.check().map(|()| former)
+    }
+
+    /// Refuses what can be read, and not be gone on with.
+    fn check(&self) -> io::Result<()> {
+        let Group { members, voters, .. } = &self.group;
+        if let Some(id) = voters.iter().chain([&self.member_id]).find(|id| !members.contains_key(id)) {
+            return Err(refusal(format!("member {id:x} has been removed, or is not known here yet"), SETTLE));
+        }
+        members.values().try_for_each(|member| check_urls(&member.peer_urls)).map_err(|error| refusal(error, "update that member"))?;
+        let commands = || self.unapplied.iter().map(|(_, command)| command);
+        let alarms: Vec<AlarmType> = self.alarms.iter().map(AlarmMember::alarm).chain(commands().filter_map(replay::raises)).collect();
+        if alarms.contains(&AlarmType::Corrupt) {
+            return Err(refusal("etcd has the alarm CORRUPT", "replace the member that differs, disarm it, and write a key"));
+        }
+        if commands().any(|command| replay::is_doubtful(command, alarms.contains(&AlarmType::Nospace))) {
+            return Err(refusal("the log ends with a transaction that some releases of etcd refuse and others apply", SETTLE));
+        }
+        Ok(())
+    }
+
+    pub fn database(&self) -> io::Result<Foreign<'_>> {
+        Foreign::open(&self.db, true).map_err(io::Error::other)
+    }
+}

@@ -1,0 +1,116 @@
+//! Entries of etcd's log as commands of ours. etcd answers a write when it is in the log, and its database follows up to a tenth of a second later.
+
+use super::wal::{damaged, is_change};
+use crate::engine::Engine;
+use crate::passwords::DEFAULT_COST;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost::Message;
+use std::io;
+use tricorn_mvcc::{Machine, Pending, Place};
+use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
+use tricorn_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, request_op};
+use tricorn_proto::peer::auth_command::Op as AuthOp;
+use tricorn_proto::peer::command::Op;
+use tricorn_proto::peer::{AuthCommand, Caller, Command};
+use tricorn_proto::takeover::internal_raft_request::Request as Theirs;
+use tricorn_proto::takeover::{Entry, InternalRaftRequest, OfVersion2};
+
+/// A command, and where it stands in the log.
+pub(super) type Request = (Place, Command);
+
+/// What an entry does to keys, leases, alarms, users or roles, if anything.
+pub(super) fn request(entry: &Entry) -> io::Result<Option<Request>> {
+    let unreadable = |error| damaged(format!("entry {}: {error}", entry.index));
+    if is_change(entry) || OfVersion2::decode(entry.data.clone()).map_err(unreadable)?.method.is_some() {
+        return Ok(None);
+    }
+    let InternalRaftRequest { header, request } = InternalRaftRequest::decode(entry.data.clone()).map_err(unreadable)?;
+    let Some(op) = request.map(op) else { return Ok(None) };
+    // etcd looks at the rights to these when it applies them, so its log has refused ones too. To the others it has done so before, if at all.
+    let is_judged = matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseRevoke(_) | Op::Auth(_));
+    let header = header.unwrap_or_default();
+    let caller = is_judged.then_some(Caller { user: header.username, revision: header.auth_revision });
+    Ok(Some((Place { term: entry.term, index: entry.index }, Command { caller, op: Some(op), ..Command::default() })))
+}
+
+/// Whether an entry sets a client's key of API version 2.
+pub(super) fn writes_in_version_2(entry: &Entry) -> bool {
+    let request = OfVersion2::decode(entry.data.clone()).unwrap_or_default();
+    !is_change(entry) && matches!(request.method.as_deref(), Some(b"PUT" | b"POST")) && request.path.starts_with(b"/1/")
+}
+
+/// The alarm that a command raises.
+pub(super) fn raises(command: &Command) -> Option<AlarmType> {
+    let Some(Op::Alarm(request)) = &command.op else { return None };
+    (request.action() == AlarmAction::Activate).then(|| request.alarm())
+}
+
+/// Whether releases of etcd differ in whether they refuse a command. Only later ones look into the transactions within a transaction, for
+/// rights and for what takes room, and at what its puts read and hang on.
+pub(super) fn is_doubtful(command: &Command, has_no_room: bool) -> bool {
+    let Some(Op::Txn(txn)) = &command.op else { return false };
+    let is_limited = command.caller.as_ref().is_some_and(|caller| !matches!(caller.user.as_str(), "" | "root"));
+    txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+        Some(request_op::Request::RequestTxn(_)) => is_limited || has_no_room,
+        Some(request_op::Request::RequestPut(put)) => is_limited && (put.prev_kv || put.lease != 0),
+        _ => false,
+    })
+}
+
+fn op(request: Theirs) -> Op {
+    let auth = |op| Op::Auth(AuthCommand { op: Some(op) });
+    match request {
+        Theirs::Put(put) => Op::Put(put),
+        Theirs::DeleteRange(delete) => Op::DeleteRange(delete),
+        Theirs::Txn(txn) => Op::Txn(txn),
+        Theirs::Compaction(compact) => Op::Compact(compact),
+        Theirs::LeaseGrant(grant) => Op::LeaseGrant(grant),
+        Theirs::LeaseRevoke(revoke) => Op::LeaseRevoke(revoke),
+        Theirs::Alarm(alarm) => Op::Alarm(alarm),
+        Theirs::LeaseCheckpoint(checkpoint) => Op::LeaseCheckpoint(checkpoint),
+        Theirs::AuthEnable(enable) => auth(AuthOp::Enable(enable)),
+        Theirs::AuthDisable(disable) => auth(AuthOp::Disable(disable)),
+        Theirs::UserAdd(add) => auth(AuthOp::UserAdd(add)),
+        Theirs::UserDelete(delete) => auth(AuthOp::UserDelete(delete)),
+        Theirs::UserChangePassword(change) => auth(AuthOp::UserChangePassword(change)),
+        Theirs::UserGrantRole(grant) => auth(AuthOp::UserGrantRole(grant)),
+        Theirs::UserRevokeRole(revoke) => auth(AuthOp::UserRevokeRole(revoke)),
+        Theirs::RoleAdd(add) => auth(AuthOp::RoleAdd(add)),
+        Theirs::RoleDelete(delete) => auth(AuthOp::RoleDelete(delete)),
+        Theirs::RoleGrantPermission(grant) => auth(AuthOp::RoleGrantPermission(grant)),
+        Theirs::RoleRevokePermission(revoke) => auth(AuthOp::RoleRevokePermission(revoke)),
+    }
+}
+
+/// etcd 3.4 has passwords in its log as they are, and hashes them when it applies.
+fn hashed(mut command: Command) -> io::Result<Command> {
+    let Some(Op::Auth(AuthCommand { op: Some(op) })) = &mut command.op else { return Ok(command) };
+    let (password, hash) = match op {
+        AuthOp::UserAdd(add) if !add.options.is_some_and(|options| options.no_password) => (&mut add.password, &mut add.hashed_password),
+        AuthOp::UserChangePassword(change) if !change.password.is_empty() => (&mut change.password, &mut change.hashed_password),
+        _ => return Ok(command),
+    };
+    if hash.is_empty() {
+        *hash = STANDARD.encode(bcrypt::hash(std::mem::take(password), DEFAULT_COST).map_err(io::Error::other)?);
+    }
+    Ok(command)
+}
+
+/// Raises the `alarms` in a state, under which etcd has refused some of the `requests`, and applies those. Returns the revision. Blocks.
+pub(super) fn apply(engine: &dyn Engine, alarms: &[AlarmMember], requests: &[Request]) -> io::Result<i64> {
+    let raised = alarms.iter().map(|&AlarmMember { member_id, alarm }| {
+        let op = Some(Op::Alarm(AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm }));
+        (Place { term: 0, index: 0 }, Command { op, ..Command::default() })
+    });
+    let mut machine = Machine::load(engine.view()?.as_ref())?;
+    for (place, command) in raised.chain(requests.iter().cloned()) {
+        let view = engine.view()?;
+        let mut pending = Pending::new(view.as_ref());
+        if let Some(error) = machine.apply(&mut pending, &hashed(command)?, place).answer.err().filter(tricorn_mvcc::Error::is_local) {
+            return Err(io::Error::other(format!("apply entry {}: {error}", place.index)));
+        }
+        pending.store(|changes| engine.write(changes, false))?;
+    }
+    Ok(machine.revision())
+}

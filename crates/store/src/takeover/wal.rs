@@ -1,0 +1,188 @@
+//! etcd's log. A file is a run of frames: eight bytes, little-endian, whose lower seven are the length of a record, and whose highest has the
+//! length of its padding in the lowest three bits; then both of those. Zeros follow the last one (etcd's `server/storage/wal`).
+
+use super::group::Group;
+use super::replay;
+use crate::types::{LogId, log_id};
+use prost::Message;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::{fs, io};
+use tricorn_proto::takeover::{Entry, HardState, Metadata, Record, SnapshotMark, entry, record};
+
+const HEAD: usize = 8;
+/// What a disk writes whole.
+const SECTOR: usize = 512;
+/// Bytes of a record before its data, at most.
+const BEFORE_DATA: usize = 16;
+
+/// What the files say together.
+pub(super) struct Log {
+    pub member: Metadata,
+    pub state: HardState,
+    pub marks: Vec<SnapshotMark>,
+    /// The last entry.
+    pub last: LogId,
+    /// Those behind `applied`, and all changes of members; in their order.
+    pub entries: Vec<Entry>,
+    /// The index of the last entry that writes a key of API version 2; 0 for none.
+    pub of_version_2: u64,
+    applied: u64,
+    /// Of all data so far; none before the first file, which says what it was.
+    crc: Option<u32>,
+}
+
+pub(super) fn damaged(what: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
+}
+
+/// Whether an entry is about members, in a way that is known or not.
+pub(super) fn is_change(entry: &Entry) -> bool {
+    entry.kind != i32::from(entry::Kind::Normal)
+}
+
+/// Reads one file of an etcd's log as if it were the only one, and says how many entries it has.
+pub fn inspect_etcd_log(file: &[u8]) -> io::Result<usize> {
+    let mut log = Log::new(0);
+    log.take_file(file, true)?;
+    log.entries.iter().try_for_each(|entry| replay::request(entry).map(drop))?;
+    log.entries
+        .iter()
+        .filter(|entry| is_change(entry))
+        .try_fold(Group::default(), |group, entry| group.changed(entry, &BTreeSet::new()))
+        .map(|_| log.entries.len())
+}
+
+impl Log {
+    fn new(applied: u64) -> Self {
+        let (member, state) = Default::default();
+        Self { member, state, marks: Vec::new(), last: log_id(0, 0), entries: Vec::new(), of_version_2: 0, applied, crc: None }
+    }
+
+    /// Reads all files in `dir`, beside a database that has `applied` so many entries. Blocks.
+    pub fn read(dir: &Path, applied: u64) -> io::Result<Self> {
+        let named = |path: &Path, error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+        let files = fs::read_dir(dir).and_then(|files| files.map(|file| Ok(file?.path())).collect::<io::Result<Vec<_>>>());
+        let mut files = files.map_err(|error| named(dir, error))?;
+        files.retain(|file| file.extension().is_some_and(|kind| kind == "wal"));
+        files.sort();
+        let mut log = Self::new(applied);
+        for file in &files {
+            fs::read(file).and_then(|bytes| log.take_file(&bytes, files.last() == Some(file))).map_err(|error| named(file, error))?;
+        }
+        if log.member.member_id == 0 { Err(named(dir, damaged("no log is there"))) } else { Ok(log) }
+    }
+
+    /// Only the last file may end in the middle of a write. etcd takes more for that than is taken here, and then forgets what follows.
+    fn take_file(&mut self, file: &[u8], is_last: bool) -> io::Result<()> {
+        let written = file.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        let mut at = 0;
+        while at < written {
+            let unsound = |why: &dyn std::fmt::Display| damaged(format!("the record at byte {at} {why}"));
+            let head = file.get(at..).and_then(<[u8]>::first_chunk::<HEAD>).ok_or_else(|| unsound(&"is cut off"))?;
+            let length = usize::try_from(u64::from_le_bytes(*head) << 8 >> 8).unwrap_or(usize::MAX);
+            let (begin, end) = (at + HEAD, (at + HEAD).saturating_add(length));
+            let record = Record::decode(file.get(begin..end).ok_or_else(|| unsound(&"is cut off"))?).ok();
+            // Its last sector is empty, and so is all behind it. A length that is damaged would look so, too, but is not that of its data.
+            let is_torn = written.next_multiple_of(SECTOR) < end && (record.is_some() || written < begin + BEFORE_DATA);
+            match record.filter(|record| self.goes_on_with(record)) {
+                Some(record) => self.take(record).map_err(|error| unsound(&format!("cannot be read: {error}")))?,
+                None if is_last && is_torn => break,
+                None => return Err(unsound(&"is damaged, or what came before it is missing")),
+            }
+            at = end + usize::from(head[HEAD - 1] & 7);
+        }
+        Ok(())
+    }
+
+    fn goes_on_with(&self, record: &Record) -> bool {
+        let before = self.crc.or((record.kind() == record::Kind::Crc).then_some(record.crc));
+        record.kind() != record::Kind::None && before.is_some_and(|before| record.crc == crc32c::crc32c_append(before, &record.data))
+    }
+
+    fn take(&mut self, record: Record) -> Result<(), prost::DecodeError> {
+        self.crc = Some(record.crc);
+        match record.kind() {
+            record::Kind::Metadata => self.member = Metadata::decode(record.data)?,
+            record::Kind::State => self.state = HardState::decode(record.data)?,
+            record::Kind::Snapshot => self.marks.push(SnapshotMark::decode(record.data)?),
+            record::Kind::Entry => {
+                let entry = Entry::decode(record.data)?;
+                // Another leader's entry takes the place of one with its index, and of all behind that.
+                self.entries.truncate(self.entries.partition_point(|known| known.index < entry.index));
+                self.last = log_id(entry.term, entry.index);
+                if replay::writes_in_version_2(&entry) {
+                    self.of_version_2 = entry.index;
+                }
+                if entry.index > self.applied || is_change(&entry) {
+                    self.entries.push(entry);
+                }
+            }
+            record::Kind::Crc | record::Kind::None => {}
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use proptest::prelude::*;
+
+    /// A file with entries of these terms and indexes, and where each of those ends. `crc` goes on from file to file.
+    fn file(crc: &mut u32, entries: &[(u64, u64)]) -> (Vec<u8>, Vec<usize>) {
+        let entry =
+            |&(term, index)| (record::Kind::Entry, Entry { term, index, data: vec![7; 700].into(), ..Entry::default() }.encode_to_vec());
+        let (mut file, mut ends) = (Vec::new(), Vec::new());
+        for (kind, data) in [(record::Kind::Crc, Vec::new())].into_iter().chain(entries.iter().map(entry)) {
+            *crc = crc32c::crc32c_append(*crc, &data);
+            let record = Record { kind: kind.into(), crc: *crc, data: data.into() }.encode_to_vec();
+            let padding = record.len().next_multiple_of(8) - record.len();
+            file.extend((record.len() as u64 | if padding > 0 { (0x80 | padding as u64) << 56 } else { 0 }).to_le_bytes());
+            file.extend(record);
+            ends.extend((kind == record::Kind::Entry).then_some(file.len()));
+            file.resize(file.len() + padding, 0);
+        }
+        file.resize(file.len() + (64 << 10), 0);
+        (file, ends)
+    }
+
+    fn read(applied: u64, files: &[&[u8]]) -> io::Result<(Vec<(u64, u64)>, u64)> {
+        let mut log = Log::new(applied);
+        files.iter().enumerate().try_for_each(|(n, file)| log.take_file(file, n + 1 == files.len()))?;
+        Ok((log.entries.iter().map(|entry| (entry.term, entry.index)).collect(), log.last.index))
+    }
+
+    #[test]
+    fn later_entries_replace_earlier_ones_and_no_file_may_be_missing() {
+        let mut crc = 0;
+        let [a, b, c] = [&[(1, 1), (1, 2), (1, 3), (1, 4)][..], &[(2, 3)], &[(2, 4), (3, 2)]].map(|entries| file(&mut crc, entries).0);
+        assert_eq!(read(1, &[&a, &b]).unwrap(), (vec![(1, 2), (2, 3)], 3));
+        assert_eq!(read(3, &[&a, &b]).unwrap(), (vec![], 3));
+        assert_eq!(read(0, &[&b, &c]).unwrap(), (vec![(3, 2)], 2), "the first ones are removed in time");
+        assert!(read(0, &[&a, &c]).is_err());
+    }
+
+    #[test]
+    fn a_write_that_has_not_ended_is_left_out_at_the_end_only() {
+        let mut crc = 0;
+        let (whole, ends) = file(&mut crc, &Vec::from_iter((1..=70).map(|index| (1, index))));
+        let next = file(&mut crc, &[]).0;
+        for cut in (SECTOR..ends[69]).step_by(SECTOR) {
+            let mut torn = whole.clone();
+            torn[cut..].fill(0);
+            assert_eq!(read(0, &[&torn]).unwrap().0.len(), ends.iter().filter(|end| **end <= cut).count(), "{cut}");
+            assert!(read(0, &[&torn, &next]).is_err(), "{cut}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn damage_is_refused_or_loses_nothing(at in 0..3000_usize, bit in 0..8_u8, is_sector: bool) {
+            let (mut damaged, _) = file(&mut 0, &[(1, 1), (1, 2), (1, 3), (1, 4), (1, 5)]);
+            if is_sector { damaged[at / SECTOR * SECTOR..][..SECTOR].fill(0) } else { damaged[at] ^= 1 << bit }
+            prop_assert!(read(0, &[&damaged]).ok().is_none_or(|(entries, last)| (entries.len(), last) == (5, 5)));
+        }
+    }
+}
