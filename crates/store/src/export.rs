@@ -7,8 +7,8 @@ use crate::snapshot::{Announce, Head, Pass};
 use crate::state::Position;
 use bytes::Bytes;
 use prost::Message;
+use ring::digest::{Context, SHA256};
 use serde_json::json;
-use sha2::{Digest, Sha256};
 use std::cell::RefCell;
 use std::io;
 use tricorn_mvcc::{HistoryLimits, Reader, Span};
@@ -41,12 +41,12 @@ pub(crate) fn stream_database(engine: &dyn Engine, cluster_id: u64, head_known: 
     if head_known.send(head).is_err() {
         return Ok(());
     }
-    let mut digest = Sha256::new();
+    let mut digest = Context::new(&SHA256);
     write(&mut buckets, &mut |pages| {
         digest.update(&pages);
         chunks.borrow_mut()(Ok(pages))
     })?;
-    chunks.borrow_mut()(Ok(Bytes::copy_from_slice(&digest.finalize())))
+    chunks.borrow_mut()(Ok(Bytes::copy_from_slice(digest.finish().as_ref())))
 }
 
 /// Every revision that is kept.

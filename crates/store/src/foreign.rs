@@ -3,11 +3,13 @@
 use crate::bolt::Bolt;
 use crate::engine::Engine;
 use crate::error::{Error, Result};
+use crate::mend::PROGRESS;
 use crate::restore::SnapshotInfo;
 use prost::Message;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
+use std::time::Instant;
 use tricorn_mvcc::{AuthState, Import, Pending};
 use tricorn_proto::authpb::{Role, User};
 use tricorn_proto::etcdserverpb::AlarmMember;
@@ -134,7 +136,7 @@ impl<'a> Foreign<'a> {
 
     /// Writes its history, leases, users and roles into an empty engine.
     pub fn import(&self, engine: &dyn Engine) -> Result<SnapshotInfo> {
-        let mut rows = Writer { engine, import: Import::default(), held: Vec::new(), bytes: 0 };
+        let mut rows = Writer { engine, import: Import::default(), held: Vec::new(), bytes: 0, told: Instant::now() };
         self.bolt.rows(b"key", &mut |key, value| rows.take(key, value)).map_err(read_failed)?;
         rows.write(|_, _| Ok(())).map_err(read_failed)?;
         let leases: Vec<Lease> = self.all(b"lease")?;
@@ -164,6 +166,8 @@ struct Writer<'e> {
     import: Import,
     held: Vec<(Vec<u8>, KeyValue)>,
     bytes: usize,
+    /// When it was last said how far it has come.
+    told: Instant,
 }
 
 impl Writer<'_> {
@@ -181,6 +185,10 @@ impl Writer<'_> {
             self.import.row(&mut pending, &key, kv).map_err(unsound)?;
         }
         self.bytes = 0;
+        if self.told.elapsed() >= PROGRESS {
+            self.told = Instant::now();
+            tracing::info!(versions = self.import.rows(), "etcd's database is being read");
+        }
         more(&self.import, &mut pending)?;
         pending.store(|changes| self.engine.write(changes, false))
     }

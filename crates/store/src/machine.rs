@@ -1,6 +1,5 @@
 //! What openraft calls the state machine: a handle to the thread that applies.
 
-use crate::damage::Damage;
 use crate::host;
 use crate::mutation::{Mutation, active};
 use crate::snapshot;
@@ -187,7 +186,7 @@ impl RaftStateMachine<Types> for StateMachine {
             return Ok(Some(Snapshot { meta: position.meta(), snapshot: SnapshotData::Kept }));
         }
         // A leader with damage would try again for ever, and whom it sends the state would never have it.
-        let (head, chunks) = snapshot::send(&self.state, self.cluster_id, snapshot::stream_rows, None, Damage::notice).await?;
+        let (head, chunks) = snapshot::send(&self.state, self.cluster_id, snapshot::Receiver::Follower).await?;
         Ok(Some(Snapshot { meta: head.position.meta(), snapshot: SnapshotData::Outgoing(chunks) }))
     }
 }

@@ -1,6 +1,5 @@
 //! What operators ask of a member: how it is, who belongs to the group, alarms, checksums, snapshots, space.
 
-use crate::damage::Damage;
 use crate::error::{Error, Result};
 use crate::export::stream_database;
 use crate::host;
@@ -217,7 +216,7 @@ impl Store {
         if let Err(error) = self.node().read_barrier().await {
             tracing::warn!(%error, "a snapshot is sent though this member may be behind its group");
         }
-        let sent = snapshot::send(&self.node().state, self.node().cluster_id, form, Some(place), Damage::notice).await;
+        let sent = snapshot::send(&self.node().state, self.node().cluster_id, snapshot::Receiver::Client { form, _place: place }).await;
         let (head, chunks) = sent.map_err(|error| Error::disk("read the state for a snapshot", &error))?;
         // By a state that is no older than the one that is sent: this member may only now have heard that there are users.
         self.read(|_, access| access.root()).await?;

@@ -45,7 +45,7 @@ const AGAIN: Duration = Duration::from_millis(300);
 /// One that has sent nothing of its state for so long is given up.
 const SILENCE: Duration = Duration::from_secs(30);
 /// Between two lines about how much has come.
-const PROGRESS: Duration = Duration::from_secs(10);
+pub(crate) const PROGRESS: Duration = Duration::from_secs(10);
 
 /// The id of each other member, and its peer URLs.
 type Peers = Vec<(u64, Vec<String>)>;
@@ -274,8 +274,8 @@ pub(crate) fn give(node: Arc<Node>, request: peer::StateRequest) -> BoxStream<'s
         }
         // What is asked for may have been committed a moment ago.
         let _seen_below = node.await_applied(request.index, Instant::now() + ASK).await;
-        // One member is away already: this one is not to end, too, for what nobody else wants to read.
-        let (head, chunks) = snapshot::send(&node.state, node.cluster_id, snapshot::stream_rows, None, Damage::remark).await?;
+        let is_urgent = node.leadership.borrow().leader.is_none();
+        let (head, chunks) = snapshot::send(&node.state, node.cluster_id, snapshot::Receiver::Starting { is_urgent }).await?;
         if head.position.applied.is_none_or(|applied| applied.index < request.index) {
             return Err(io::Error::other(format!("it has not applied entry {} yet", request.index)));
         }

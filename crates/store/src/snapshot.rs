@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use prost::Message;
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -78,16 +78,29 @@ pub(crate) type Pass<'a> = &'a mut dyn FnMut(io::Result<Bytes>) -> io::Result<()
 /// Reads a state and passes it on in some form. Blocks.
 pub(crate) type Form = fn(&dyn Engine, u64, Announce, Pass<'_>) -> io::Result<()>;
 
+/// Whom a state is sent to.
+pub(crate) enum Receiver {
+    /// A member that this one leads.
+    Follower,
+    /// A member that cannot take part without it. Urgent where this one has no leader: nobody is served before it is there.
+    Starting { is_urgent: bool },
+    /// A client, who has a place for as long as it is read.
+    Client { form: Form, _place: OwnedSemaphorePermit },
+}
+
+impl Receiver {
+    fn form(&self) -> Form {
+        if let Self::Client { form, .. } = self { *form } else { stream_rows }
+    }
+}
+
 /// Streams the state as it stands now. Returns once it is known what the snapshot covers; the rest is read by a
-/// thread of its own as fast as the receiver takes it, and which has `place` for so long. `on_error` is [`Damage::notice`] or [`Damage::remark`].
-pub(crate) async fn send(
-    state: &State,
-    cluster_id: u64,
-    form: Form,
-    place: Option<OwnedSemaphorePermit>,
-    on_error: fn(&Damage, &io::Error),
-) -> io::Result<(Head, mpsc::Receiver<io::Result<Bytes>>)> {
-    let (chunks, receiver) = mpsc::channel(4);
+/// thread of its own as fast as the receiver takes it.
+pub(crate) async fn send(state: &State, cluster_id: u64, receiver: Receiver) -> io::Result<(Head, mpsc::Receiver<io::Result<Bytes>>)> {
+    let (form, is_urgent) = (receiver.form(), matches!(receiver, Receiver::Starting { is_urgent: true }));
+    // One member is away already: this one is not to end, too, for what nobody else wants to read.
+    let on_error = if matches!(receiver, Receiver::Starting { .. }) { Damage::remark } else { Damage::notice };
+    let (chunks, read_chunks) = mpsc::channel(4);
     let (head_known, head) = tokio::sync::oneshot::channel();
     let (engine, damage) = (state.engine(), state.damage.clone());
     let read = move |pass: Pass<'_>| {
@@ -101,12 +114,12 @@ pub(crate) async fn send(
     } else {
         // The runtime knows of it, and waits for it before the process ends.
         let reading = tokio::task::spawn_blocking(move || {
-            let _place = place;
+            let _with_its_place = receiver;
             let gone = |()| io::Error::new(io::ErrorKind::BrokenPipe, "nobody reads the snapshot");
             let first = Instant::now();
             let mut begun = first;
             let mut pass = |chunk: io::Result<Bytes>| {
-                if let Some(rest) = rest(begun.elapsed(), first.elapsed()) {
+                if let Some(rest) = rest(begun.elapsed(), first.elapsed()).filter(|_| !is_urgent) {
                     host::nap(rest);
                 }
                 let sent = match chunk {
@@ -127,7 +140,7 @@ pub(crate) async fn send(
         drop(reading);
     }
     match head.await {
-        Ok(head) => Ok((head, while_taken(receiver))),
+        Ok(head) => Ok((head, while_taken(read_chunks))),
         Err(_) => Err(io::Error::other("the state could not be read for a snapshot")),
     }
 }
@@ -175,7 +188,7 @@ fn send_later(read: impl FnOnce(Pass<'_>), chunks: mpsc::Sender<io::Result<Bytes
 struct Sender<'a> {
     chunks: Pass<'a>,
     buffer: BytesMut,
-    digest: Sha256,
+    digest: Context,
 }
 
 impl Sender<'_> {
@@ -194,7 +207,7 @@ pub(crate) fn stream_rows(engine: &dyn Engine, cluster_id: u64, head_known: Anno
     let view = engine.view()?;
     let revision = Reader::open(view.as_ref())?.revision();
     let head = Head { cluster_id, revision, position: Position::read(view.as_ref())? };
-    let mut out = Sender { chunks, buffer: BytesMut::from(head.encode().as_ref()), digest: Sha256::new() };
+    let mut out = Sender { chunks, buffer: BytesMut::from(head.encode().as_ref()), digest: Context::new(&SHA256) };
     if head_known.send(head).is_err() {
         return Ok(());
     }
@@ -215,15 +228,15 @@ pub(crate) fn stream_rows(engine: &dyn Engine, cluster_id: u64, head_known: Anno
     out.buffer.put_u8(0);
     out.buffer.put_u64(rows);
     out.pass(true)?;
-    let checksum = out.digest.clone().finalize();
-    out.buffer.put_slice(&checksum);
+    let checksum = out.digest.clone().finish();
+    out.buffer.put_slice(checksum.as_ref());
     out.pass(true)
 }
 
 /// Reads a snapshot as it comes in, and hands its rows on.
 pub(crate) struct Decoder {
     buffer: BytesMut,
-    digest: Sha256,
+    digest: Context,
     head: Option<Head>,
     rows: u64,
     bytes: u64,
@@ -233,7 +246,7 @@ pub(crate) struct Decoder {
 
 impl Decoder {
     pub fn new() -> Self {
-        Self { buffer: BytesMut::new(), digest: Sha256::new(), head: None, rows: 0, bytes: 0, ended: false }
+        Self { buffer: BytesMut::new(), digest: Context::new(&SHA256), head: None, rows: 0, bytes: 0, ended: false }
     }
 
     pub fn rows(&self) -> u64 {
@@ -331,7 +344,7 @@ impl Decoder {
         if !seal.is_empty() && !padding.is_some_and(|zeros| zeros.len() < BLOCK && zeros.iter().all(|byte| *byte == 0)) {
             return Err(late());
         }
-        if self.digest.finalize()[..] != *checksum {
+        if self.digest.finish().as_ref() != checksum {
             return Err(damaged("its checksum does not match"));
         }
         Ok(head)

@@ -28,7 +28,7 @@ use crate::{
 };
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -49,14 +49,14 @@ const ASK: Duration = Duration::from_secs(2);
 type Founders = Option<BTreeMap<u64, Member>>;
 
 pub(crate) fn hashed(parts: &[&str]) -> u64 {
-    let mut digest = Sha256::new();
+    let mut digest = Context::new(&SHA256);
     for part in parts {
-        digest.update((part.len() as u64).to_be_bytes());
+        digest.update(&(part.len() as u64).to_be_bytes());
         digest.update(part.as_bytes());
     }
-    let bytes = digest.finalize();
+    let bytes = digest.finish();
     let mut head = [0; 8];
-    head.copy_from_slice(&bytes[..8]);
+    head.copy_from_slice(&bytes.as_ref()[..8]);
     // Ids are shown and sent as positive numbers by some clients.
     (u64::from_be_bytes(head) >> 1).max(1)
 }

@@ -6,7 +6,7 @@
 
 pub(crate) mod write;
 
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -128,17 +128,17 @@ impl<'a> Bolt<'a> {
             }
             return Err(damaged("it has no checksum, as if it had been copied from a data directory instead of being saved"));
         }
-        let (mut digest, mut at, mut buffer) = (Sha256::new(), 0, vec![0; 1 << 20]);
+        let (mut digest, mut at, mut buffer) = (Context::new(&SHA256), 0, vec![0; 1 << 20]);
         while at < length - CHECKSUM {
             let rest = usize::try_from(length - CHECKSUM - at).unwrap_or(usize::MAX);
             let chunk = &mut buffer[..rest.min(1 << 20)];
             file.read_exact_at(chunk, at)?;
-            digest.update(&chunk);
+            digest.update(chunk);
             at += chunk.len() as u64;
         }
         let mut said = [0; 32];
         file.read_exact_at(&mut said, length - CHECKSUM)?;
-        if digest.finalize()[..] == said { Ok(()) } else { Err(damaged("its checksum does not match")) }
+        if digest.finish().as_ref() == said { Ok(()) } else { Err(damaged("its checksum does not match")) }
     }
 
     /// Visits the rows of a bucket at the top, in the order of their keys; nothing when there is no such bucket.
@@ -363,7 +363,7 @@ mod tests {
         assert!(all(&bytes[..4 * PAGE], b"key").is_err());
         assert!(Bolt::check(&file(&bytes), false).unwrap_err().to_string().contains("no checksum"));
         Bolt::check(&file(&bytes), true).unwrap();
-        let mut sealed = [&bytes[..], &Sha256::digest(&bytes)].concat();
+        let mut sealed = [&bytes[..], ring::digest::digest(&SHA256, &bytes).as_ref()].concat();
         Bolt::check(&file(&sealed), false).unwrap();
         sealed[5000] ^= 1;
         assert!(Bolt::check(&file(&sealed), true).unwrap_err().to_string().contains("does not match"));
