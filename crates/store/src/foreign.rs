@@ -107,7 +107,7 @@ impl<'a> Foreign<'a> {
     }
 
     /// Whether users and roles count there.
-    fn auth(&self) -> Result<AuthState> {
+    pub fn auth(&self) -> Result<AuthState> {
         let row = |name: &[u8]| self.bolt.get(b"auth", name).map_err(read_failed);
         let revision = row(b"authRevision")?.as_deref().and_then(big_endian).and_then(|revision| u64::try_from(revision).ok());
         let enabled = row(b"authEnabled")?.as_deref() == Some(&[1]);

@@ -205,23 +205,24 @@ async fn refuse_who_has_begun(identity: &Identity, urls: &[String], all: &[Initi
     let links: Vec<_> = others.map(|member| transport.link(None, &member.peer_urls, Lane::Control)).collect();
     for answer in futures::future::join_all(links.iter().map(|link| link.group(ASK))).await {
         let Ok(group) = answer else { continue };
+        let members = group.membership.unwrap_or_default().members;
+        if group.cluster_id == identity.cluster_id {
+            members.iter().filter(|member| member.id == identity.member_id).try_for_each(|me| refuse_again(me, ""))?;
+        }
         // A group that has been restored or taken over has other ids than its flags would give it.
-        let is_me = |member: &&peer::Member| {
-            (group.cluster_id, member.id) == (identity.cluster_id, identity.member_id)
-                || member.peer_urls.iter().any(|url| urls.contains(url))
-        };
-        group.membership.iter().flat_map(|known| &known.members).filter(is_me).try_for_each(refuse_again)?;
+        let mut here = members.iter().filter(|member| member.peer_urls.iter().any(|url| urls.contains(url)));
+        here.try_for_each(|me| refuse_again(me, "; to begin another cluster at these addresses, first stop all members of that one"))?;
     }
     Ok(())
 }
 
 /// Only a member that has run has told the group where its clients find it.
-fn refuse_again(me: &peer::Member) -> Result<()> {
+fn refuse_again(me: &peer::Member, or_else: &str) -> Result<()> {
     if me.client_urls.is_empty() {
         return Ok(());
     }
     Err(Error::Config(format!(
-        "member {:x} has already been bootstrapped, and its data is not here: restore the data directory, or remove the member and add it anew",
+        "member {:x} has already been bootstrapped, and its data is not here: restore the data directory, or remove the member and add it anew{or_else}",
         me.id
     )))
 }
@@ -239,7 +240,7 @@ async fn ask_who_i_am(config: &StoreConfig, transport: &dyn Transport, peers: &[
                     let me = members.iter().find(|member| member.peer_urls.iter().any(|url| config.peer_urls.contains(url)));
                     match me {
                         Some(me) => {
-                            refuse_again(me)?;
+                            refuse_again(me, "")?;
                             if group.committed {
                                 return Ok((group.cluster_id, me.id, members));
                             }

@@ -15,12 +15,41 @@ async fn put(group: &Members, member: usize, key: &str) {
     .await;
 }
 
-/// What clients see at a member: the ids, the members with their addresses, and all keys with their revisions.
-async fn seen(group: &Members, member: usize) -> (Value, Vec<String>, Value) {
+/// What clients see at a member: the cluster's id, the members with their ids and addresses, and all keys with their revisions.
+type Seen = (Value, Vec<String>, Value);
+
+async fn seen(group: &Members, member: usize) -> Seen {
     let got: Value = serde_json::from_str(&group.etcdctl(member, &["get", "/", "--prefix", "-w", "json"]).await.ok()).unwrap();
     let mut listed: Vec<String> = group.etcdctl(member, &["member", "list"]).await.ok().lines().map(str::to_owned).collect();
     listed.sort();
     (got["header"]["cluster_id"].clone(), listed, got["kvs"].clone())
+}
+
+async fn is_as(group: &Members, before: &Seen) {
+    for member in 0..3 {
+        group.healthy(member).await;
+        // Each tells its addresses by itself.
+        until("clients see what they saw", SOON, async || {
+            let now = seen(group, member).await;
+            if now == *before { Ok(()) } else { Err(format!("{now:?}, and before {before:?}")) }
+        })
+        .await;
+    }
+}
+
+/// One that never starts, and is not waited for; and one too many, which only the log has.
+async fn add_a_learner(group: &Members) {
+    let [nowhere, refused] = free_urls();
+    until("a learner is added", SOON, async || {
+        let ran = group.etcdctl(0, &["member", "add", "late", "--learner", "--peer-urls", &nowhere]).await;
+        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
+    })
+    .await;
+    group.etcdctl(0, &["member", "add", "later", "--learner", "--peer-urls", &refused]).await.fails(1, &["too many learner"]);
+    // That those are committed reaches a disk with the next entry.
+    for member in 0..3 {
+        put(group, member, "/settled").await;
+    }
 }
 
 async fn says(group: &Members, member: usize, words: &str) {
@@ -38,17 +67,7 @@ async fn a_group_is_taken_over_member_by_member() {
     for n in 0..8 {
         put(&group, n % 3, &format!("/early/{n}")).await;
     }
-    // One that never starts, and is not waited for; and one too many, which only the log has.
-    let [nowhere, refused] = free_urls();
-    until("a learner is added", SOON, async || {
-        let ran = group.etcdctl(0, &["member", "add", "late", "--learner", "--peer-urls", &nowhere]).await;
-        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
-    })
-    .await;
-
-    group.etcdctl(0, &["member", "add", "later", "--learner", "--peer-urls", &refused]).await.fails(1, &["too many learner"]);
-    // That those are committed reaches the disk with the next entry.
-    put(&group, 0, "/settled").await;
+    add_a_learner(&group).await;
 
     // To try it on one changes nothing.
     group.kill(0).await;
@@ -70,15 +89,7 @@ async fn a_group_is_taken_over_member_by_member() {
     let backup = group.scratch("backup");
     assert!(std::process::Command::new("cp").arg("-r").arg(group.scratch("m2")).arg(&backup).status().unwrap().success());
     group.start_again(2);
-    for member in 0..3 {
-        group.healthy(member).await;
-        // Each tells its addresses by itself.
-        until("clients see what they saw", SOON, async || {
-            let now = seen(&group, member).await;
-            if now == before { Ok(()) } else { Err(format!("{now:?}, and before {before:?}")) }
-        })
-        .await;
-    }
+    is_as(&group, &before).await;
     put(&group, 0, "/ours").await;
 
     // etcd would serve what was before, or nothing.
@@ -104,10 +115,22 @@ async fn a_group_is_taken_over_member_by_member() {
 }
 
 #[tokio::test]
+async fn a_group_that_was_killed_at_once_is_taken_over_with_the_members_that_its_log_has() {
+    let mut group = Members::of_etcd("").await;
+    add_a_learner(&group).await;
+    let before = seen(&group, 2).await;
+    for member in 0..3 {
+        group.kill(member).await;
+    }
+    (0..3).for_each(|member| group.start_again(member));
+    is_as(&group, &before).await;
+}
+
+#[tokio::test]
 async fn keys_of_version_2_are_not_dropped() {
     let mut group = Members::of_etcd("").await;
     put(&group, 0, "/a").await;
-    run("etcdctl", &["--endpoints", group.endpoint(0), "set", "/old", "x"], &[("ETCDCTL_API", Path::new("2"))]).await.ok();
+    run("etcdctl", &["--no-sync", "--endpoints", group.endpoint(0), "set", "/old", "x"], &[("ETCDCTL_API", Path::new("2"))]).await.ok();
     group.kill(0).await;
     group.start_again(0);
     let (_, said) = group.ended(0).await;

@@ -137,10 +137,11 @@ async fn what_is_refused_stays_etcds() {
     refused(&theirs.data(), "etcd is still running").await;
 
     let dir = copy(&theirs, saved.path());
-    let log = dir.path().join("member/wal/0000000000000000-0000000000000000.wal");
-    fs::File::options().write(true).open(&log).unwrap().write_all_at(b"rot", 120).unwrap();
+    let log = "member/wal/0000000000000000-0000000000000000.wal";
+    fs::File::options().write(true).open(dir.path().join(log)).unwrap().write_all_at(b"rot", 120).unwrap();
     refused(dir.path(), "0000.wal: the record at byte").await;
-    fs::remove_file(log).unwrap();
+    let dir = copy(&theirs, saved.path());
+    fs::remove_file(dir.path().join(log)).unwrap();
     refused(dir.path(), "no log is there").await;
 
     // A member of ours that has lost `store.json` may be far ahead of what an etcd has left beside it.

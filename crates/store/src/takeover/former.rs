@@ -11,7 +11,7 @@ use std::fs::{File, TryLockError};
 use std::io;
 use tricorn_proto::etcdserverpb::{AlarmMember, AlarmType};
 
-const SETTLE: &str = "start etcd here once more, write a key, and stop it with SIGTERM";
+const SETTLE: &str = "start etcd again, here and on enough members for a quorum, write a key, and stop this one first, with SIGTERM";
 const RESTORE: &str = "start etcd here again, or restore a snapshot into an empty directory with `tricorn snapshot restore`";
 
 pub(super) struct Former {
@@ -84,13 +84,17 @@ impl Former {
             return Err(refusal(format!("member {id:x} has been removed, or is not known here yet"), SETTLE));
         }
         members.values().try_for_each(|member| check_urls(&member.peer_urls)).map_err(|error| refusal(error, "update that member"))?;
-        let commands = || self.unapplied.iter().map(|(_, command)| command);
-        let alarms: Vec<AlarmType> = self.alarms.iter().map(AlarmMember::alarm).chain(commands().filter_map(replay::raises)).collect();
+        let raised = self.unapplied.iter().filter_map(|(_, command)| replay::raises(command));
+        let alarms: Vec<AlarmType> = self.alarms.iter().map(AlarmMember::alarm).chain(raised).collect();
         if alarms.contains(&AlarmType::Corrupt) {
-            return Err(refusal("etcd has the alarm CORRUPT", "replace the member that differs, disarm it, and write a key"));
+            return Err(refusal(
+                "etcd has the alarm CORRUPT",
+                "start etcd again on all, replace the member that differs, disarm it, and write a key",
+            ));
         }
-        if commands().any(|command| replay::is_doubtful(command, alarms.contains(&AlarmType::Nospace))) {
-            return Err(refusal("the log ends with a transaction that some releases of etcd refuse and others apply", SETTLE));
+        let has_auth = self.database()?.auth().map_err(io::Error::other)?.enabled;
+        if replay::is_any_doubtful(&self.unapplied, has_auth, alarms.contains(&AlarmType::Nospace)) {
+            return Err(refusal("the log ends with a request that some releases of etcd refuse and others apply", SETTLE));
         }
         Ok(())
     }

@@ -46,15 +46,24 @@ pub(super) fn raises(command: &Command) -> Option<AlarmType> {
     (request.action() == AlarmAction::Activate).then(|| request.alarm())
 }
 
-/// Whether releases of etcd differ in whether they refuse a command. Only later ones look into the transactions within a transaction, for
-/// rights and for what takes room, and at what its puts read and hang on.
-pub(super) fn is_doubtful(command: &Command, has_no_room: bool) -> bool {
-    let Some(Op::Txn(txn)) = &command.op else { return false };
-    let is_limited = command.caller.as_ref().is_some_and(|caller| !matches!(caller.user.as_str(), "" | "root"));
-    txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
-        Some(request_op::Request::RequestTxn(_)) => is_limited || has_no_room,
-        Some(request_op::Request::RequestPut(put)) => is_limited && (put.prev_kv || put.lease != 0),
-        _ => false,
+/// Whether releases of etcd differ in whether they refuse one of some requests, before which authentication `was_on` or not. Only later ones look into
+/// the transactions within a transaction, for rights and for what takes room, at what its puts read and hang on, and at who revokes an empty lease.
+pub(super) fn is_any_doubtful(requests: &[Request], was_on: bool, has_no_room: bool) -> bool {
+    let mut is_on = was_on;
+    requests.iter().any(|(_, command)| {
+        is_on |= matches!(command.op, Some(Op::Auth(AuthCommand { op: Some(AuthOp::Enable(_)) })));
+        // etcd notes the name in a client's certificate whether that counts or not.
+        let user = command.caller.as_ref().filter(|_| is_on).map(|caller| caller.user.as_str());
+        let is_limited = user.is_some_and(|user| !matches!(user, "" | "root"));
+        match &command.op {
+            Some(Op::LeaseRevoke(_)) => user == Some(""),
+            Some(Op::Txn(txn)) => txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+                Some(request_op::Request::RequestTxn(_)) => is_limited || has_no_room,
+                Some(request_op::Request::RequestPut(put)) => is_limited && (put.prev_kv || put.lease != 0),
+                _ => false,
+            }),
+            _ => false,
+        }
     })
 }
 
@@ -113,4 +122,34 @@ pub(super) fn apply(engine: &dyn Engine, alarms: &[AlarmMember], requests: &[Req
         pending.store(|changes| engine.write(changes, false))?;
     }
     Ok(machine.revision())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tricorn_proto::etcdserverpb::{AuthEnableRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest};
+
+    #[test]
+    fn only_what_releases_judge_differently_is_doubted() {
+        let txn = |request| TxnRequest { failure: vec![RequestOp { request: Some(request) }], ..TxnRequest::default() };
+        let put = |lease| txn(request_op::Request::RequestPut(PutRequest { lease, ..PutRequest::default() }));
+        let (plain, leased, nested) = (Op::Txn(put(0)), Op::Txn(put(7)), Op::Txn(txn(request_op::Request::RequestTxn(put(0)))));
+        let (enable, revoke) = (op(Theirs::AuthEnable(AuthEnableRequest {})), Op::LeaseRevoke(LeaseRevokeRequest::default()));
+        for (ops, user, was_on, has_no_room, is_doubted) in [
+            (vec![&leased, &nested, &revoke], "kube-apiserver-etcd-client", false, false, false),
+            (vec![&leased, &nested, &revoke], "root", true, false, false),
+            (vec![&plain, &revoke], "ann", true, true, false),
+            (vec![&leased], "ann", true, false, true),
+            (vec![&leased, &enable], "ann", false, false, false),
+            (vec![&enable, &nested], "ann", false, false, true),
+            (vec![&nested], "", false, true, true),
+            (vec![&revoke], "", false, false, false),
+            (vec![&revoke], "", true, false, true),
+        ] {
+            let caller = Some(Caller { user: user.into(), revision: 1 });
+            let request =
+                |op: &&Op| (Place { term: 1, index: 1 }, Command { caller: caller.clone(), op: Some((*op).clone()), ..Command::default() });
+            assert_eq!(is_any_doubtful(&Vec::from_iter(ops.iter().map(request)), was_on, has_no_room), is_doubted, "{user}: {ops:?}");
+        }
+    }
 }

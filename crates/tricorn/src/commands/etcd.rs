@@ -172,11 +172,12 @@ impl Args {
             std::fs::set_permissions(&dir, PermissionsExt::from_mode(0o700))
                 .with_context(|| format!("close {} to others", dir.display()))?;
         }
-        doors.keep()?;
         if let Some(elsewhere) = self.wal_dir(&dir)? {
             log_dir::lead(&dir, &elsewhere)?;
         }
         let store = Store::start(StoreConfig { give_up: stop.clone(), ..config }).await?;
+        // Not sooner: those of an etcd stay until it has been taken over.
+        doors.keep()?;
         serve(&store, door, self.wait_cluster_ready_timeout, &stop).await?;
         close_store(&store, &dir, &stop).await
     }
