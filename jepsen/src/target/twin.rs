@@ -7,12 +7,12 @@ use crate::kv::{Op, Txn};
 use anyhow::{Context, Result, bail};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tokio::process::{Child, Command};
 use tonic::transport::{Channel, Endpoint};
+use tricorn_bench::Port;
 use tricorn_proto::etcdserverpb as pb;
 use tricorn_proto::etcdserverpb::kv_client::KvClient;
 use tricorn_proto::etcdserverpb::lease_client::LeaseClient;
@@ -109,9 +109,9 @@ impl Twin {
     /// Starts it, empty.
     pub async fn start() -> Result<Self> {
         let data = tempfile::Builder::new().prefix("jepsen-twin-").tempdir_in(MEMORY).or_else(|_| tempfile::tempdir())?;
-        // Free now; nobody else takes ports by the handful on a machine that tests.
-        let port = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|socket| socket.local_addr()).map(|address| address.port());
-        let (clients, peers) = (format!("http://127.0.0.1:{}", port()?), format!("http://127.0.0.1:{}", port()?));
+        // Held: several runs may start theirs at once.
+        let ports = [Port::reserve()?, Port::reserve()?];
+        let ([clients, peers], log) = (ports.each_ref().map(Port::url), data.path().join("log"));
         let mut command = Command::new(PROGRAM);
         command.arg("--data-dir").arg(data.path().join("data")).args(["--name", "twin", "--max-txn-ops", "100000"]);
         command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
@@ -123,14 +123,20 @@ impl Twin {
             "--initial-cluster",
             &format!("twin={peers}"),
         ]);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(std::fs::File::create(&log)?).kill_on_drop(true);
         let process = command.spawn().with_context(|| format!("start {PROGRAM}"))?;
         let endpoint = Endpoint::from_shared(clients)?;
         let deadline = Instant::now() + START;
         let channel = loop {
             match endpoint.connect().await {
                 Ok(channel) => break channel,
-                Err(error) if Instant::now() > deadline => bail!("{PROGRAM} does not answer after {START:?}: {error}"),
+                Err(error) if Instant::now() > deadline => {
+                    let said = std::fs::read_to_string(&log).unwrap_or_default();
+                    bail!(
+                        "{PROGRAM} does not answer after {START:?} ({error}), and has last said: {}",
+                        said.lines().last().unwrap_or("nothing")
+                    );
+                }
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         };
