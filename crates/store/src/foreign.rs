@@ -42,7 +42,8 @@ fn read_failed(error: io::Error) -> Error {
     }
 }
 
-fn unsound(error: impl std::fmt::Display) -> io::Error {
+/// The error for a file of etcd's that is not as it should be.
+pub(crate) fn unsound(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
 

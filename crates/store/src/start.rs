@@ -21,7 +21,7 @@ use crate::retired::{self, Remover};
 use crate::state::State;
 use crate::store::Store;
 use crate::tokens::Tokens;
-use crate::types::Member;
+use crate::types::{Member, member_of};
 use crate::worker::Worker;
 use crate::{
     compactor, corruption, force, host, leases, members, proposer, reads, removal, scrub, succession, takeover, timers, trim, watchdog,
@@ -205,10 +205,10 @@ async fn refuse_who_has_begun(identity: &Identity, urls: &[String], all: &[Initi
     let links: Vec<_> = others.map(|member| transport.link(None, &member.peer_urls, Lane::Control)).collect();
     for answer in futures::future::join_all(links.iter().map(|link| link.group(ASK))).await {
         let Ok(group) = answer else { continue };
-        let members = group.membership.unwrap_or_default().members;
-        if group.cluster_id == identity.cluster_id {
-            members.iter().filter(|member| member.id == identity.member_id).try_for_each(|me| refuse_again(me, ""))?;
+        if let Some(me) = member_of(&group, identity.member_id).filter(|_| group.cluster_id == identity.cluster_id) {
+            refuse_again(me, "")?;
         }
+        let members = group.membership.unwrap_or_default().members;
         // A group that has been restored or taken over has other ids than its flags would give it.
         let mut here = members.iter().filter(|member| member.peer_urls.iter().any(|url| urls.contains(url)));
         here.try_for_each(|me| refuse_again(me, "; to begin another cluster at these addresses, first stop all members of that one"))?;

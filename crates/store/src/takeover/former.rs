@@ -4,6 +4,7 @@ use super::dir::Dir;
 use super::group::Group;
 use super::replay::{self, Request};
 use super::wal::{Log, is_change};
+use crate::engine::Engine;
 use crate::foreign::Foreign;
 use crate::members::check_urls;
 use crate::types::{LogId, log_id};
@@ -44,8 +45,8 @@ impl Former {
             TryLockError::WouldBlock => refusal("etcd is still running", "stop it"),
             TryLockError::Error(error) => unreadable(&error),
         })?;
-        let read = Foreign::open(&db, true).and_then(|db| Ok((db.inspect()?.applied_index, db.alarms()?, db.member_ids()?)));
-        let (applied, alarms, heard_of) = read.map_err(|error| unreadable(&error))?;
+        let read = Foreign::open(&db, true).and_then(|db| Ok((db.inspect()?.applied_index, db.alarms()?, db.member_ids()?, db.auth()?)));
+        let (applied, alarms, heard_of, auth) = read.map_err(|error| unreadable(&error))?;
         let mut log = Log::read(&dir.wal(), applied).map_err(|error| refusal(error, RESTORE))?;
         let committed = log.state.commit.max(applied);
         let (snapshot, group) = Group::saved(&dir.snap(), &log.marks, committed).map_err(|error| refusal(error, RESTORE))?;
@@ -62,7 +63,7 @@ impl Former {
         if !is_forced && behind.iter().any(|entry| is_change(entry) && entry.index > committed) {
             return Err(refusal("a change of members is under way", SETTLE));
         }
-        let group = log.entries.iter().filter(|entry| is_change(entry)).try_fold(group, |group, entry| group.changed(entry, &heard_of));
+        let group = group.after(&log.entries, &heard_of);
         let unapplied = behind.iter().filter_map(|entry| replay::request(entry).transpose()).collect::<io::Result<_>>();
         let former = Self {
             group: group.map_err(|error| refusal(error, SETTLE))?,
@@ -74,11 +75,11 @@ impl Former {
             last,
             alarms,
         };
-        former.check().map(|()| former)
+        former.check(auth.enabled).map(|()| former)
     }
 
     /// Refuses what can be read, and not be gone on with.
-    fn check(&self) -> io::Result<()> {
+    fn check(&self, has_auth: bool) -> io::Result<()> {
         let Group { members, voters, .. } = &self.group;
         if let Some(id) = voters.iter().chain([&self.member_id]).find(|id| !members.contains_key(id)) {
             return Err(refusal(format!("member {id:x} has been removed, or is not known here yet"), SETTLE));
@@ -92,14 +93,14 @@ impl Former {
                 "start etcd again on all, replace the member that differs, disarm it, and write a key",
             ));
         }
-        let has_auth = self.database()?.auth().map_err(io::Error::other)?.enabled;
         if replay::is_any_doubtful(&self.unapplied, has_auth, alarms.contains(&AlarmType::Nospace)) {
             return Err(refusal("the log ends with a request that some releases of etcd refuse and others apply", SETTLE));
         }
         Ok(())
     }
 
-    pub fn database(&self) -> io::Result<Foreign<'_>> {
-        Foreign::open(&self.db, true).map_err(io::Error::other)
+    /// Writes what its database has into an empty engine. Blocks.
+    pub fn import(&self, engine: &dyn Engine) -> io::Result<()> {
+        Foreign::open(&self.db, true).and_then(|db| db.import(engine)).map(drop).map_err(io::Error::other)
     }
 }

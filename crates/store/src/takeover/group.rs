@@ -1,7 +1,8 @@
 //! Who is in an etcd's group, found out as etcd 3.4 and 3.5 do at their start: from the last snapshot, and the changes in the log behind it.
 //! The database has a list, too, but some releases have left it wrong after a restore or a promotion.
 
-use super::wal::damaged;
+use super::wal::{is_change, named};
+use crate::foreign::unsound;
 use crate::types::{LogId, Member, log_id};
 use prost::Message;
 use serde::Deserialize;
@@ -40,29 +41,29 @@ impl From<Attributes> for Member {
 
 /// What lies below a directory of the store of version 2, by the id that it is named after.
 fn by_id(dir: &Value) -> impl Iterator<Item = io::Result<(u64, &Value)>> {
-    dir["Children"].as_object().into_iter().flatten().map(|(id, node)| Ok((u64::from_str_radix(id, 16).map_err(damaged)?, node)))
+    dir["Children"].as_object().into_iter().flatten().map(|(id, node)| Ok((u64::from_str_radix(id, 16).map_err(unsound)?, node)))
 }
 
 impl Group {
     /// The newest of the snapshots in `dir` that the log has `marks` of, and the group at that entry. One counts when it is `committed`.
     pub fn saved(dir: &Path, marks: &[SnapshotMark], committed: u64) -> io::Result<(LogId, Self)> {
         let mark = marks.iter().filter(|mark| mark.index <= committed).max_by_key(|mark| mark.index);
-        let SnapshotMark { term, index } = *mark.ok_or_else(|| damaged("the log begins behind no snapshot"))?;
+        let SnapshotMark { term, index } = *mark.ok_or_else(|| unsound("the log begins behind no snapshot"))?;
         if index == 0 {
             return Ok((log_id(0, 0), Self::default()));
         }
         let path = dir.join(format!("{term:016x}-{index:016x}.snap"));
         let group = fs::read(&path).and_then(|file| Self::of_snapshot(&file));
-        Ok((log_id(term, index), group.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?))
+        Ok((log_id(term, index), group.map_err(|error| named(&path, error))?))
     }
 
     fn of_snapshot(file: &[u8]) -> io::Result<Self> {
-        let file = SnapshotFile::decode(file).map_err(damaged)?;
+        let file = SnapshotFile::decode(file).map_err(unsound)?;
         if file.crc != crc32c::crc32c(&file.data) {
-            return Err(damaged("its checksum does not match"));
+            return Err(unsound("its checksum does not match"));
         }
-        let Snapshot { data, metadata } = Snapshot::decode(file.data).map_err(damaged)?;
-        let store: Value = serde_json::from_slice(&data).map_err(damaged)?;
+        let Snapshot { data, metadata } = Snapshot::decode(file.data).map_err(unsound)?;
+        let store: Value = serde_json::from_slice(&data).map_err(unsound)?;
         let [cluster, keys] = ["0", "1"].map(|name| &store["Root"]["Children"][name]["Children"]);
         let member = |(id, node): (u64, &Value)| {
             let part = |name: &str| serde_json::from_str::<Attributes>(node["Children"][name]["Value"].as_str().unwrap_or("{}"));
@@ -77,10 +78,14 @@ impl Group {
         })
     }
 
-    /// The group after an entry that changes it. The log also has the changes that etcd has refused when it came to them. Whether a learner was one
+    /// The group after some entries. The log also has the changes that etcd has refused when it came to them. Whether a learner was one
     /// too many depends on a flag: so only those count that the database has `heard_of`.
-    pub fn changed(mut self, entry: &Entry, heard_of: &BTreeSet<u64>) -> io::Result<Self> {
-        let unknown = |what: &dyn std::fmt::Display| damaged(format!("entry {}, a change of members: {what}", entry.index));
+    pub fn after(self, entries: &[Entry], heard_of: &BTreeSet<u64>) -> io::Result<Self> {
+        entries.iter().filter(|entry| is_change(entry)).try_fold(self, |group, entry| group.changed(entry, heard_of))
+    }
+
+    fn changed(mut self, entry: &Entry, heard_of: &BTreeSet<u64>) -> io::Result<Self> {
+        let unknown = |what: &dyn std::fmt::Display| unsound(format!("entry {}, a change of members: {what}", entry.index));
         let change = ConfChange::decode(entry.data.clone()).map_err(|error| unknown(&error))?;
         let kind = Kind::try_from(change.kind).ok().filter(|_| entry.kind() == entry::Kind::ConfChange);
         let (kind, id) = (kind.ok_or_else(|| unknown(&"of an unknown kind"))?, change.member_id);

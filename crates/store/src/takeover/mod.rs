@@ -175,7 +175,7 @@ impl Takeover<'_> {
 /// Makes the state that the group begins with, and returns the entry that it goes up to.
 fn found(former: &Former, disk: &dyn Disk) -> io::Result<Option<LogId>> {
     let engine = disk.open(current::FIRST, Purpose::State)?;
-    former.database()?.import(engine.as_ref()).map_err(io::Error::other)?;
+    former.import(engine.as_ref())?;
     let revision = replay::apply(engine.as_ref(), &former.alarms, &former.unapplied)?;
     let position = Position::behind(Some(former.end), former.group.voters.clone(), former.group.members.clone())?;
     position.store(engine.as_ref())?;

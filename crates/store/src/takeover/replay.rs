@@ -1,7 +1,8 @@
 //! Entries of etcd's log as commands of ours. etcd answers a write when it is in the log, and its database follows up to a tenth of a second later.
 
-use super::wal::{damaged, is_change};
+use super::wal::is_change;
 use crate::engine::Engine;
+use crate::foreign::unsound;
 use crate::passwords::DEFAULT_COST;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -21,7 +22,7 @@ pub(super) type Request = (Place, Command);
 
 /// What an entry does to keys, leases, alarms, users or roles, if anything.
 pub(super) fn request(entry: &Entry) -> io::Result<Option<Request>> {
-    let unreadable = |error| damaged(format!("entry {}: {error}", entry.index));
+    let unreadable = |error| unsound(format!("entry {}: {error}", entry.index));
     if is_change(entry) || OfVersion2::decode(entry.data.clone()).map_err(unreadable)?.method.is_some() {
         return Ok(None);
     }

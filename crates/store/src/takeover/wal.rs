@@ -3,6 +3,7 @@
 
 use super::group::Group;
 use super::replay;
+use crate::foreign::unsound;
 use crate::types::{LogId, log_id};
 use prost::Message;
 use std::collections::BTreeSet;
@@ -32,8 +33,9 @@ pub(super) struct Log {
     crc: Option<u32>,
 }
 
-pub(super) fn damaged(what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
+/// Says which file or directory an error is of.
+pub(super) fn named(path: &Path, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
 /// Whether an entry is about members, in a way that is known or not.
@@ -46,11 +48,7 @@ pub fn inspect_etcd_log(file: &[u8]) -> io::Result<usize> {
     let mut log = Log::new(0);
     log.take_file(file, true)?;
     log.entries.iter().try_for_each(|entry| replay::request(entry).map(drop))?;
-    log.entries
-        .iter()
-        .filter(|entry| is_change(entry))
-        .try_fold(Group::default(), |group, entry| group.changed(entry, &BTreeSet::new()))
-        .map(|_| log.entries.len())
+    Group::default().after(&log.entries, &BTreeSet::new()).map(|_| log.entries.len())
 }
 
 impl Log {
@@ -61,7 +59,6 @@ impl Log {
 
     /// Reads all files in `dir`, beside a database that has `applied` so many entries. Blocks.
     pub fn read(dir: &Path, applied: u64) -> io::Result<Self> {
-        let named = |path: &Path, error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
         let files = fs::read_dir(dir).and_then(|files| files.map(|file| Ok(file?.path())).collect::<io::Result<Vec<_>>>());
         let mut files = files.map_err(|error| named(dir, error))?;
         files.retain(|file| file.extension().is_some_and(|kind| kind == "wal"));
@@ -70,7 +67,7 @@ impl Log {
         for file in &files {
             fs::read(file).and_then(|bytes| log.take_file(&bytes, files.last() == Some(file))).map_err(|error| named(file, error))?;
         }
-        if log.member.member_id == 0 { Err(named(dir, damaged("no log is there"))) } else { Ok(log) }
+        if log.member.member_id == 0 { Err(named(dir, unsound("no log is there"))) } else { Ok(log) }
     }
 
     /// Only the last file may end in the middle of a write. etcd takes more for that than is taken here, and then forgets what follows.
@@ -78,17 +75,17 @@ impl Log {
         let written = file.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         let mut at = 0;
         while at < written {
-            let unsound = |why: &dyn std::fmt::Display| damaged(format!("the record at byte {at} {why}"));
-            let head = file.get(at..).and_then(<[u8]>::first_chunk::<HEAD>).ok_or_else(|| unsound(&"is cut off"))?;
+            let refused = |why: &dyn std::fmt::Display| unsound(format!("the record at byte {at} {why}"));
+            let head = file.get(at..).and_then(<[u8]>::first_chunk::<HEAD>).ok_or_else(|| refused(&"is cut off"))?;
             let length = usize::try_from(u64::from_le_bytes(*head) << 8 >> 8).unwrap_or(usize::MAX);
             let (begin, end) = (at + HEAD, (at + HEAD).saturating_add(length));
-            let record = Record::decode(file.get(begin..end).ok_or_else(|| unsound(&"is cut off"))?).ok();
+            let record = Record::decode(file.get(begin..end).ok_or_else(|| refused(&"is cut off"))?).ok();
             // Its last sector is empty, and so is all behind it. A length that is damaged would look so, too, but is not that of its data.
             let is_torn = written.next_multiple_of(SECTOR) < end && (record.is_some() || written < begin + BEFORE_DATA);
             match record.filter(|record| self.goes_on_with(record)) {
-                Some(record) => self.take(record).map_err(|error| unsound(&format!("cannot be read: {error}")))?,
+                Some(record) => self.take(record).map_err(|error| refused(&format!("cannot be read: {error}")))?,
                 None if is_last && is_torn => break,
-                None => return Err(unsound(&"is damaged, or what came before it is missing")),
+                None => return Err(refused(&"is damaged, or what came before it is missing")),
             }
             at = end + usize::from(head[HEAD - 1] & 7);
         }
