@@ -1,5 +1,6 @@
 //! `tricorn etcd`: three members started with etcd's own flags, driven by etcdctl.
 
+mod discovery;
 mod members;
 mod takeover;
 
@@ -447,6 +448,28 @@ async fn systemd_is_told_when_it_serves() {
 }
 
 #[tokio::test]
+async fn a_full_log_is_put_aside() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, [client, peer]) = (dir.path().join("etcd.log"), free_urls());
+    std::fs::write(&log, vec![b'\n'; 1 << 20]).unwrap();
+    std::fs::write(dir.path().join("etcd-2020-01-01T00-00-00.000.log"), "").unwrap();
+    let line = format!(
+        r#"etcd --listen-client-urls {client} --listen-peer-urls {peer} --data-dir {}/data --log-outputs {} --enable-log-rotation
+           --log-rotation-config-json {{"MaxSize":1,"maxbackups":1}}"#,
+        dir.path().display(),
+        log.display()
+    );
+    let _member = spawn(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>(), &dir.path().join("said"));
+    until("it serves", SOON, async || {
+        let text = std::fs::read_to_string(&log).unwrap_or_default();
+        if text.contains("ready to serve") { Ok(()) } else { Err(text.trim().to_owned()) }
+    })
+    .await;
+    let aside = std::fs::read_dir(dir.path()).unwrap().flatten().filter(|file| file.file_name().to_string_lossy().starts_with("etcd-"));
+    assert_eq!(aside.map(|file| file.metadata().unwrap().len()).collect::<Vec<_>>(), [1 << 20]);
+}
+
+#[tokio::test]
 async fn wrong_flags_get_an_answer_that_helps() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("d");
@@ -459,8 +482,10 @@ async fn wrong_flags_get_an_answer_that_helps() {
     let aged = ["etcd", "--data-dir", data.to_str().unwrap(), "--auto-compaction-retention", "soon"];
     run(binary(), &aged, &[]).await.fails(1, &["--auto-compaction-retention soon", "5m"]);
     // Such a member would begin alone, or be one where none is wanted.
-    let looked_up = ["etcd", "--data-dir", data.to_str().unwrap(), "--discovery-srv", "example.com"];
-    run(binary(), &looked_up, &[]).await.fails(1, &["--discovery-srv", "--initial-cluster"]);
+    let looked_up = ["etcd", "--data-dir", data.to_str().unwrap(), "--discovery", "https://discovery.example/1"];
+    run(binary(), &looked_up, &[]).await.fails(1, &["--discovery:", "--initial-cluster"]);
+    let nowhere = ["etcd", "--data-dir", data.to_str().unwrap(), "--discovery-token", "t"];
+    run(binary(), &nowhere, &[]).await.fails(1, &["--discovery-endpoints must be set"]);
     run(binary(), &["etcd", "--advertise-client-urls", "127.0.0.1:1"], &[]).await.fails(2, &["--advertise-client-urls", "http://"]);
     run(binary(), &["etcd", "--proxy", "on"], &[]).await.fails(2, &["--proxy", "off"]);
     run(binary(), &["etcd", "--force-new-cluster="], &[]).await.fails(2, &["--force-new-cluster", "true or false"]);

@@ -46,7 +46,7 @@ impl Members {
     /// # Panics
     /// As [`Members::start`].
     pub async fn of_etcd(flags: &str) -> Self {
-        Self::of(spawn_etcd, "http", flags).await
+        Self::of(spawn_etcd, if flags.contains("--peer-auto-tls") { "https" } else { "http" }, flags).await
     }
 
     async fn of(spawn: fn(&[String], &Path) -> Child, scheme: &str, flags: &str) -> Self {
@@ -114,6 +114,22 @@ impl Members {
     /// Starts a member that was killed.
     pub fn start_again(&mut self, member: usize) {
         self.members[member].1 = spawn(&self.members[member].0, &self.log(member));
+    }
+
+    /// The same through a command that ends by running its further arguments.
+    pub fn start_behind(&mut self, member: usize, wrapper: &[&str]) {
+        let mut command = Command::new(wrapper[0]);
+        command.args(&wrapper[1..]).arg(binary());
+        self.members[member].1 = logged(command, &self.members[member].0, &self.log(member));
+    }
+
+    /// Waits until a member has said these words, in any of its runs.
+    pub async fn says(&self, member: usize, words: &str) {
+        until(words, SOON, async || {
+            let log = std::fs::read_to_string(self.log(member)).unwrap_or_default();
+            if log.contains(words) { Ok(()) } else { Err(log) }
+        })
+        .await;
     }
 
     /// Starts the machine's etcd in its place.

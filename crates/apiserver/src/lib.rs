@@ -47,7 +47,7 @@ mod testing;
 mod verbs;
 mod warnings;
 
-pub use audit::{Audit, AuditLog, AuditMode, AuditWebhook};
+pub use audit::{Audit, AuditLog, AuditMode, AuditWebhook, RotatedFile, Rotation};
 pub use authn::TokenAuthenticator;
 pub use body::read_object;
 pub use config::ApiServerConfig;

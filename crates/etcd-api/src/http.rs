@@ -61,7 +61,7 @@ async fn version() -> Response {
 }
 
 async fn metrics(State(endpoints): State<Endpoints>) -> Response {
-    let text = endpoints.metrics.render(&endpoints.shared);
+    let text = endpoints.metrics.render(&endpoints.shared).await;
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 

@@ -1,7 +1,12 @@
 //! Metrics under etcd's names, in the text format that Prometheus reads: dashboards and alerts made for etcd work.
 
 use std::fmt::{Display, Write};
+use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tricorn_store::mvcc::Census;
 use tricorn_store::{BUCKETS, Counter, Counters, Store, TimingSnapshot, process_metrics};
 
 use crate::config::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
@@ -84,6 +89,19 @@ const CODES: [&str; 17] = [
 /// Upper bounds of the buckets for handling times, in seconds: Prometheus' usual ones.
 const HANDLING: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
+/// Calls of Maintenance whose times etcd has under names of their own, too.
+const TIMED: [(&str, &str); 4] = [
+    ("Defragment", "etcd_disk_backend_defrag_duration_seconds"),
+    ("Snapshot", "etcd_disk_backend_snapshot_duration_seconds"),
+    ("Hash", "etcd_mvcc_hash_duration_seconds"),
+    ("HashKV", "etcd_mvcc_hash_rev_duration_seconds"),
+];
+
+/// The number of keys is waited for so long. After that an earlier one is told, and counting goes on for whoever asks next.
+const COUNTING: Duration = Duration::from_millis(500);
+/// Anybody may ask for metrics: counting rests so many times as long as it took.
+const REST: u32 = 9;
+
 #[derive(Default)]
 struct Method {
     started: Counter,
@@ -99,6 +117,11 @@ impl Method {
     fn ended(&self) -> u64 {
         self.handled.iter().map(Counter::get).sum()
     }
+
+    fn times(&self, text: &mut Text, name: &str, labels: &str) {
+        let buckets: Vec<(f64, u64)> = HANDLING.iter().zip(&self.buckets).map(|(bound, bucket)| (*bound, bucket.get())).collect();
+        text.buckets(name, labels, &buckets, self.ended(), Duration::from_micros(self.micros.get()).as_secs_f64());
+    }
 }
 
 /// What the door counts itself.
@@ -109,13 +132,16 @@ pub(crate) struct Metrics {
     /// Answers of `/health`.
     pub healthy: Counter,
     pub unhealthy: Counter,
+    /// The last count of keys. They are counted when somebody asks, so that it costs writes nothing.
+    census: watch::Sender<Option<Census>>,
+    counting: Arc<Semaphore>,
 }
 
 impl Metrics {
     pub fn new() -> Self {
         let methods = METHODS.iter().map(|_| Method::default()).collect();
         let [sent, received, healthy, unhealthy] = Default::default();
-        Self { methods, sent, received, healthy, unhealthy }
+        Self { methods, sent, received, healthy, unhealthy, census: watch::Sender::default(), counting: Arc::new(Semaphore::new(1)) }
     }
 
     pub fn sent(&self, bytes: usize) {
@@ -150,7 +176,7 @@ impl Metrics {
     }
 
     /// Notes that a call has been answered: with a result, the end of a stream, or an error.
-    pub fn handled(&self, method: usize, code: usize, took: std::time::Duration) {
+    pub fn handled(&self, method: usize, code: usize, took: Duration) {
         let Some(method) = self.methods.get(method) else { return };
         if let Some(counter) = method.handled.get(code) {
             counter.add(1);
@@ -162,9 +188,28 @@ impl Metrics {
         method.micros.add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
     }
 
+    /// How many keys there are, or were a while ago.
+    async fn keys(&self, shared: &Shared) -> Option<i64> {
+        let mut known = self.census.subscribe();
+        if let Ok(turn) = self.counting.clone().try_acquire_owned() {
+            let (store, census, earlier) = (shared.store.clone(), self.census.clone(), *known.borrow());
+            shared.background.spawn(shared.stop.clone().run_until_cancelled_owned(async move {
+                let begun = Instant::now();
+                census.send_replace(store.census(earlier).await.ok());
+                sleep(begun.elapsed() * REST).await;
+                drop(turn);
+            }));
+            let _or_later = timeout(COUNTING, known.changed()).await;
+        }
+        known.borrow().map(|census| census.keys)
+    }
+
     /// Everything, as text.
-    pub fn render(&self, Shared { store, exits, .. }: &Shared) -> String {
+    pub async fn render(&self, shared @ Shared { store, exits, .. }: &Shared) -> String {
         let mut text = Text(String::with_capacity(16 << 10));
+        if let Some(keys) = self.keys(shared).await {
+            text.gauge("etcd_debugging_mvcc_keys_total", "Keys that there are.", keys);
+        }
         store_metrics(&mut text, store);
         counts(&mut text, &store.counters());
         self.call_metrics(&mut text);
@@ -211,11 +256,13 @@ impl Metrics {
         }
         text.head("grpc_server_handling_seconds", "histogram", "Time until a call was answered, or its stream ended.");
         for (names, method) in called() {
-            let buckets: Vec<(f64, u64)> = HANDLING.iter().zip(&method.buckets).map(|(bound, bucket)| (*bound, bucket.get())).collect();
-            // Microseconds of years fit into the 53 bits.
-            #[allow(clippy::cast_precision_loss)]
-            let sum = method.micros.get() as f64 / 1e6;
-            text.buckets("grpc_server_handling_seconds", &labels(names), &buckets, method.ended(), sum);
+            method.times(text, "grpc_server_handling_seconds", &labels(names));
+        }
+        for ((_, call, _), method) in METHODS.iter().zip(&self.methods) {
+            if let Some((_, name)) = TIMED.iter().find(|(timed, _)| timed == call) {
+                text.head(name, "histogram", &format!("Time until a call of {call} was answered."));
+                method.times(text, name, "");
+            }
         }
     }
 }
@@ -340,8 +387,8 @@ mod tests {
         let metrics = Metrics::new();
         assert_eq!(metrics.started("/etcdserverpb.KV/Invented"), None);
         let put = metrics.started("/etcdserverpb.KV/Put").unwrap_or_default();
-        metrics.handled(put, 0, std::time::Duration::from_millis(7));
-        metrics.handled(put, 3, std::time::Duration::from_secs(60));
+        metrics.handled(put, 0, Duration::from_millis(7));
+        metrics.handled(put, 3, Duration::from_secs(60));
         let mut text = Text(String::new());
         metrics.call_metrics(&mut text);
         for line in [

@@ -8,15 +8,16 @@ use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::body::Body;
+use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::{HeaderMap, Method, Request, Response};
+use http::{HeaderMap, Method, Request, Response, Version};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -45,6 +46,7 @@ use crate::counted::Counted;
 use crate::error::ServeError;
 use crate::gateway;
 use crate::gateway::pages::{self, Pages};
+use crate::gateway::socket::{self, Sequel};
 use crate::http::{Endpoints, routes, unknown};
 use crate::leaving::{self, Exits};
 use crate::listener::{Address, Listener, Socket};
@@ -307,7 +309,9 @@ impl Door {
             };
             match accepted {
                 Ok((stream, from)) => {
-                    open.spawn(door.clone().serve(stream, from, graceful.watcher(), permit));
+                    // The end waits for a WebSocket too, which outlives HTTP and its watcher.
+                    let (served, held) = (door.clone().serve(stream, from, graceful.watcher()), (permit, graceful.watcher()));
+                    open.spawn(served.map(|()| drop(held)));
                 }
                 Err(error) => {
                     // Out of file descriptors, most likely: let some connections end first.
@@ -323,8 +327,7 @@ impl Door {
         open.shutdown().await;
     }
 
-    async fn serve(self: Arc<Self>, stream: Box<dyn Socket>, from: Address, watcher: Watcher, permit: OwnedSemaphorePermit) {
-        let _open = permit;
+    async fn serve(self: Arc<Self>, stream: Box<dyn Socket>, from: Address, watcher: Watcher) {
         match &self.tls {
             None => self.converse(Mended::new(stream), None, watcher).await,
             Some(acceptor) => match tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await {
@@ -364,18 +367,27 @@ impl Door {
             .initial_connection_window_size(WINDOW * 4)
             .keep_alive_interval(self.config.ping_interval)
             .keep_alive_timeout(self.config.ping_timeout);
-        let door = self.clone();
+        let (door, (sequel, mut sequels)) = (self.clone(), mpsc::channel(1));
         let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
             if let Some(name) = &name {
                 request.extensions_mut().insert(name.clone());
             }
+            if request.version() == Version::HTTP_11 && socket::is_wanted(request.headers()) {
+                request.extensions_mut().insert(Sequel { next: sequel.clone(), stop: door.shutdown.clone() });
+            }
             // Unboxed, its kilobytes would stay in the task for as long as a stream lasts.
             Box::pin(door.clone().answer(request))
         });
-        let connection = builder.serve_connection(TokioIo::new(stream), service).into_owned();
-        if let Err(error) = postman.serve(watcher.watch(connection)).await {
-            tracing::debug!(%error, "an etcd client's connection ended");
-        }
+        let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned();
+        let whole = async {
+            if let Err(error) = watcher.watch(connection).await {
+                tracing::debug!(%error, "an etcd client's connection ended");
+            }
+            if let Ok(socket) = sequels.try_recv() {
+                socket.await;
+            }
+        };
+        postman.serve(whole).await;
     }
 
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Either>, Infallible> {
@@ -391,6 +403,9 @@ impl Door {
                 self.metrics.handled(method, code as usize, begun.elapsed());
             }
             return Ok(response.map(Either::Short));
+        }
+        if let Some(refusal) = request.extensions().get::<Sequel>().and_then(|_| self.pages.refuse_socket(request.headers())) {
+            return Ok(refusal.map(Either::Long));
         }
         let reader = self.pages.reader(request.headers());
         let mut response = if reader.is_some() && request.method() == Method::OPTIONS {

@@ -54,6 +54,15 @@ impl Counts {
     }
 }
 
+/// How many keys there were in all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Census {
+    /// When.
+    pub revision: i64,
+    /// So many.
+    pub keys: i64,
+}
+
 /// What one who has been shown a key wants.
 #[derive(Clone, Copy)]
 pub(crate) enum Then {
@@ -70,6 +79,17 @@ impl<'v> Reader<'v> {
     #[must_use]
     pub fn counting(self, counts: &'v Counts) -> Self {
         Self { counts: Some(counts), ..self }
+    }
+
+    /// How many keys there are. While history reaches back to an `earlier` count of the same store, and is short, that is all that is read.
+    pub fn census(&self, earlier: Option<Census>) -> Result<Census> {
+        let (all, revision) = (Span::From(&[]), self.revision);
+        if let Some(earlier) = earlier.filter(|earlier| (self.compacted..=revision).contains(&earlier.revision))
+            && let Some(gained) = self.gained(all, earlier.revision, earlier.keys)?
+        {
+            return Ok(Census { revision, keys: earlier.keys + gained });
+        }
+        Ok(Census { revision, keys: self.keys_at(all, revision)? })
     }
 
     /// Shows `see` the keys of a Range in their order, for as long as it wants them, and counts them.
@@ -191,6 +211,22 @@ mod tests {
             assert_eq!(Reader::open(&rows).unwrap().counting(&counts).range(&page(key, 0, 1, 101)).unwrap().count, 101 - i64::from(key));
         }
         assert_eq!(counts.0.lock().len(), 1);
+    }
+
+    #[test]
+    fn a_census_reads_no_key_while_it_can_go_on_from_an_earlier_one() {
+        let (mut rows, mut machine) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap());
+        (1..=10).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
+        let first = Reader::open(&rows).unwrap().census(None).unwrap();
+        assert_eq!(first, Census { revision: 11, keys: 10 });
+        for change in [delete(1), delete(2), put(1, Vec::new()), put(3, Vec::new()), put(20, Vec::new()), put(21, Vec::new())] {
+            run(&mut machine, &mut rows, change);
+        }
+        // Only who reads the keys finds this one.
+        rows.put(Table::CURRENT, vec![90].into(), "no record".into());
+        let keys = |compacted, earlier| Reader::new(&rows, 17, compacted).census(Some(earlier)).unwrap().keys;
+        assert_eq!([keys(-1, first), keys(11, first), keys(12, first)], [11, 11, 12]);
+        assert_eq!([keys(-1, Census { revision: 18, ..first }), keys(-1, Census { revision: 3, keys: 2 })], [12, 12]);
     }
 
     proptest! {

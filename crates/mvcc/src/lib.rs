@@ -34,7 +34,7 @@ mod write;
 pub use answers::Answers;
 pub use auth::{Access, AuthState, Rights, RightsCache, TokenChange};
 pub use check::{Limits, check_command, check_range, check_txn, has_ranges, is_read_only, is_serializable};
-pub use counts::Counts;
+pub use counts::{Census, Counts};
 pub use error::{Code, Error, Result};
 pub use hash::KvHash;
 pub use history::{History, HistoryLimits};

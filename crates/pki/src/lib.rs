@@ -11,6 +11,7 @@ mod inspect;
 mod join;
 mod kubeconfig;
 mod pair;
+mod provider;
 mod request;
 mod service_account;
 mod tls;
@@ -25,6 +26,7 @@ pub use inspect::{CertificateInfo, Subject, certificate_info, not_after, subject
 pub use join::{JoinToken, Role, new_secret};
 pub use kubeconfig::{Credentials, Kubeconfig};
 pub use pair::pair_complaint;
+pub use provider::provider;
 pub use request::{SigningRequest, check_issued};
 pub use service_account::{Claims, KubernetesClaims, Reference, ServiceAccountKey, TokenError, Verifier, public_key_from_pem};
 pub use tls::{ClientAuth, Handshake, RotatingIdentity, client_config, server_config};

@@ -1,12 +1,13 @@
 //! Whether a certificate and a key belong together.
 
-use rustls::crypto::ring::sign::any_supported_type;
+use rustls::crypto::KeyProvider;
 use rustls::pki_types::PrivateKeyDer;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
 use crate::inspect::parse;
+use crate::provider::Keys;
 
 pub(crate) const CERTIFICATE: &str = "CERTIFICATE";
 pub(crate) const MALFORMED: &str = "x509: malformed certificate";
@@ -24,7 +25,7 @@ pub fn pair_complaint(certificate: &[u8], key: &[u8]) -> Option<String> {
     let Ok(leaf) = parse(&leaf.contents) else { return Some(MALFORMED.to_owned()) };
     let private = PrivateKeyDer::try_from(key.contents.as_slice()).ok().filter(|_| key.contents.first() == Some(&SEQUENCE));
     let Some(private) = private else { return Some("tls: failed to parse private key".to_owned()) };
-    let private = any_supported_type(&private).ok()?;
+    let private = Keys.load_private_key(private.clone_key()).ok()?;
     let public = private.public_key()?;
     let (_, public) = SubjectPublicKeyInfo::from_der(&public).ok()?;
     let wanted = leaf.public_key();

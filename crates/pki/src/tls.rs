@@ -14,7 +14,7 @@ use rustls::{ClientConfig, ServerConfig, SignatureScheme, SupportedCipherSuite, 
 
 use crate::trusted::{Role, Trusted};
 use crate::verify::{Allowed, Revoked, Strict};
-use crate::{Error, Identity};
+use crate::{Error, Identity, provider};
 
 /// What a server asks of its clients.
 #[derive(Clone, Debug)]
@@ -112,9 +112,10 @@ impl Handshake {
         protocols: &[&str],
     ) -> Result<ClientConfig, Error> {
         let trusted = trusted(authority_pem)?;
-        let inner: Arc<dyn ServerCertVerifier> = WebPkiServerVerifier::builder_with_provider(trusted.signers(Role::Server)?, provider())
-            .build()
-            .map_err(|error| Error::make("check of server certificates", error))?;
+        let inner: Arc<dyn ServerCertVerifier> =
+            WebPkiServerVerifier::builder_with_provider(trusted.signers(Role::Server)?, provider().into())
+                .build()
+                .map_err(|error| Error::make("check of server certificates", error))?;
         let builder = ClientConfig::builder_with_provider(self.provider())
             .with_protocol_versions(&self.versions)
             .map_err(|error| Error::make("TLS client settings", error))?
@@ -136,7 +137,7 @@ impl Handshake {
             return Ok(WebPkiClientVerifier::no_client_auth());
         };
         let trusted = trusted(authority_pem)?;
-        let builder = WebPkiClientVerifier::builder_with_provider(trusted.signers(Role::Client)?, provider());
+        let builder = WebPkiClientVerifier::builder_with_provider(trusted.signers(Role::Client)?, provider().into());
         let builder = if matches!(clients, ClientAuth::Optional(_)) { builder.allow_unauthenticated() } else { builder };
         let inner = builder.build().map_err(|error| Error::make("check of client certificates", error))?;
         Ok(Arc::new(self.strict(inner, trusted)))
@@ -147,7 +148,7 @@ impl Handshake {
     }
 
     fn provider(&self) -> Arc<CryptoProvider> {
-        Arc::new(CryptoProvider { cipher_suites: self.suites.clone(), ..rustls::crypto::ring::default_provider() })
+        Arc::new(CryptoProvider { cipher_suites: self.suites.clone(), ..provider() })
     }
 }
 
@@ -159,10 +160,6 @@ pub fn server_config(identity: Arc<RotatingIdentity>, clients: &ClientAuth, prot
 /// What [`Handshake::client_config`] gives by default.
 pub fn client_config(authority_pem: &str, identity: Option<Arc<RotatingIdentity>>, protocols: &[&str]) -> Result<ClientConfig, Error> {
     Handshake::default().client_config(authority_pem, identity, protocols)
-}
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 fn trusted(authority_pem: &str) -> Result<Trusted, Error> {

@@ -11,15 +11,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::crypto::verify_tls13_signature_with_raw_key;
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, RootCertStore};
 use x509_parser::extensions::ExtendedKeyUsage;
-use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::{ASN1Time, X509Certificate, X509Version};
 
 use crate::Error;
 use crate::inspect::{not_after, parse};
+use crate::provider::algorithms;
 
 /// The certificates that are trusted.
 #[derive(Debug)]
@@ -110,19 +110,18 @@ fn may_sign(signer: &X509Certificate<'_>, role: Role) -> bool {
         && is_for(signer, role)
 }
 
-/// SHA-1 does not count, nor does an authority that may only sign for some names: nobody here looks at those.
+/// An authority that may only sign for some names does not count: nobody here looks at those.
 fn has_signed(signer: &X509Certificate<'_>, shown: &X509Certificate<'_>) -> bool {
-    ![OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&shown.signature_algorithm.algorithm)
-        && matches!(signer.name_constraints(), Ok(None))
+    matches!(signer.name_constraints(), Ok(None))
         && signer.subject().as_raw() == shown.issuer().as_raw()
-        && shown.verify_signature(Some(signer.public_key())).is_ok()
+        && Key(signer.public_key().raw.into()).has_signed(algorithms().all, shown.tbs_certificate.as_ref(), &shown.signature_value.data)
 }
 
-/// The key in a certificate of version 1, by which its holder's part of a handshake is checked.
+/// A public key. By that in a certificate of version 1 its holder's part of a handshake is checked.
 pub(crate) struct Key<'a>(SubjectPublicKeyInfoDer<'a>);
 
 impl<'a> Key<'a> {
-    /// None of other certificates.
+    /// That in a certificate of version 1; none of others.
     pub fn of(der: &'a [u8]) -> Option<Self> {
         of_version_1(der).map(|certificate| Self(certificate.tbs_certificate.subject_pki.raw.into()))
     }
@@ -133,16 +132,16 @@ impl<'a> Key<'a> {
 
     /// Here a scheme may stand for several algorithms: it does not name the curve.
     pub fn verify_tls12(&self, message: &[u8], signed: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let key = webpki::RawPublicKeyEntity::try_from(&self.0).map_err(|_| CertificateError::BadEncoding)?;
-        let mut meant = algorithms().mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme).flat_map(|(_, meant)| *meant);
-        if meant.any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok()) {
+        let mut meant = algorithms().mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+        if meant.any(|(_, meant)| self.has_signed(meant, message, signed.signature())) {
             Ok(HandshakeSignatureValid::assertion())
         } else {
             Err(CertificateError::BadSignature.into())
         }
     }
-}
 
-fn algorithms() -> WebPkiSupportedAlgorithms {
-    rustls::crypto::ring::default_provider().signature_verification_algorithms
+    fn has_signed(&self, by_any: &[&dyn SignatureVerificationAlgorithm], message: &[u8], signature: &[u8]) -> bool {
+        let key = webpki::RawPublicKeyEntity::try_from(&self.0);
+        key.is_ok_and(|key| by_any.iter().any(|algorithm| key.verify_signature(*algorithm, message, signature).is_ok()))
+    }
 }

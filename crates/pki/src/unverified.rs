@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 
-use crate::Error;
+use crate::{Error, provider};
 
 /// The settings of a client that trusts any server, and shows it no certificate.
 ///
@@ -19,7 +18,7 @@ use crate::Error;
 ///
 /// Never send a secret over it that is not meant for whoever may answer.
 pub fn unverified_client_config() -> Result<ClientConfig, Error> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| Error::make("TLS client settings", error))?;
     Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(Anybody)).with_no_client_auth())
@@ -60,7 +59,7 @@ impl ServerCertVerifier for Anybody {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider().signature_verification_algorithms.supported_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
@@ -88,7 +87,7 @@ mod tests {
         let (key, _) = crate::new_key().unwrap();
         let key = any_supported_type(&PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap()).unwrap();
         let shown = CertifiedKey::new(vec![CertificateDer::from(b"not even a certificate".to_vec())], key);
-        let server = ServerConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions().unwrap();
+        let server = ServerConfig::builder_with_provider(Arc::new(provider())).with_safe_default_protocol_versions().unwrap();
         let server = server.with_no_client_auth().with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
         let mut server = Connection::from(ServerConnection::new(Arc::new(server)).unwrap());
         let client = Arc::new(unverified_client_config().unwrap());

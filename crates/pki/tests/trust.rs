@@ -341,8 +341,8 @@ fn a_header_of_any_depth_overflows_no_stack() {
 }
 
 /// Has OpenSSL sign `NAME.crt` as guides have it: by itself, or by `signer` and then without extensions.
-fn homemade(dir: &Path, name: &str, signer: Option<&str>, more: &str) -> Identity {
-    let request = format!("openssl req -newkey rsa:2048 -nodes -keyout {name}.key -subj /CN=Users/CN=alice/O=people");
+fn homemade(dir: &Path, name: &str, key: &str, signer: Option<&str>, more: &str) -> Identity {
+    let request = format!("openssl req -newkey {key} -nodes -keyout {name}.key -subj /CN=Users/CN=alice/O=people");
     let sign = match signer {
         None => "-x509 -addext subjectAltName=IP:127.0.0.1".to_owned(),
         Some(signer) => format!("| openssl x509 -req -CA {signer}.crt -CAkey {signer}.key -set_serial 1"),
@@ -355,7 +355,7 @@ fn homemade(dir: &Path, name: &str, signer: Option<&str>, more: &str) -> Identit
 #[test]
 fn what_openssl_makes_by_default_lets_in_those_whom_go_lets_in() {
     let dir = tempfile::tempdir().unwrap();
-    let make = |name, signer, more| homemade(dir.path(), name, signer, more);
+    let make = |name, signer, more| homemade(dir.path(), name, "rsa:2048", signer, more);
     let (ca, stranger) = (make("ca", None, "-days 400"), make("stranger", None, ""));
     let of_servers = make("servers", None, "-addext extendedKeyUsage=serverAuth");
     let (user, forged) = (make("user", Some("ca"), ""), make("forged", Some("stranger"), ""));
@@ -400,5 +400,29 @@ fn what_openssl_makes_by_default_lets_in_those_whom_go_lets_in() {
     for (shown, name) in [(&ca, "127.0.0.2"), (&stranger, "127.0.0.1")] {
         let server = server_config(RotatingIdentity::new(shown).unwrap(), &ClientAuth::None, &[]).unwrap();
         assert!(handshake(server, client_config(&ca.certificate_pem, None, &[]).unwrap(), name).is_err(), "{name}");
+    }
+}
+
+#[test]
+fn any_of_gos_curves_signs_with_any_of_its_hashes() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("v3"), "subjectAltName=IP:127.0.0.1").unwrap();
+    for curve in ["P-256", "P-384", "P-521"] {
+        let make = |name, signer, more: &str| homemade(dir.path(), name, &format!("ec -pkeyopt ec_paramgen_curve:{curve}"), signer, more);
+        let (ca, namesake) = (make("ca", None, ""), make("namesake", None, ""));
+        assert_eq!(pair_complaint(ca.certificate_pem.as_bytes(), ca.key_pem.as_bytes()), None);
+        assert!(RotatingIdentity::new(&Identity { key_pem: namesake.key_pem.clone(), ..ca.clone() }).is_err(), "{curve}");
+        for (hash, version) in
+            ["-sha256", "-sha384", "-sha512"].iter().flat_map(|hash| rustls::ALL_VERSIONS.iter().map(move |one| (hash, *one)))
+        {
+            let server = RotatingIdentity::new(&make("server", Some("ca"), &format!("{hash} -extfile v3"))).unwrap();
+            let user = RotatingIdentity::new(&make("user", Some("ca"), hash)).unwrap();
+            for (of_clients, of_servers, passes) in [(&ca, &ca, true), (&namesake, &ca, false), (&ca, &namesake, false)] {
+                let only = Handshake { versions: vec![version], ..Handshake::default() };
+                let server = only.server_config(server.clone(), &ClientAuth::Required(of_clients.certificate_pem.clone()), &[]).unwrap();
+                let seen = handshake(server, client_config(&of_servers.certificate_pem, Some(user.clone()), &[]).unwrap(), "127.0.0.1");
+                assert_eq!(seen.is_ok(), passes, "{curve} {hash} {version:?}: {seen:?}");
+            }
+        }
     }
 }

@@ -160,7 +160,7 @@ pub enum Bootstrap {
 /// One of the members that begin a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitialMember {
-    /// Its name.
+    /// Its name. Without one it is known by its URLs, until it runs and tells it.
     pub name: String,
     /// Where the others reach it.
     pub peer_urls: Vec<String>,

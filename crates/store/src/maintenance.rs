@@ -12,7 +12,7 @@ use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use std::io;
 use tokio::sync::mpsc;
-use tricorn_mvcc::KvHash;
+use tricorn_mvcc::{Census, KvHash};
 use tricorn_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse};
 use tricorn_proto::peer;
 use tricorn_proto::peer::answer::Reply;
@@ -83,6 +83,11 @@ impl Store {
     /// The checksum of everything that this member holds; see [`Reader::hash_everything`].
     pub async fn hash(&self) -> Result<u32> {
         self.scan(|reader, access| access.root().and_then(|()| reader.hash_everything())).await
+    }
+
+    /// How many keys this member has; see [`tricorn_mvcc::Reader::census`].
+    pub async fn census(&self, earlier: Option<Census>) -> Result<Census> {
+        self.scan(move |reader, access| access.root().and_then(|()| reader.census(earlier))).await
     }
 
     /// This member at this moment.

@@ -179,11 +179,12 @@ async fn begin(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transport)
             for member in all {
                 members::check_urls(&member.peer_urls)?;
             }
-            let me = all.iter().find(|member| member.name == config.name);
+            let is_here = |member: &InitialMember| member.peer_urls.iter().any(|url| config.peer_urls.contains(url));
+            let me = all.iter().find(|member| if member.name.is_empty() { is_here(member) } else { member.name == config.name });
             let me = me.ok_or_else(|| Error::Config(format!("member {} is not in its own initial group", config.name)))?;
             let cluster_id = founded_cluster(all.iter().map(|member| founder_id(member, token)), token);
             let identity = new(cluster_id, founder_id(me, token));
-            refuse_who_has_begun(&identity, &me.peer_urls, all, transport).await?;
+            refuse_who_has_begun(&identity, me, all, transport).await?;
             let members = all.iter().map(|member| (founder_id(member, token), &member.peer_urls[..]));
             mend::write_peers(disk, identity.member_id, members).map_err(unwritten)?;
             Ok(identity)
@@ -200,8 +201,8 @@ async fn begin(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transport)
 /// A member that has promised votes and acknowledged writes, and comes back without them, would let the group lose what the others were told:
 /// the others know that it was there. Where none of them can be reached nobody can tell, and it begins, as with etcd. One that
 /// began alone ends when the group finds it: see `handler`.
-async fn refuse_who_has_begun(identity: &Identity, urls: &[String], all: &[InitialMember], transport: &dyn Transport) -> Result<()> {
-    let others = all.iter().filter(|member| member.name != identity.name);
+async fn refuse_who_has_begun(identity: &Identity, own: &InitialMember, all: &[InitialMember], transport: &dyn Transport) -> Result<()> {
+    let others = all.iter().filter(|member| *member != own);
     let links: Vec<_> = others.map(|member| transport.link(None, &member.peer_urls, Lane::Control)).collect();
     for answer in futures::future::join_all(links.iter().map(|link| link.group(ASK))).await {
         let Ok(group) = answer else { continue };
@@ -210,8 +211,15 @@ async fn refuse_who_has_begun(identity: &Identity, urls: &[String], all: &[Initi
         }
         let members = group.membership.unwrap_or_default().members;
         // A group that has been restored or taken over has other ids than its flags would give it.
-        let mut here = members.iter().filter(|member| member.peer_urls.iter().any(|url| urls.contains(url)));
+        let mut here = members.iter().filter(|member| member.peer_urls.iter().any(|url| own.peer_urls.contains(url)));
         here.try_for_each(|me| refuse_again(me, "; to begin another cluster at these addresses, first stop all members of that one"))?;
+        // Lists that are looked up change, and others have begun with an earlier one.
+        if own.name.is_empty() && group.cluster_id != identity.cluster_id {
+            return Err(Error::Config(format!(
+                "one of the members that were found has begun cluster {:x} with others: add this one there, and start it with --initial-cluster-state existing",
+                group.cluster_id
+            )));
+        }
     }
     Ok(())
 }

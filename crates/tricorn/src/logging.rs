@@ -3,11 +3,12 @@
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result, anyhow};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
+use tricorn_apiserver::{RotatedFile, Rotation};
 
 /// The variable that says what is logged, in the syntax of `tracing`'s filters: `info`, `tricorn_store=debug`, ... There is no `trace`.
 const VARIABLE: &str = "TRICORN_LOG";
@@ -25,6 +26,8 @@ pub struct Logging<'a> {
     pub format: Option<&'a str>,
     /// Where to: names of files, or `stderr` and `stdout`. Nothing stands for standard error.
     pub outputs: &'a [String],
+    /// When those that are files are put aside; without it, never.
+    pub rotation: Option<Rotation>,
 }
 
 /// Logs to standard error from now on: lines for people, or JSON with `TRICORN_LOG_FORMAT=json`.
@@ -38,7 +41,11 @@ pub fn start() {
 pub fn start_as(wanted: &Logging<'_>) -> Result<()> {
     let filter = EnvFilter::try_from_env(VARIABLE).unwrap_or_else(|_| EnvFilter::new(filter(wanted.level)));
     let is_plain = wanted.outputs.is_empty();
-    let writer = if is_plain { BoxMakeWriter::new(io::stderr) } else { BoxMakeWriter::new(Arc::new(Outputs::open(wanted.outputs)?)) };
+    let writer = if is_plain {
+        BoxMakeWriter::new(io::stderr)
+    } else {
+        BoxMakeWriter::new(Arc::new(Outputs::open(wanted.outputs, wanted.rotation)?))
+    };
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
     let format = std::env::var(FORMAT).ok();
     let started = if format.as_deref().or(wanted.format) == Some("json") {
@@ -57,16 +64,22 @@ fn filter(level: Option<&str>) -> String {
 }
 
 /// Every line goes to all of them.
-struct Outputs(Vec<File>);
+struct Outputs(Vec<Output>);
+
+enum Output {
+    Plain(File),
+    Rotated(Mutex<RotatedFile>),
+}
 
 impl Outputs {
     /// Opens them by etcd's names. Files are written on at their end, so that somebody else may cut them.
-    fn open(names: &[String]) -> Result<Self> {
-        let open = |name: &String| match name.as_str() {
+    fn open(names: &[String], rotation: Option<Rotation>) -> Result<Self> {
+        let open = |name: &String| match (name.as_str(), rotation) {
             // systemd gives the journal what a unit says there.
-            "default" | "stderr" | "systemd/journal" => io::stderr().as_fd().try_clone_to_owned().map(File::from),
-            "stdout" => io::stdout().as_fd().try_clone_to_owned().map(File::from),
-            path => File::options().create(true).append(true).open(path),
+            ("default" | "stderr" | "systemd/journal", _) => io::stderr().as_fd().try_clone_to_owned().map(File::from).map(Output::Plain),
+            ("stdout", _) => io::stdout().as_fd().try_clone_to_owned().map(File::from).map(Output::Plain),
+            (path, None) => File::options().create(true).append(true).open(path).map(Output::Plain),
+            (path, Some(rotation)) => RotatedFile::open(path.into(), rotation).map(Mutex::new).map(Output::Rotated),
         };
         let opened: Result<_> = names.iter().map(|name| open(name).with_context(|| format!("log to {name}"))).collect();
         opened.map(Self)
@@ -76,9 +89,13 @@ impl Outputs {
 impl Write for &Outputs {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut outcome = Ok(line.len());
-        for mut output in &self.0 {
+        for output in &self.0 {
+            let written = match output {
+                Output::Plain(file) => (&*file).write_all(line),
+                Output::Rotated(file) => file.lock().unwrap_or_else(PoisonError::into_inner).append(line),
+            };
             // One that is full does not keep the line from the others.
-            if let Err(error) = output.write_all(line) {
+            if let Err(error) = written {
                 outcome = Err(error);
             }
         }
@@ -100,14 +117,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let names = ["a", "b"].map(|name| dir.path().join(name).display().to_string());
         for line in ["1\n", "2\n"] {
-            let outputs = Outputs::open(&names).unwrap();
+            let outputs = Outputs::open(&names, None).unwrap();
             (&outputs).write_all(line.as_bytes()).unwrap();
         }
         for name in &names {
             assert_eq!(std::fs::read_to_string(name).unwrap(), "1\n2\n");
         }
         let nowhere = dir.path().join("none/c").display().to_string();
-        assert!(Outputs::open(&[nowhere]).err().unwrap().to_string().starts_with("log to "));
+        assert!(Outputs::open(&[nowhere], None).err().unwrap().to_string().starts_with("log to "));
     }
 
     #[test]

@@ -23,6 +23,6 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     // Several libraries each bring a provider of cryptography; the choice is made once, here. Installing fails only when it has
     // been made already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = tricorn_pki::provider().install_default();
     cli::main()
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde_json::Value;
-use tricorn_e2e::{Members, free_urls, run, until};
+use tricorn_e2e::{Members, free_urls, run, until, within};
 
 use super::SOON;
 
@@ -52,14 +52,6 @@ async fn add_a_learner(group: &Members) {
     }
 }
 
-async fn says(group: &Members, member: usize, words: &str) {
-    until(words, SOON, async || {
-        let log = std::fs::read_to_string(group.log(member)).unwrap();
-        if log.contains(words) { Ok(()) } else { Err(log) }
-    })
-    .await;
-}
-
 #[tokio::test]
 async fn a_group_is_taken_over_member_by_member() {
     const WAITS: &str = "waiting until Tricorn runs in the place of etcd on all voters";
@@ -72,7 +64,7 @@ async fn a_group_is_taken_over_member_by_member() {
     // To try it on one changes nothing.
     group.kill(0).await;
     group.start_again(0);
-    says(&group, 0, WAITS).await;
+    group.says(0, WAITS).await;
     group.kill(0).await;
     group.start_etcd(0);
     group.healthy(0).await;
@@ -84,7 +76,7 @@ async fn a_group_is_taken_over_member_by_member() {
     let before = seen(&group, 2).await;
     group.kill(1).await;
     group.start_again(1);
-    says(&group, 1, WAITS).await;
+    group.says(1, WAITS).await;
     group.kill(2).await;
     let backup = group.scratch("backup");
     assert!(std::process::Command::new("cp").arg("-r").arg(group.scratch("m2")).arg(&backup).status().unwrap().success());
@@ -116,14 +108,21 @@ async fn a_group_is_taken_over_member_by_member() {
 
 #[tokio::test]
 async fn a_group_that_was_killed_at_once_is_taken_over_with_the_members_that_its_log_has() {
-    let mut group = Members::of_etcd("").await;
+    let mut group = Members::of_etcd("--peer-auto-tls").await;
     add_a_learner(&group).await;
     let before = seen(&group, 2).await;
+    let of_p521 = std::fs::read(group.scratch("m0/fixtures/peer/cert.pem")).unwrap();
     for member in 0..3 {
         group.kill(member).await;
     }
-    (0..3).for_each(|member| group.start_again(member));
+    let heard = tokio::net::UnixDatagram::bind(group.scratch("notify")).unwrap();
+    group.start_behind(0, &["env", &format!("NOTIFY_SOCKET={}", group.scratch("notify").display())]);
+    let mut word = [0; 256];
+    let length = within("systemd is asked for time", SOON, heard.recv(&mut word)).await.unwrap();
+    assert!(String::from_utf8_lossy(&word[..length]).contains("EXTEND_TIMEOUT_USEC="));
+    (1..3).for_each(|member| group.start_again(member));
     is_as(&group, &before).await;
+    assert_eq!(std::fs::read(group.scratch("m0/fixtures/peer/cert.pem")).unwrap(), of_p521);
 }
 
 #[tokio::test]

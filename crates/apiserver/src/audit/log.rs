@@ -1,15 +1,13 @@
-//! Events in a file, one a line. A full file is put aside under the name that kube-apiserver would give it: `audit-2026-01-02T03-04-05.678.log`.
+//! Events in a file, one a line.
 
 use super::backend::{AuditMode, Sink};
+use super::rotated::{RotatedFile, Rotation};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
-use tricorn_meta::Timestamp;
+use std::time::Duration;
 
 /// A file for audit events.
 #[derive(Clone, Debug)]
@@ -18,27 +16,15 @@ pub struct AuditLog {
     pub path: PathBuf,
     /// Whether requests wait for it.
     pub mode: AuditMode,
-    /// It is put aside before it grows beyond this; 0: never.
-    pub max_bytes: u64,
-    /// So many that have been put aside are kept; 0: all.
-    pub max_backups: usize,
-    /// And for so long; zero: for ever.
-    pub max_age: Duration,
+    /// When it is full.
+    pub rotation: Rotation,
 }
 
-pub(super) struct Log(Arc<Mutex<Writer>>);
-
-struct Writer {
-    config: AuditLog,
-    file: Option<File>,
-}
+pub(super) struct Log(Arc<Mutex<RotatedFile>>);
 
 impl Log {
-    /// Opens the file, to see that it can be.
     pub(super) fn open(config: AuditLog) -> io::Result<Self> {
-        let mut writer = Writer { config, file: None };
-        writer.append(&[], SystemTime::now().into())?;
-        Ok(Self(Arc::new(Mutex::new(writer))))
+        RotatedFile::open(config.path, config.rotation).map(|file| Self(Arc::new(Mutex::new(file))))
     }
 }
 
@@ -47,127 +33,11 @@ impl Sink for Log {
     const GATHERING: Duration = Duration::from_millis(100);
 
     async fn keep(&mut self, events: Vec<Bytes>) -> Result<(), String> {
-        let writer = self.0.clone();
+        let file = self.0.clone();
         let write = move || {
             let lines = events.iter().flat_map(|event| [&event[..], b"\n"]).collect::<Vec<_>>().concat();
-            let mut writer = writer.lock();
-            writer.append(&lines, SystemTime::now().into()).map_err(|error| format!("write {}: {error}", writer.config.path.display()))
+            file.lock().append(&lines).map_err(|error| error.to_string())
         };
         tokio::task::spawn_blocking(write).await.map_err(|error| error.to_string())?
-    }
-}
-
-impl Writer {
-    fn append(&mut self, lines: &[u8], now: Timestamp) -> io::Result<()> {
-        let AuditLog { path, max_bytes, .. } = &self.config;
-        if path == Path::new("-") {
-            return io::stdout().lock().write_all(lines);
-        }
-        // Somebody else may have moved or removed it.
-        let there = fs::metadata(path).ok();
-        let is_there = |file: &File| file.metadata().ok().zip(there.as_ref()).is_some_and(|(own, there)| own.ino() == there.ino());
-        let (mut file, mut length) = (self.file.take().filter(is_there), there.map_or(0, |there| there.len()));
-        if *max_bytes > 0 && length > 0 && length + lines.len() as u64 > *max_bytes {
-            self.put_aside(now)?;
-            (file, length) = (None, 0);
-        }
-        let mut file = file.map_or_else(|| open(path), Ok)?;
-        // Half a line would spoil the next one too.
-        file.write_all(lines).inspect_err(|_| drop(file.set_len(length)))?;
-        self.file = Some(file);
-        Ok(())
-    }
-
-    /// What stands before and behind the time in the name of a file that has been put aside.
-    fn around_time(&self) -> (String, String) {
-        let path = &self.config.path;
-        let extension = path.extension().map(|extension| format!(".{}", extension.to_string_lossy()));
-        (format!("{}-", path.file_stem().unwrap_or_default().to_string_lossy()), extension.unwrap_or_default())
-    }
-
-    fn put_aside(&self, now: Timestamp) -> io::Result<()> {
-        let ((before, behind), AuditLog { path, max_backups, max_age, .. }) = (self.around_time(), &self.config);
-        let time = |millis| Timestamp::from_millis(millis).rfc3339_micro().replace(':', "-").chars().take(23).collect::<String>();
-        let named = |millis| path.with_file_name(format!("{before}{}{behind}", time(millis)));
-        let free = (now.millis()..).map(named).find(|name| !name.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
-        fs::rename(path, &free)?;
-        let time_of = |name: &str| {
-            let (day, time) = name.strip_prefix(&before)?.strip_suffix(&behind)?.split_once('T')?;
-            Timestamp::parse(&format!("{day}T{}Z", time.replace('-', ":")))
-        };
-        let all = fs::read_dir(folder(path))?.flatten();
-        let mut backups: Vec<_> = all.filter_map(|entry| Some((time_of(entry.file_name().to_str()?)?, entry.path()))).collect();
-        backups.sort();
-        for (newer, (time, backup)) in backups.iter().rev().enumerate() {
-            let is_old = !max_age.is_zero() && u64::try_from(now.seconds_since(*time)).is_ok_and(|age| age > max_age.as_secs());
-            if (is_old || (*max_backups > 0 && newer >= *max_backups))
-                && let Err(error) = fs::remove_file(backup)
-            {
-                tracing::warn!(file = %backup.display(), %error, "an old audit log could not be removed");
-            }
-        }
-        Ok(())
-    }
-}
-
-fn folder(path: &Path) -> &Path {
-    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
-/// For its owner alone: events may hold Secrets.
-fn open(path: &Path) -> io::Result<File> {
-    DirBuilder::new().recursive(true).mode(0o700).create(folder(path))?;
-    OpenOptions::new().create(true).append(true).mode(0o600).open(path)
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    const DAY: i64 = 86_400;
-
-    /// What is left after one line of four bytes on each of these days, two of which fill a file.
-    fn left(max_backups: usize, max_days: u64, days: &[i64]) -> Vec<(String, String)> {
-        let dir = tempfile::tempdir().unwrap();
-        let (path, max_age) = (dir.path().join("logs/audit.log"), Duration::from_secs(max_days * 86_400));
-        let mut writer =
-            Writer { config: AuditLog { path: path.clone(), mode: AuditMode::Batch, max_bytes: 8, max_backups, max_age }, file: None };
-        for (number, day) in days.iter().enumerate() {
-            writer.append(format!("{number:03}\n").as_bytes(), Timestamp::from_seconds(day * DAY)).unwrap();
-            fs::write(path.with_file_name("audit-notes.log"), "").unwrap();
-        }
-        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
-        fs::remove_file(path.with_file_name("audit-notes.log")).unwrap();
-        let read =
-            |entry: fs::DirEntry| (entry.file_name().into_string().unwrap(), fs::read_to_string(entry.path()).unwrap().replace('\n', " "));
-        let mut left: Vec<_> = fs::read_dir(folder(&path)).unwrap().flatten().map(read).collect();
-        left.sort();
-        left
-    }
-
-    #[test]
-    fn full_files_are_put_aside_and_old_ones_go() {
-        let all = [
-            ("audit-1970-01-02T00-00-00.000.log", "000 001 "),
-            ("audit-1970-01-06T00-00-00.000.log", "002 003 "),
-            ("audit-1970-01-06T00-00-00.001.log", "004 005 "),
-            ("audit.log", "006 "),
-        ]
-        .map(|(name, text)| (name.to_owned(), text.to_owned()));
-        for (max_backups, max_days, gone) in [(0, 0, 0), (1, 0, 2), (0, 4, 0), (0, 3, 1)] {
-            assert_eq!(left(max_backups, max_days, &[0, 0, 1, 1, 5, 5, 5]), all[gone..], "{max_backups} {max_days}");
-        }
-    }
-
-    #[test]
-    fn a_file_that_was_moved_away_is_made_anew() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("audit.log");
-        let log = Log::open(AuditLog { path: path.clone(), mode: AuditMode::Batch, max_bytes: 0, max_backups: 0, max_age: Duration::ZERO })
-            .unwrap();
-        fs::rename(&path, dir.path().join("rotated")).unwrap();
-        log.0.lock().append(b"new\n", Timestamp::default()).unwrap();
-        assert_eq!(fs::read_to_string(path).unwrap(), "new\n");
     }
 }

@@ -4,11 +4,13 @@ mod backend;
 mod log;
 mod policy;
 mod record;
+mod rotated;
 mod webhook;
 
 pub use backend::AuditMode;
 pub use log::AuditLog;
 pub(crate) use record::{Arrival, Record};
+pub use rotated::{RotatedFile, Rotation};
 pub use webhook::AuditWebhook;
 
 use backend::Backend;

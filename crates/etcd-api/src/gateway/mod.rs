@@ -7,6 +7,7 @@ mod json;
 pub(crate) mod pages;
 mod raw;
 mod refusal;
+pub(crate) mod socket;
 mod table;
 mod text;
 
@@ -73,7 +74,8 @@ pub(crate) fn routes(services: &Router, max_message_bytes: usize, most_ops: usiz
             most_ops,
             of_streams: of_streams.clone(),
         });
-        let handler = post(move |request| call.clone().answer(request)).fallback(not_allowed);
+        let otherwise = call.clone();
+        let handler = post(move |request| call.clone().answer(request)).fallback(move |request| otherwise.clone().not_posted(request));
         for base in BASES {
             router = router.route(&format!("{base}{path}"), handler.clone());
         }
@@ -86,11 +88,14 @@ pub(crate) fn owns(path: &str) -> bool {
     BASES.iter().any(|base| path.strip_prefix(base).is_some_and(|rest| rest.starts_with('/')))
 }
 
-async fn not_allowed() -> Response {
-    (StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n").into_response()
-}
-
 impl Call {
+    async fn not_posted(self: Arc<Self>, request: Request<Body>) -> Response {
+        if socket::is_wanted(request.headers()) {
+            return socket::open(self, request);
+        }
+        (StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n").into_response()
+    }
+
     async fn answer(self: Arc<Self>, request: Request<Body>) -> Response {
         self.try_answer(request).await.unwrap_or_else(|status| refused(&status))
     }

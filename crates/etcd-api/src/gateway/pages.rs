@@ -34,6 +34,15 @@ impl Pages {
         Some((StatusCode::MISDIRECTED_REQUEST, text).into_response())
     }
 
+    /// The answer to the page of a stranger that wants a WebSocket: what comes through one the browser lets any page read.
+    pub fn refuse_socket(&self, headers: &HeaderMap) -> Option<Response> {
+        let origin = headers.get(header::ORIGIN)?.to_str().unwrap_or_default();
+        // Libraries that are no browsers name the server itself.
+        let is_own = origin.split_once("://").zip(headers.get(header::HOST)).is_some_and(|((_, from), host)| host == from);
+        let text = || format!("pages of {origin:?} may not open a WebSocket here: name that origin in --cors\n");
+        (!is_own && self.reader(headers).is_none()).then(|| (StatusCode::FORBIDDEN, text()).into_response())
+    }
+
     /// Whose pages may read the answer to a request with these headers, if the one that asks may.
     pub fn reader(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         if self.origins.iter().any(|origin| origin == ALL) {
@@ -79,6 +88,24 @@ mod tests {
         let pages = Pages { hosts: words("localhost"), origins: Vec::new() };
         let grpc = Request::post("/etcdserverpb.KV/Put").version(Version::HTTP_2).body(()).unwrap();
         assert!(pages.refuse(&grpc).is_none());
+    }
+
+    #[test]
+    fn sockets_are_for_programs_and_for_pages_of_named_origins() {
+        for (origins, origin, is_refused) in [
+            ("", None, false),
+            ("", Some("http://etcd:2379"), false),
+            ("", Some("http://etcd:8080"), true),
+            ("", Some("null"), true),
+            ("https://ui", Some("https://ui"), false),
+            ("https://ui", Some("https://evil"), true),
+            ("*", Some("https://evil"), false),
+        ] {
+            let mut headers = HeaderMap::from_iter([(header::HOST, HeaderValue::from_static("etcd:2379"))]);
+            headers.extend(origin.map(|origin| (header::ORIGIN, HeaderValue::from_static(origin))));
+            let pages = Pages { hosts: Vec::new(), origins: words(origins) };
+            assert_eq!(pages.refuse_socket(&headers).is_some(), is_refused, "{origins}: {origin:?}");
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tricorn_proto::v3lockpb::LockRequest;
 use tricorn_proto::v3lockpb::lock_client::LockClient;
 use tricorn_store::Store;
 
-async fn guard(store: &Store) {
+pub async fn guard(store: &Store) {
     let user = |name: &str| AuthUserAddRequest { name: name.into(), password: name.into(), ..AuthUserAddRequest::default() };
     store.user_add(user("root")).await.unwrap();
     store.user_add(user("alice")).await.unwrap();

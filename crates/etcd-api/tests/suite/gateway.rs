@@ -97,7 +97,7 @@ fn plain(value: &mut Value) {
     }
 }
 
-fn plain_lines(text: &str) -> String {
+pub fn plain_lines(text: &str) -> String {
     let mut lines = String::new();
     for value in serde_json::Deserializer::from_str(text).into_iter::<Value>() {
         let mut value = value.unwrap_or_else(|error| panic!("{error}: {text}"));

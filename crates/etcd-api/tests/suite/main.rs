@@ -15,3 +15,4 @@ mod same_as_etcd;
 mod server;
 mod support;
 mod taken_over;
+mod websocket;

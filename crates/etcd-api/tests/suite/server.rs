@@ -14,6 +14,26 @@ use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
 use tricorn_proto::etcdserverpb::*;
 
 #[tokio::test]
+async fn keys_are_counted_for_who_asks_and_housekeeping_is_timed() {
+    let ours = Ours::start(|_| {}).await;
+    let has = async |line: &str| within(async { while !get(ours.address, "/metrics").await.1.contains(&format!("\n{line}\n")) {} }).await;
+    has("etcd_debugging_mvcc_keys_total 0").await;
+    for key in ["a", "b", "c", "a"] {
+        ours.store.put(PutRequest { key: key.into(), ..PutRequest::default() }, None).await.unwrap();
+    }
+    has("etcd_debugging_mvcc_keys_total 3").await;
+    let request = tricorn_proto::etcdserverpb::DeleteRangeRequest { key: "b".into(), ..Default::default() };
+    ours.store.delete_range(request, None).await.unwrap();
+    has("etcd_debugging_mvcc_keys_total 2").await;
+    ours.clients().await.maintenance.defragment(tricorn_proto::etcdserverpb::DefragmentRequest {}).await.unwrap();
+    has("etcd_disk_backend_defrag_duration_seconds_count 1").await;
+    has("etcd_disk_backend_snapshot_duration_seconds_count 0").await;
+    crate::auth::guard(&ours.store).await;
+    has("etcd_debugging_mvcc_keys_total 2").await;
+    ours.stop().await;
+}
+
+#[tokio::test]
 async fn http_shares_the_port() {
     let ours = Ours::start(|config| config.metrics_listen = vec![Address::Tcp(SocketAddr::from(([127, 0, 0, 1], 0)))]).await;
     ours.clients().await.kv.put(PutRequest { key: "k".into(), ..PutRequest::default() }).await.unwrap();

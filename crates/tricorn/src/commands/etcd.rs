@@ -2,9 +2,12 @@
 
 mod checks;
 mod clients;
+mod discovery;
 mod log_dir;
+mod logs;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -13,15 +16,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use futures::future::try_join_all;
 use k8s_openapi::jiff::SignedDuration;
+use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
 use tricorn_etcd_api::{EtcdApiConfig, TokenMode};
 use tricorn_store::{AuthConfig, AutoCompaction, Bootstrap, InitialMember, PeerListen, Store, StoreConfig, Timing};
 
 use checks::CheckArgs;
 use clients::ClientArgs;
+use discovery::DiscoveryArgs;
+use logs::LogArgs;
 
 use super::etcd_tls::{Named, TlsArgs};
-use crate::logging::{self, Logging};
 use crate::server::close_store;
 use crate::{lock, open_files, signals};
 
@@ -63,13 +68,8 @@ pub struct Args {
     /// Sets this cluster apart from others with the same members
     #[arg(long, env = "ETCD_INITIAL_CLUSTER_TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    // What etcd can ask for the members that begin the cluster, and nobody asks here.
-    #[arg(long, env = "ETCD_DISCOVERY", hide = true)]
-    discovery: Option<String>,
-    #[arg(long, env = "ETCD_DISCOVERY_ENDPOINTS", hide = true)]
-    discovery_endpoints: Option<String>,
-    #[arg(long, env = "ETCD_DISCOVERY_SRV", hide = true)]
-    discovery_srv: Option<String>,
+    #[command(flatten)]
+    discovery: DiscoveryArgs,
     // With another value etcd is no member, but passes on what clients of API version 2 say.
     #[arg(long, env = "ETCD_PROXY", hide = true, default_value = "off", value_parser = ["off"])]
     #[allow(dead_code)] // there is one value
@@ -132,24 +132,14 @@ pub struct Args {
     #[arg(long, env = "ETCD_CONFIG_FILE")]
     #[allow(dead_code)] // read before the flags are: see `etcd_flags`
     config_file: Option<PathBuf>,
-    /// What is logged: debug, info, warn, error
-    #[arg(long, env = "ETCD_LOG_LEVEL", ignore_case = true, value_parser = ["debug", "info", "warn", "error", "panic", "fatal"])]
-    log_level: Option<String>,
-    /// How it is logged: `json`, or `console` for people [default: console, unlike etcd]
-    #[arg(long, env = "ETCD_LOG_FORMAT", value_parser = ["json", "console"])]
-    log_format: Option<String>,
-    /// Where to: stderr, stdout, or files [default: stderr]
-    #[arg(long, env = "ETCD_LOG_OUTPUTS", value_delimiter = ',')]
-    log_outputs: Vec<String>,
+    #[command(flatten)]
+    logs: LogArgs,
 }
 
 impl Args {
     /// Runs until a signal.
     pub async fn run(self) -> Result<()> {
-        // What etcd calls panic and fatal are its worst errors.
-        let level = self.log_level.as_deref().map(str::to_lowercase);
-        let level = level.as_deref().map(|level| if matches!(level, "panic" | "fatal") { "error" } else { level });
-        logging::start_as(&Logging { level, format: self.log_format.as_deref(), outputs: &self.log_outputs })?;
+        self.logs.start()?;
         open_files::take_all();
         let stop = signals::shutdown()?;
         let dir = std::path::absolute(self.data_dir.clone().unwrap_or_else(|| PathBuf::from(format!("{}.etcd", self.name))))?;
@@ -175,8 +165,14 @@ impl Args {
         if let Some(elsewhere) = self.wal_dir(&dir)? {
             log_dir::lead(&dir, &elsewhere)?;
         }
-        let store = Store::start(StoreConfig { give_up: stop.clone(), ..config }).await?;
-        // Not sooner: those of an etcd stay until it has been taken over.
+        let Some(found) = stop.run_until_cancelled(self.discovery.complete(&mut config, &dir)).await else { return Ok(()) };
+        found?;
+        let takes_over = matches!(config.bootstrap, Bootstrap::Takeover { .. });
+        let store = tokio::select! {
+            store = Store::start(StoreConfig { give_up: stop.clone(), ..config }) => store?,
+            never = ask_systemd_for_time(), if takes_over => match never {},
+        };
+        // Not sooner: nothing is added to the directory of an etcd until it has been taken over.
         doors.keep()?;
         serve(&store, door, self.wait_cluster_ready_timeout, &stop).await?;
         close_store(&store, &dir, &stop).await
@@ -239,10 +235,7 @@ impl Args {
     }
 
     fn check_beginning(&self, members: &[InitialMember]) -> Result<()> {
-        let ways = [("", &self.discovery), ("-endpoints", &self.discovery_endpoints), ("-srv", &self.discovery_srv)];
-        if let Some((way, _)) = ways.iter().find(|(_, whom)| whom.as_deref().is_some_and(|whom| !whom.is_empty())) {
-            bail!("--discovery{way}: nobody is asked here for the members that begin a cluster: name them in --initial-cluster");
-        }
+        self.discovery.check(!members.is_empty(), self.initial_cluster_state == "existing")?;
         if !members.is_empty() && members.iter().all(|member| member.name != self.name) {
             bail!(
                 "couldn't find local name {:?} in the initial cluster configuration: --name must be one of the names in --initial-cluster",
@@ -299,9 +292,18 @@ async fn serve(store: &Store, door: EtcdApiConfig, patience: Duration, stop: &Ca
 async fn tell_systemd(store: &Store) {
     if store.leadership().wait_for(|now| now.leader.is_some()).await.is_ok() {
         // Without systemd there is nobody to tell.
-        let _nobody = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
+        let _nobody = sd_notify::notify(false, &[NotifyState::Ready, NotifyState::Status("")]);
     }
     std::future::pending().await
+}
+
+/// A takeover waits for the other voters and reads all data: a unit that ended it for being slow would have it begin anew.
+async fn ask_systemd_for_time() -> Infallible {
+    const MINUTE: u32 = 60_000_000;
+    loop {
+        let _nobody = sd_notify::notify(false, &[NotifyState::Status("taking over etcd's data"), NotifyState::ExtendTimeoutUsec(MINUTE)]);
+        tokio::time::sleep(Duration::from_micros((MINUTE / 6).into())).await;
+    }
 }
 
 /// One of a list of URLs, which may have spaces behind its commas.
@@ -365,14 +367,23 @@ fn check_urls(members: &[InitialMember]) -> Result<()> {
 
 /// The socket address that a URL means.
 async fn resolve(url: &str, flag: &str) -> Result<SocketAddr> {
+    // A name may stand for an IPv4 and an IPv6 address; one of them does.
+    addresses(url, flag)
+        .await?
+        .into_iter()
+        .min_by_key(SocketAddr::is_ipv6)
+        .with_context(|| format!("{flag} {url}: the host has no address"))
+}
+
+/// All that it may mean.
+async fn addresses(url: &str, flag: &str) -> Result<Vec<SocketAddr>> {
     let uri: http::Uri = url.parse().with_context(|| format!("{flag} {url}"))?;
     // Whatever else was meant, it was no open port without TLS.
     let (Some(("http" | "https", _)), Some(host), Some(port)) = (url.split_once("://"), uri.host(), uri.port_u16()) else {
         bail!("{flag} {url}: want http://HOST:PORT or https://HOST:PORT")
     };
     let addresses = tokio::net::lookup_host((host.trim_matches(['[', ']']), port)).await.with_context(|| format!("{flag} {url}"))?;
-    // A name may stand for an IPv4 and an IPv6 address; one of them does.
-    addresses.min_by_key(SocketAddr::is_ipv6).with_context(|| format!("{flag} {url}: the host has no address"))
+    Ok(addresses.collect())
 }
 
 #[cfg(test)]

@@ -20,7 +20,9 @@ const FLAG: &str = "config-file";
 const SECTIONS: [(&str, &str); 3] =
     [("client-transport-security", ""), ("peer-transport-security", "peer-"), ("socket-options", "socket-")];
 /// Flags whose value is a time: a number in the file counts nanoseconds.
-const TIMES: [&str; 6] = [
+const TIMES: [&str; 8] = [
+    "discovery-dial-timeout",
+    "discovery-request-timeout",
     "wait-cluster-ready-timeout",
     "watch-progress-notify-interval",
     "grpc-keepalive-interval",

@@ -275,11 +275,7 @@ impl TlsArgs {
         }
         let (certificate, key) = (own.join(CERTIFICATE), own.join(KEY));
         if certificate.exists() && key.exists() {
-            // etcd makes its own with P-521.
-            match identity(&certificate, &key) {
-                Ok(known) => return Ok(known),
-                Err(error) => tracing::warn!("{} is of no use, and is made anew: {error:#}", certificate.display()),
-            }
+            return identity(&certificate, &key).with_context(|| format!("use {}; remove it to have it made anew", certificate.display()));
         }
         let fresh = own_identity(door.urls, YEAR * self.self_signed_cert_validity)?;
         let shown = RotatingIdentity::new(&fresh)?;

@@ -11,21 +11,22 @@ const IDLE: &[(&str, &str)] = &[
     ("downgrade-check-time v2-deprecation", "nothing has to be made ready for another version"),
     ("warning-apply-duration warning-unary-request-duration", "the metrics tell how long requests take"),
     ("metrics enable-pprof", "there are all metrics, and no profiles"),
-    ("logger debug log-package-levels log-rotation-config-json disable-log-sampling", "--log-level says what is logged"),
+    ("logger debug log-package-levels disable-log-sampling", "--log-level says what is logged"),
     ("client-cert-file client-key-file", "the API as JSON needs no certificate of its own"),
     ("skip-client-san-verification peer-skip-client-san-verification", "nobody looks where a member calls from"),
     ("set-member-localaddr local-address", "nobody looks where a member calls from"),
-    ("discovery-* distributed-tracing-* proxy-*", "it goes with a flag that is not there"),
+    ("discovery-keepalive-*", "the service is asked every second"),
+    ("discovery-fallback discovery-proxy distributed-tracing-* proxy-*", "it goes with a flag that is not there"),
     ("cluster-active-size cluster-remove-delay cluster-sync-interval config force max-result-buffer", "etcd passes it over, too"),
     ("max-retry-attempts peer-heartbeat-interval peer-election-timeout retry-interval snapshot v vv", "etcd passes it over, too"),
 ];
 
 /// Flags that somebody misses when they are on, and what is not there.
 const MISSED: &[(&str, &str)] = &[
+    ("discovery-insecure-skip-tls-verify", "the service must have a certificate of --discovery-cacert"),
     ("enable-v2", "only version 3 of the API is served"),
     ("enable-v2v3", "only version 3 of the API is served"),
     ("enable-distributed-tracing", "no traces are sent"),
-    ("enable-log-rotation", "log files grow until somebody cuts them, such as logrotate with copytruncate"),
     ("log-output", "it is called --log-outputs now"),
     ("memory-mlock", "memory can be swapped out"),
     ("socket-reuse-port", "a port has one listener"),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, AuditLog, AuditMode, AuditWebhook, RuntimeConfig};
+use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, AuditLog, AuditMode, AuditWebhook, Rotation, RuntimeConfig};
 use tricorn_meta::time::parse_duration;
 
 use crate::server::{ApiSettings, EncryptionFile};
@@ -77,9 +77,7 @@ impl Flags {
         let log = self.audit_log_path.map(|path| AuditLog {
             path,
             mode: self.audit_log_mode,
-            max_bytes: u64::from(self.audit_log_maxsize) << 20,
-            max_backups: self.audit_log_maxbackup,
-            max_age: Duration::from_secs(u64::from(self.audit_log_maxage) * 24 * 60 * 60),
+            rotation: Rotation::new(self.audit_log_maxsize, self.audit_log_maxbackup, self.audit_log_maxage),
         });
         let (mode, initial_backoff) = (self.audit_webhook_mode, self.audit_webhook_initial_backoff);
         let webhook = self.audit_webhook_config_file.map(|config_file| AuditWebhook { config_file, mode, initial_backoff });
