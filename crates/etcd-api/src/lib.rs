@@ -30,10 +30,11 @@ mod quota;
 mod room;
 mod server;
 mod shared;
+mod streams;
 mod tokens;
 mod unary;
 mod watch;
-mod watch_codec;
+mod watch_answer;
 mod watch_session;
 
 pub use config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, EtcdApiConfig};

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::body::Body;
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
 use http::{HeaderMap, Method, Request, Response, Version};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -29,11 +29,11 @@ use tower::ServiceExt;
 use tower::util::{MapRequestLayer, MapResponseLayer};
 use tricorn_proto::etcdserverpb::auth_server::AuthServer;
 use tricorn_proto::etcdserverpb::cluster_server::ClusterServer;
-use tricorn_proto::etcdserverpb::kv_server::KvServer;
-use tricorn_proto::etcdserverpb::lease_server::LeaseServer;
+use tricorn_proto::etcdserverpb::kv_server::{Kv, KvServer};
+use tricorn_proto::etcdserverpb::lease_server::{Lease, LeaseServer};
 use tricorn_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use tricorn_proto::tricornpb::quota_server::QuotaServer;
-use tricorn_proto::v3electionpb::election_server::ElectionServer;
+use tricorn_proto::v3electionpb::election_server::{Election, ElectionServer};
 use tricorn_proto::v3lockpb::lock_server::LockServer;
 use tricorn_store::{Store, outbox};
 
@@ -54,7 +54,7 @@ use crate::metrics::Metrics;
 use crate::room::Room;
 use crate::shared::{ClientName, Shared};
 use crate::unary::{Call, Either};
-use crate::watch::WatchDoor;
+use crate::{streams, watch};
 
 /// A client that has not finished its TLS handshake, or then not begun to speak, after this long is let go.
 const HANDSHAKE: Duration = Duration::from_secs(10);
@@ -110,7 +110,7 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
     let (reporter, health) = tonic_health::server::health_reporter();
     tasks.spawn(report_health(shared.clone(), reporter));
     // tonic answers what it does not know by itself; ours tells gRPC and HTTP apart.
-    let services = grpc_routes(&shared).add_service(health).into_axum_router().reset_fallback();
+    let services = grpc_routes(&shared).add_service(health).into_axum_router().reset_fallback().merge(stream_routes(&shared));
     let largest = largest_message(&config);
     let [room, of_streams] = [config.max_arriving_bytes, config.max_streaming_bytes].map(Room::new);
     let rooms = (room.clone(), of_streams.clone());
@@ -168,7 +168,6 @@ fn largest_message(config: &EtcdApiConfig) -> usize {
 fn grpc_routes(shared: &Shared) -> Routes {
     let largest = largest_message(&shared.config);
     Routes::new(KvServer::new(shared.clone()).max_decoding_message_size(largest))
-        .add_service(WatchDoor::new(shared.clone()))
         .add_service(LeaseServer::new(shared.clone()))
         .add_service(ClusterServer::new(shared.clone()))
         .add_service(MaintenanceServer::new(shared.clone()))
@@ -176,6 +175,20 @@ fn grpc_routes(shared: &Shared) -> Routes {
         .add_service(AuthServer::new(shared.clone()))
         .add_service(LockServer::new(shared.clone()))
         .add_service(ElectionServer::new(shared.clone()).max_decoding_message_size(largest))
+}
+
+/// These go before the same calls of [`grpc_routes`].
+fn stream_routes(shared: &Shared) -> Router {
+    let [watching, ranging, observing, renewing] = [(); 4].map(|()| shared.clone());
+    let watch = move |request| async move { watch::open(watching, request) };
+    let range = move |request| async move { ranging.range_stream(streams::only(request).await?).await };
+    let observe = move |request| async move { observing.observe(streams::only(request).await?).await };
+    let renew = move |request| async move { renewing.lease_keep_alive(request).await };
+    Router::new()
+        .route("/etcdserverpb.Lease/LeaseKeepAlive", streams::serve(renew))
+        .route("/etcdserverpb.Watch/Watch", streams::serve(watch))
+        .route("/etcdserverpb.KV/RangeStream", streams::serve(range))
+        .route("/v3electionpb.Election/Observe", streams::serve(observe))
 }
 
 fn acceptor(tls: &rustls::ServerConfig) -> TlsAcceptor {
@@ -329,11 +342,11 @@ impl Door {
 
     async fn serve(self: Arc<Self>, stream: Box<dyn Socket>, from: Address, watcher: Watcher) {
         match &self.tls {
-            None => self.converse(Mended::new(stream), None, watcher).await,
-            Some(acceptor) => match tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await {
+            None => Box::pin(self.converse(Mended::new(stream), None, watcher)).await,
+            Some(acceptor) => match Box::pin(tokio::time::timeout(HANDSHAKE, acceptor.accept(stream).map_ok(Box::new))).await {
                 Ok(Ok(stream)) => {
                     let name = self.config.client_cert_auth.then(|| client_name(stream.get_ref().1)).flatten();
-                    self.converse(stream, name, watcher).await;
+                    Box::pin(self.converse(stream, name, watcher)).await;
                 }
                 // The client is told little more than "no". Probes that only connect are not worth a word, nor is a flood.
                 Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData && self.is_worth_a_warning() => {
@@ -378,9 +391,10 @@ impl Door {
             // Unboxed, its kilobytes would stay in the task for as long as a stream lasts.
             Box::pin(door.clone().answer(request))
         });
-        let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned();
+        // Unboxed, each future that it is handed to would have room for it once more.
+        let connection = Box::pin(watcher.watch(builder.serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned()));
         let whole = async {
-            if let Err(error) = watcher.watch(connection).await {
+            if let Err(error) = connection.await {
                 tracing::debug!(%error, "an etcd client's connection ended");
             }
             if let Ok(socket) = sequels.try_recv() {

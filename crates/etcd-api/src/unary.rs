@@ -25,7 +25,7 @@ use crate::shared::Shared;
 pub(crate) const PREFIX: usize = 5;
 /// The header that says how messages are compressed.
 pub(crate) const ENCODING: &str = "grpc-encoding";
-const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+pub(crate) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// The calls that go the short way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,8 +100,7 @@ fn framed<M: Message>(response: tonic::Response<M>, mut rest: Vec<Bytes>) -> Res
     let length = message.encoded_len();
     let rest_length: usize = rest.iter().map(Bytes::len).sum();
     let mut out = BytesMut::with_capacity(PREFIX + length);
-    out.put_u8(0);
-    out.put_u32(u32::try_from(length + rest_length).map_err(|_| Status::resource_exhausted("the answer is larger than 4 GiB"))?);
+    out.put_slice(&prefix(length + rest_length)?);
     message.encode(&mut out).map_err(|error| Status::internal(error.to_string()))?;
     let mut message = out.freeze();
     if let Some(keeper) = extensions.get::<Keeper>() {
@@ -109,6 +108,12 @@ fn framed<M: Message>(response: tonic::Response<M>, mut rest: Vec<Bytes>) -> Res
         *last = keeper.keeping(std::mem::take(last));
     }
     Ok(Answer { message: Some(message), rest: rest.into_iter(), ended: false })
+}
+
+/// What stands before a message of so many bytes.
+pub(crate) fn prefix(length: usize) -> Result<[u8; PREFIX], Status> {
+    let [a, b, c, d] = u32::try_from(length).map_err(|_| Status::resource_exhausted("the answer is larger than 4 GiB"))?.to_be_bytes();
+    Ok([0, a, b, c, d])
 }
 
 /// Reads the one message of a request. Where there is none to be had, that is said in the words of tonic, and in those of Go's gRPC when it

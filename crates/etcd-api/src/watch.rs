@@ -1,7 +1,5 @@
 //! The Watch service, and one watch on a stream: messages of the store become answers on the wire.
 
-use std::convert::Infallible;
-use std::future::{Ready, ready};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -10,19 +8,16 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use tonic::body::Body;
-use tonic::server::{Grpc, NamedService, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
-use tower::Service;
 use tricorn_proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
-use tricorn_store::{Events, Pacing, WatchMessage, Watcher};
+use tricorn_store::{Events, Pacing, Store, WatchMessage, Watcher};
 
 use crate::shared::{Shared, requires_leader};
-use crate::watch_codec::{Answer, WatchCodec};
+use crate::watch_answer::Answer;
 use crate::watch_session::Session;
 
 /// Answers that may wait for a client to read them, a stream. A watch that cannot put its answer here waits; the store
@@ -35,61 +30,28 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Between two answers to a busy watch, at least.
 const GAP: Duration = Duration::from_millis(2);
 
-/// What goes to the client.
-pub(crate) type Outgoing = mpsc::Sender<Answer>;
-
-/// The Watch service. It is written out here because its answers have a codec of their own.
+/// What goes to the client. Boxed, since a channel has room for 32 from its start, and each watch for those that it waits with.
 #[derive(Clone)]
-pub(crate) struct WatchDoor {
-    shared: Shared,
-}
+pub(crate) struct Outgoing(mpsc::Sender<Box<Answer>>);
 
-impl WatchDoor {
-    pub fn new(shared: Shared) -> Self {
-        Self { shared }
-    }
-}
-
-impl NamedService for WatchDoor {
-    const NAME: &'static str = "etcdserverpb.Watch";
-}
-
-impl Service<http::Request<Body>> for WatchDoor {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        if request.uri().path() != "/etcdserverpb.Watch/Watch" {
-            return Box::pin(ready(Ok(Status::unimplemented("").into_http())));
-        }
-        let shared = self.shared.clone();
-        Box::pin(async move { Ok(Grpc::new(WatchCodec).streaming(Opened(shared), request).await) })
-    }
-}
-
-/// Opens streams.
-struct Opened(Shared);
-
-impl StreamingService<WatchRequest> for Opened {
-    type Response = Answer;
-    type ResponseStream = Answers;
-    type Future = Ready<Result<Response<Self::ResponseStream>, Status>>;
-
-    fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
-        let store = match self.0.admit(&request) {
-            Ok(store) => store,
-            Err(status) => return ready(Err(status)),
-        };
-        let wants_leader = requires_leader(request.metadata());
+impl Outgoing {
+    fn new() -> (Self, mpsc::Receiver<Box<Answer>>) {
         let (out, answers) = mpsc::channel(OUTGOING);
-        let session = Session::new(self.0.clone(), store, out, wants_leader);
-        ready(Ok(Response::new(Answers::new(session.run(request.into_inner()), answers))))
+        (Self(out), answers)
     }
+
+    /// Whether the client is still there.
+    pub fn send(&self, answer: impl Into<Answer>) -> impl Future<Output = bool> {
+        self.0.send(Box::new(answer.into())).map(|sent| sent.is_ok())
+    }
+}
+
+/// Opens a stream.
+pub(crate) fn open(shared: Shared, request: Request<Streaming<WatchRequest>>) -> Result<Response<Answers>, Status> {
+    let (store, wants_leader) = (shared.admit(&request)?, requires_leader(request.metadata()));
+    let (out, answers) = Outgoing::new();
+    let (mut session, mut incoming) = (Session::new(shared, store, out, wants_leader), request.into_inner());
+    Ok(Response::new(Answers::new(async move { session.run(&mut incoming).await }, answers)))
 }
 
 /// What a session says. The session works when it is asked for more, in the very task that writes to the client: an event has no way to go
@@ -98,7 +60,7 @@ pub(crate) struct Answers {
     /// One, or none once it has ended: when the client has gone, or with the server's token. HTTP asks several times for each answer that there
     /// is; a set lets what is in it work only when that was woken.
     session: FuturesUnordered<BoxFuture<'static, Option<Status>>>,
-    answers: mpsc::Receiver<Answer>,
+    answers: mpsc::Receiver<Box<Answer>>,
     /// What is left of an answer in pieces. Nothing may come between them: Go's client gathers those of one answer at a time, and drops the others.
     pieces: Box<dyn Iterator<Item = WatchResponse> + Send>,
     /// Why it has ended. That comes behind all answers, and needs no room among them.
@@ -106,7 +68,7 @@ pub(crate) struct Answers {
 }
 
 impl Answers {
-    fn new(session: impl Future<Output = Option<Status>> + Send + 'static, answers: mpsc::Receiver<Answer>) -> Self {
+    fn new(session: impl Future<Output = Option<Status>> + Send + 'static, answers: mpsc::Receiver<Box<Answer>>) -> Self {
         let session: BoxFuture<'static, Option<Status>> = Box::pin(session);
         Self { session: std::iter::once(session).collect(), answers, pieces: Box::new(std::iter::empty()), failure: None }
     }
@@ -119,6 +81,8 @@ impl Stream for Answers {
         if let Some(piece) = self.pieces.next() {
             return Poll::Ready(Some(Ok(piece.into())));
         }
+        // It has room for all events that it had.
+        self.pieces = Box::new(std::iter::empty());
         // What it has said before comes first: so much is kept and no more.
         let mut answer = self.answers.poll_recv(context);
         if answer.is_pending() {
@@ -128,7 +92,7 @@ impl Stream for Answers {
             answer = self.answers.poll_recv(context);
         }
         let Some(answer) = std::task::ready!(answer) else { return Poll::Ready(self.failure.take().map(Err)) };
-        let Some(limit) = answer.fragment.filter(|limit| answer.reaches(*limit)) else { return Poll::Ready(Some(Ok(answer))) };
+        let Some(limit) = answer.fragment.filter(|limit| answer.reaches(*limit)) else { return Poll::Ready(Some(Ok(*answer))) };
         self.pieces = Box::new(pieces(answer.into_whole(), limit));
         self.poll_next(context)
     }
@@ -144,7 +108,7 @@ pub(crate) struct Report {
 
 /// One watch of a stream.
 pub(crate) struct Pump {
-    pub shared: Shared,
+    pub store: Store,
     pub watch_id: i64,
     pub watcher: Watcher,
     pub cancel: CancellationToken,
@@ -161,8 +125,12 @@ pub(crate) struct Pump {
 }
 
 impl Pump {
-    /// Runs until the watch ends; gives its id.
-    pub async fn run(mut self) -> i64 {
+    /// Runs until the watch ends; gives its id. An `async fn` would have room for `self` twice.
+    pub fn start(mut self) -> BoxFuture<'static, i64> {
+        Box::pin(async move { self.run().await })
+    }
+
+    async fn run(&mut self) -> i64 {
         let mut next = None;
         let cancel = self.cancel.clone();
         let mut cancelled = pin!(cancel.cancelled());
@@ -173,7 +141,7 @@ impl Pump {
                 None => tokio::select! {
                     biased;
                     () = &mut cancelled => {
-                        self.end(WatchResponse::default()).await;
+                        self.end(0, String::new()).await;
                         return self.watch_id;
                     }
                     message = async {
@@ -188,11 +156,11 @@ impl Pump {
                     pacing.sent(events.len(), self.watcher.audience());
                     self.send_events(revision, events).await
                 }
-                Some(WatchMessage::Progress { revision }) => self.progress(revision).await,
+                Some(WatchMessage::Progress { revision }) => Box::pin(self.progress(revision)).await,
                 Some(WatchMessage::Canceled { compact_revision, reason }) => {
                     // The revision says it all; etcd gives no reason beside it.
                     let cancel_reason = if compact_revision == 0 { reason } else { String::new() };
-                    self.end(WatchResponse { compact_revision, cancel_reason, ..WatchResponse::default() }).await;
+                    self.end(compact_revision, cancel_reason).await;
                     false
                 }
                 None => false,
@@ -224,10 +192,10 @@ impl Pump {
         (revision, all)
     }
 
-    async fn send_events(&self, revision: i64, events: Vec<Events>) -> bool {
+    fn send_events(&self, revision: i64, events: Vec<Events>) -> impl Future<Output = bool> {
         let own = WatchResponse { header: Some(self.header(revision)), watch_id: self.watch_id, ..WatchResponse::default() };
         self.told.fetch_max(revision, Ordering::Relaxed);
-        self.out.send(Answer { own, events, fragment: self.fragment }).await.is_ok()
+        self.out.send(Answer { own, events, fragment: self.fragment })
     }
 
     async fn progress(&self, revision: i64) -> bool {
@@ -242,18 +210,17 @@ impl Pump {
             return true;
         }
         let response = WatchResponse { header: Some(self.header(revision)), watch_id: self.watch_id, ..WatchResponse::default() };
-        self.out.send(response.into()).await.is_ok()
+        self.out.send(response).await
     }
 
-    async fn end(&self, response: WatchResponse) {
-        let header = Some(self.shared.store.header());
-        // Whether it arrives makes no difference any more.
-        let last = WatchResponse { header, watch_id: self.watch_id, canceled: true, ..response };
-        let _gone = self.out.send(last.into()).await;
+    /// Whether it arrives makes no difference any more.
+    fn end(&self, compact_revision: i64, cancel_reason: String) -> impl Future<Output = bool> {
+        let (header, watch_id) = (Some(self.store.header()), self.watch_id);
+        self.out.send(WatchResponse { header, watch_id, canceled: true, compact_revision, cancel_reason, ..WatchResponse::default() })
     }
 
     fn header(&self, revision: i64) -> ResponseHeader {
-        ResponseHeader { revision, ..self.shared.store.header() }
+        ResponseHeader { revision, ..self.store.header() }
     }
 }
 
@@ -284,12 +251,12 @@ mod tests {
 
     #[test]
     fn a_session_works_when_it_was_woken_however_often_http_asks() {
-        let (out, answers): (Outgoing, _) = mpsc::channel(OUTGOING);
+        let (out, answers) = Outgoing::new();
         let turns = Arc::new(AtomicUsize::new(0));
         let counted = turns.clone();
         let session = poll_fn(move |_| {
             counted.fetch_add(1, Ordering::Relaxed);
-            assert!(out.try_send(WatchResponse::default().into()).is_ok());
+            assert!(out.send(WatchResponse::default()).now_or_never() == Some(true));
             Poll::Pending
         });
         let (mut answers, mut context) = (Answers::new(session, answers), Context::from_waker(Waker::noop()));
@@ -302,10 +269,10 @@ mod tests {
 
     #[tokio::test]
     async fn what_a_session_has_said_is_told_though_it_has_ended() {
-        let (out, answers): (Outgoing, _) = mpsc::channel(OUTGOING);
+        let (out, answers) = Outgoing::new();
         let session = async move {
             for _ in 0..3 {
-                assert!(out.send(WatchResponse::default().into()).await.is_ok());
+                assert!(out.send(WatchResponse::default()).await);
             }
             Some(Status::unavailable(""))
         };

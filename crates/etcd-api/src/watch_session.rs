@@ -97,30 +97,31 @@ impl Session {
     }
 
     /// Serves the stream until the server must end it, and says why; when the client has gone it is dropped. Half a close leaves the watches running.
-    pub async fn run(mut self, mut incoming: Streaming<WatchRequest>) -> Option<Status> {
+    pub async fn run(&mut self, incoming: &mut Streaming<WatchRequest>) -> Option<Status> {
         // The whole stream ends, not one watch: a client then tries again, at another member if it knows one.
-        if let Err(error) = self.store.await_users().await {
+        if let Err(error) = Box::pin(self.store.await_users()).await {
             return Some(status_of(&error));
         }
         let shared = self.shared.clone();
         let leader_lost = leader_lost(&shared, shared.config.no_leader_grace, self.wants_leader);
         tokio::pin!(leader_lost);
         let mut listening = true;
+        // What is done now and then is boxed: a stream that waits would have room for it all the time.
         loop {
             while let Some(ended) = self.ended.pop() {
-                if !self.take_end(ended).await {
+                if !Box::pin(self.take_end(ended)).await {
                     return None;
                 }
             }
             let alive = tokio::select! {
                 biased;
                 // Mostly it is for them that this is woken.
-                Some(ended) = self.pumps.next() => self.take_end(ended).await,
-                Some(report) = self.reported.recv() => self.take_report(report).await,
+                Some(ended) = self.pumps.next() => Box::pin(self.take_end(ended)).await,
+                Some(report) = self.reported.recv() => Box::pin(self.take_report(report)).await,
                 () = shared.stop.cancelled() => return Some(Status::unavailable("etcdserver: server stopped")),
                 () = &mut leader_lost => return Some(no_leader()),
                 request = incoming.message(), if listening => match request {
-                    Ok(Some(request)) => self.take(request).await,
+                    Ok(Some(request)) => Box::pin(self.take(request)).await,
                     Ok(None) => {
                         listening = false;
                         true
@@ -150,7 +151,8 @@ impl Session {
     }
 
     async fn create(&mut self, request: WatchCreateRequest) -> bool {
-        let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key.clone() };
+        // Copies: these are parts of all that came with them.
+        let key = Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });
         if request.start_revision <= 0 && !self.is_behind {
             // What the client has written here before is not news.
             let store = self.store.clone();
@@ -169,7 +171,7 @@ impl Session {
         let filtered = |filter: FilterType| request.filters.contains(&i32::from(filter));
         let options = WatchOptions {
             key,
-            range_end: request.range_end,
+            range_end: Bytes::copy_from_slice(&request.range_end),
             // "From now on" begins behind the revision that the client is told here, so that nothing falls in between.
             start_revision: if request.start_revision > 0 { request.start_revision } else { header.revision + 1 },
             prev_kv: request.prev_kv,
@@ -180,7 +182,7 @@ impl Session {
         let watcher = self.shared.store.watch(options);
         let open = Open { cancel: CancellationToken::new(), handle: watcher.handle(), asked: Arc::default() };
         let pump = Pump {
-            shared: self.shared.clone(),
+            store: self.shared.store.clone(),
             watch_id,
             watcher,
             cancel: open.cancel.clone(),
@@ -202,7 +204,7 @@ impl Session {
             ask([&open], header.revision);
         }
         self.watches.insert(watch_id, open);
-        self.pumps.push(Box::pin(pump.run()));
+        self.pumps.push(pump.start());
         true
     }
 
@@ -301,7 +303,7 @@ impl Session {
 
     async fn say(&mut self, response: WatchResponse) -> bool {
         let out = self.out.clone();
-        self.meanwhile(out.send(response.into())).await.is_ok()
+        self.meanwhile(out.send(response)).await
     }
 
     /// Waits for something while the watches go on: their events may stand before an answer in the queue, and nobody else moves them.

@@ -21,6 +21,8 @@ use tricorn_mvcc::Span;
 const QUEUE: usize = 512;
 /// Bytes of their keys and values, as long as there is more than one.
 const QUEUE_BYTES: usize = 16 << 20;
+/// Revisions that a queue keeps room for.
+const USUAL: usize = 32;
 /// Watchers that apply wakes itself, one by one.
 const FEW: usize = 2;
 
@@ -104,6 +106,11 @@ impl Feed {
         }
     }
 
+    /// Its watcher has nothing to do, which a busy one seldom has.
+    pub fn rests(&self) {
+        forget_burst(&mut self.queue.lock().items);
+    }
+
     /// How many watchers got the newest events that this one got.
     pub fn audience(&self) -> usize {
         self.audience.load(Ordering::Relaxed)
@@ -134,6 +141,13 @@ impl Feed {
             }
         }
         was_empty && !queue.items.is_empty()
+    }
+}
+
+/// Gives back the room that a queue needed once: there may be a hundred thousand of them.
+pub(crate) fn forget_burst<T>(queue: &mut VecDeque<T>) {
+    if queue.capacity() > USUAL {
+        queue.shrink_to_fit();
     }
 }
 

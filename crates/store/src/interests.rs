@@ -5,14 +5,13 @@
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use tricorn_mvcc::Span;
 
 /// Those who care about the same keys, by their numbers.
 pub(crate) type Group<T> = BTreeMap<u64, T>;
 
-/// Groups by their first key, and then by the end of their range.
-type Ranges<T> = BTreeMap<Bytes, BTreeMap<Bytes, Group<T>>>;
+/// Groups by their first key and the end of their range.
+type Ranges<T> = BTreeMap<(Bytes, Bytes), Group<T>>;
 
 /// Things, each with a number of its own and with a key or a range as etcd writes it.
 pub(crate) struct Interests<T> {
@@ -36,13 +35,13 @@ fn length_of_stem(key: &[u8], range_end: &[u8]) -> usize {
 impl<T> Interests<T> {
     pub fn add(&mut self, key: Bytes, range_end: Bytes, number: u64, thing: T) {
         let ranges = self.by_length_of_stem.entry(length_of_stem(&key, &range_end)).or_default();
-        ranges.entry(key).or_default().entry(range_end).or_default().insert(number, thing);
+        ranges.entry((key, range_end)).or_default().insert(number, thing);
     }
 
     pub fn remove(&mut self, key: &Bytes, range_end: &Bytes, number: u64) {
         let length = length_of_stem(key, range_end);
         tidy(&mut self.by_length_of_stem, &length, |ranges| {
-            tidy(ranges, key, |ends| tidy(ends, range_end, |group| drop(group.remove(&number))));
+            tidy(ranges, &(key.clone(), range_end.clone()), |group| drop(group.remove(&number)));
         });
     }
 
@@ -51,7 +50,7 @@ impl<T> Interests<T> {
     }
 
     pub fn groups(&self) -> impl Iterator<Item = &Group<T>> {
-        self.by_length_of_stem.values().flat_map(BTreeMap::values).flat_map(BTreeMap::values)
+        self.by_length_of_stem.values().flat_map(BTreeMap::values)
     }
 
     /// Shows each group, once, the part of `keyed` that it cares about, if there is one. `keyed` is in the order of its keys.
@@ -59,15 +58,12 @@ impl<T> Interests<T> {
         for (length, ranges) in &self.by_length_of_stem {
             for alike in keyed.chunk_by(|(one, _), (next, _)| one.get(..*length) == next.get(..*length)) {
                 let Some(stem) = alike.first().and_then(|(key, _)| key.get(..*length)) else { continue };
-                let from_stem = ranges.range::<[u8], _>((Bound::Included(stem), Bound::Unbounded));
-                for (start, ends) in from_stem.take_while(|(start, _)| start.starts_with(stem)) {
-                    let from_start = &alike[alike.partition_point(|(key, _)| *key < &start[..])..];
-                    for (end, group) in ends {
-                        let span = Span::new(start, end);
-                        let inside = &from_start[..from_start.partition_point(|(key, _)| span.contains(key))];
-                        if !inside.is_empty() {
-                            show(group, inside);
-                        }
+                let from_stem = ranges.range((Bytes::copy_from_slice(stem), Bytes::new())..);
+                for ((start, end), group) in from_stem.take_while(|((start, _), _)| start.starts_with(stem)) {
+                    let (span, from_start) = (Span::new(start, end), &alike[alike.partition_point(|(key, _)| *key < &start[..])..]);
+                    let inside = &from_start[..from_start.partition_point(|(key, _)| span.contains(key))];
+                    if !inside.is_empty() {
+                        show(group, inside);
                     }
                 }
             }

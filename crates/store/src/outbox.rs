@@ -12,8 +12,10 @@ use std::task::{Context, Poll, ready};
 use bytes::Buf;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Output that is kept before more has to wait. The room for it stays: a busy connection needs it again and again.
+/// Output that is kept before more has to wait.
 const MOST_BYTES: usize = 64 << 10;
+/// Room for output that a connection keeps. More is given back when it has been sent: thousands may list once and then be quiet.
+const KEPT_BYTES: usize = 4 << 10;
 /// What is at least as large goes out by itself, without being copied. A full frame of HTTP/2 is smaller: to copy one costs less than a system call.
 const LARGE_BYTES: usize = 32 << 10;
 
@@ -21,6 +23,8 @@ struct Pipe<S> {
     stream: S,
     /// What has gathered, and how much of it the stream has taken.
     out: Cursor<Vec<u8>>,
+    /// How much there was when its room was given back: so much may come again.
+    last: usize,
     /// The stream may keep back what it was given until it is flushed, as TLS does when the socket takes no more.
     kept_back: bool,
     /// The other tasks have had their turn.
@@ -51,7 +55,11 @@ impl<S: AsyncWrite + Unpin> Pipe<S> {
 
     fn empty(&mut self) {
         self.out.set_position(0);
-        self.out.get_mut().clear();
+        let out = self.out.get_mut();
+        if out.capacity() > KEPT_BYTES {
+            self.last = std::mem::take(out).len();
+        }
+        out.clear();
     }
 }
 
@@ -63,7 +71,7 @@ pub struct Postman<S>(Arc<Mutex<Pipe<S>>>);
 
 /// Both halves of a connection.
 pub fn outbox<S>(stream: S) -> (Outbox<S>, Postman<S>) {
-    let pipe = Arc::new(Mutex::new(Pipe { stream, out: Cursor::default(), kept_back: false, yielded: false, broken: None }));
+    let pipe = Arc::new(Mutex::new(Pipe { stream, out: Cursor::default(), last: 0, kept_back: false, yielded: false, broken: None }));
     (Outbox(pipe.clone()), Postman(pipe))
 }
 
@@ -124,6 +132,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Outbox<S> {
             pipe.kept_back = true;
             return Pin::new(&mut pipe.stream).poll_write_vectored(context, slices);
         }
+        let room = total.max(std::mem::take(&mut pipe.last));
+        pipe.out.get_mut().reserve(room);
         slices.iter().for_each(|slice| pipe.out.get_mut().extend_from_slice(slice));
         Poll::Ready(Ok(total))
     }
@@ -184,6 +194,13 @@ mod tests {
         };
         postman.serve(written).await;
         assert_eq!(calls.load(Ordering::Relaxed), 2, "four, and the rest");
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_was_busy_keeps_little_room() {
+        let (mut outbox, postman) = outbox(tokio::io::sink());
+        postman.serve(outbox.write_all(&[7; LARGE_BYTES - 1])).await.unwrap();
+        assert!(lock(&outbox.0).out.get_ref().capacity() <= KEPT_BYTES);
     }
 
     #[tokio::test]

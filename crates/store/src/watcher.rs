@@ -3,7 +3,7 @@
 use crate::error::{Error, Result};
 use crate::events::Events;
 use crate::host;
-use crate::hub::{Feed, Hub, Item, Step};
+use crate::hub::{Feed, Hub, Item, Step, forget_burst};
 use crate::state::State;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -227,6 +227,8 @@ impl Watcher {
     }
 
     async fn wait(&mut self) -> Option<WatchMessage> {
+        self.feed.rests();
+        forget_burst(&mut self.ready);
         let woken = self.feed.wake.notified();
         let Some(period) = self.options.progress else {
             woken.await;

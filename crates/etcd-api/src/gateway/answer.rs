@@ -9,13 +9,13 @@ use futures::stream::{StreamExt, once, unfold};
 use prost::Message;
 use prost_reflect::MessageDescriptor;
 use tokio::time::Instant;
-use tonic::{Status, Streaming};
+use tonic::Status;
 use tricorn_proto::etcdserverpb::{RangeResponse, RangeStreamResponse};
 
+use super::raw::Raw;
 use super::refusal::chunk;
 use super::text::{PIECE, Text};
 use super::{by, json_response, stream_refused};
-use crate::leaving::Keeper;
 
 /// A line of up to so many bytes is one chunk of HTTP, as with etcd: clients such as etcd3gw take each chunk for a document. That is room for the
 /// largest value and the one before it.
@@ -23,10 +23,8 @@ const LINE_BYTES: usize = 6 << 20;
 
 /// The messages of an answer, until the client's deadline if it has one.
 pub(crate) struct Messages {
-    pub messages: Streaming<Bytes>,
+    pub messages: Raw,
     pub deadline: Option<Instant>,
-    /// The place of a large one, which is held here as a copy.
-    pub _keeper: Option<Keeper>,
 }
 
 impl Messages {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, header};
 use tonic::Status;
-use tonic::metadata::MetadataMap;
 
 /// A header with this in front of its name is metadata of the call.
 const METADATA: &str = "grpc-metadata-";
@@ -12,7 +11,7 @@ const METADATA: &str = "grpc-metadata-";
 const TIMEOUT: &str = "grpc-timeout";
 
 /// The call's metadata. Who the client is comes from its token alone: as in etcd, a certificate names nobody here.
-pub(crate) fn metadata(headers: &HeaderMap) -> MetadataMap {
+pub(crate) fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     if let Some(token) = headers.get(header::AUTHORIZATION) {
         metadata.insert(HeaderName::from_static("token"), token.clone());
@@ -27,7 +26,7 @@ pub(crate) fn metadata(headers: &HeaderMap) -> MetadataMap {
             metadata.append(name, value.clone());
         }
     }
-    MetadataMap::from_headers(metadata)
+    metadata
 }
 
 /// How long the client waits for the answer, if it has said so.

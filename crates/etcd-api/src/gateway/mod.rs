@@ -25,13 +25,11 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use tokio::time::Instant;
 use tonic::Status;
-use tonic::client::Grpc;
 use tricorn_proto::ETCD_DESCRIPTORS;
 use tricorn_proto::etcdserverpb::RangeRequest;
 
 use answer::{Lines, Messages, Object};
 use json::Splitter;
-use raw::Raw;
 use refusal::{chunk, refused};
 
 use crate::error::status_of;
@@ -110,17 +108,13 @@ impl Call {
             (self.path_for(&message), once(async { message }).boxed())
         };
         let in_parts = path != self.path;
-        let mut request = tonic::Request::new(messages);
-        *request.metadata_mut() = headers::metadata(&parts.headers);
-        let mut services = Grpc::new(self.services.clone()).max_decoding_message_size(usize::MAX);
-        let called = by(deadline, services.streaming(request, path, Raw)).await;
+        let called = by(deadline, raw::call(self.services.clone(), path, headers::metadata(&parts.headers), messages)).await;
         if self.method.is_server_streaming()
             && let Err(status) = &called
         {
             return Ok(stream_refused(status));
         }
-        let (_, messages, mut extensions) = called?.into_parts();
-        let messages = Messages { messages, deadline, _keeper: extensions.remove() };
+        let messages = Messages { messages: called?, deadline };
         if self.method.is_server_streaming() {
             return Ok(Lines::new(self.method.output(), messages).into_response().await);
         }

@@ -1,42 +1,67 @@
-//! Calls of gRPC whose messages stay bytes: the services behind know them as types, the gateway as JSON.
+//! Calls of gRPC whose messages stay bytes: the services behind know them as types, the gateway as JSON. tonic's client would copy each, and keep room
+//! for the largest until the call ends.
 
-use bytes::{Buf, BufMut, Bytes};
-use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use axum::Router;
+use axum::body::Body;
+use bytes::{Bytes, BytesMut};
+use futures::{Stream, StreamExt};
+use http::header::CONTENT_TYPE;
+use http::uri::PathAndQuery;
+use http::{HeaderMap, Method, Request};
+use http_body_util::BodyExt;
+use tonic::{Code, Status};
+use tower::ServiceExt;
 
-/// Takes and gives messages as they are on the wire.
-pub(crate) struct Raw;
+use crate::unary::{GRPC, PREFIX, check, prefix};
 
-impl Codec for Raw {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
+/// Calls one of `services`.
+pub(crate) async fn call(
+    services: Router,
+    path: PathAndQuery,
+    mut metadata: HeaderMap,
+    messages: impl Stream<Item = Bytes> + Send + 'static,
+) -> Result<Raw, Status> {
+    let framed = messages.map(|message| prefix(message.len()).map(|prefix| [&prefix[..], &message].concat()));
+    let mut request = Request::new(Body::from_stream(framed));
+    metadata.insert(CONTENT_TYPE, GRPC);
+    (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (Method::POST, path.into(), metadata);
+    let Ok(response) = services.oneshot(request).await;
+    outcome(response.headers())?;
+    Ok(Raw { body: response.into_body(), came: Bytes::new(), has_ended: false })
 }
 
-impl Encoder for Raw {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, into: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        into.put(message);
-        Ok(())
-    }
+fn outcome(headers: &HeaderMap) -> Result<(), Status> {
+    Status::from_header_map(headers).filter(|status| status.code() != Code::Ok).map_or(Ok(()), Err)
 }
 
-impl Decoder for Raw {
-    type Item = Bytes;
-    type Error = Status;
+/// The messages of an answer. Its body has the place of a large one, until the next is asked for.
+pub(crate) struct Raw {
+    body: Body,
+    /// What has come of the next ones.
+    came: Bytes,
+    /// The service has said that all is well.
+    has_ended: bool,
+}
 
-    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(from.copy_to_bytes(from.remaining())))
+impl Raw {
+    /// The next one; none at the end.
+    pub async fn message(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
+            if let Some(length) = check(&self.came, usize::MAX)?.filter(|length| self.came.len() >= PREFIX + length) {
+                return Ok(Some(self.came.split_to(PREFIX + length).slice(PREFIX..)));
+            }
+            let Some(frame) = self.body.frame().await else {
+                return if self.has_ended { Ok(None) } else { Err(Status::internal("etcdserver: the answer broke off")) };
+            };
+            match frame.map_err(|error| Status::from_error(error.into()))?.into_data() {
+                Ok(piece) if self.came.is_empty() => self.came = piece,
+                Ok(piece) => {
+                    let mut longer = BytesMut::from(std::mem::take(&mut self.came));
+                    longer.extend_from_slice(&piece);
+                    self.came = longer.freeze();
+                }
+                Err(frame) => self.has_ended = frame.trailers_ref().map(outcome).transpose()?.is_some() && self.came.is_empty(),
+            }
+        }
     }
 }

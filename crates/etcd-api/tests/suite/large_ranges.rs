@@ -60,6 +60,25 @@ async fn untaken(ours: &Ours, call: &str, kind: &str, message: &[u8]) -> impl Si
     (response, sender, connection)
 }
 
+/// tonic would serve these too, with the same answers: only its words for this refusal tell whether it does.
+#[tokio::test]
+async fn calls_that_last_do_not_have_tonics_buffers() {
+    let ours = Ours::start(|_| {}).await;
+    let socket = TokioIo::new(TcpStream::connect(ours.address).await.unwrap());
+    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), socket).await.unwrap();
+    let connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    for call in
+        ["etcdserverpb.Watch/Watch", "etcdserverpb.KV/RangeStream", "etcdserverpb.Lease/LeaseKeepAlive", "v3electionpb.Election/Observe"]
+    {
+        let request = http::Request::post(format!("http://t/{call}")).header("content-type", KINDS[0]).header("grpc-encoding", "snappy");
+        let response = within(sender.send_request(request.body(Full::new(Bytes::new())).unwrap())).await.unwrap();
+        let refusal = Status::from_header_map(response.headers()).unwrap();
+        assert_eq!(refusal.message(), r#"grpc: Decompressor is not installed for grpc-encoding "snappy""#, "{call}");
+    }
+    drop(connection);
+    ours.stop().await;
+}
+
 async fn metric(ours: &Ours, name: &str) -> u64 {
     let (_, metrics) = get(ours.address, "/metrics").await;
     metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()

@@ -1,12 +1,11 @@
-//! How a watch stream's answers become bytes: events were encoded once for all who watch them, and are only copied here.
+//! The answers of a watch stream. Their events were encoded once for all who watch them.
 
-use bytes::BufMut;
+use bytes::Bytes;
 use prost::Message;
-use tonic::Status;
-use tonic::codec::{Codec, EncodeBuf, Encoder};
-use tonic_prost::ProstDecoder;
-use tricorn_proto::etcdserverpb::{WatchRequest, WatchResponse};
+use tricorn_proto::etcdserverpb::WatchResponse;
 use tricorn_store::Events;
+
+use crate::streams::Said;
 
 /// One answer: what is the watch's own, and events that others get too.
 pub(crate) struct Answer {
@@ -42,35 +41,12 @@ impl Answer {
     }
 }
 
-/// Reads requests as any service does, and writes answers.
-#[derive(Default)]
-pub(crate) struct WatchCodec;
-
-impl Codec for WatchCodec {
-    type Encode = Answer;
-    type Decode = WatchRequest;
-    type Encoder = Self;
-    type Decoder = ProstDecoder<WatchRequest>;
-
-    fn encoder(&mut self) -> Self {
-        Self
+impl Said for Answer {
+    fn head(&self) -> &impl Message {
+        &self.own
     }
 
-    fn decoder(&mut self) -> Self::Decoder {
-        ProstDecoder::default()
-    }
-}
-
-impl Encoder for WatchCodec {
-    type Item = Answer;
-    type Error = Status;
-
-    fn encode(&mut self, answer: Answer, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        out.reserve(answer.encoded_len());
-        answer.own.encode(out).map_err(|error| Status::internal(error.to_string()))?;
-        for events in &answer.events {
-            out.put_slice(events.encoded());
-        }
-        Ok(())
+    fn part(&self, number: usize) -> Option<&Bytes> {
+        self.events.get(number).map(Events::encoded)
     }
 }
