@@ -6,6 +6,7 @@ pub mod api;
 pub mod calm;
 pub mod compare;
 mod connect;
+mod crowd;
 mod etcd;
 pub mod failover;
 mod fan_out;
@@ -19,6 +20,7 @@ mod watch;
 mod workload;
 
 pub use connect::Target;
+pub use crowd::Crowd;
 pub use etcd::EtcdCluster;
 pub use measure::{Measurement, at_share};
 pub use port::Port;

@@ -25,8 +25,10 @@ const PREFIX: &str = "bench-watch";
 /// Runs the load: one operation is one event that has arrived at one watch.
 pub(crate) async fn run(channels: &[Channel], pids: &[u32], watchers: usize, shape: Shape) -> Result<Measurement> {
     let mut watches = Vec::with_capacity(watchers);
+    let all =
+        WatchCreateRequest { key: format!("{PREFIX}/").into(), range_end: format!("{PREFIX}0").into(), ..WatchCreateRequest::default() };
     for channel in channels.iter().cycle().take(watchers) {
-        watches.push(moments(open(channel.clone()).await?).boxed());
+        watches.push(moments(open(channel.clone(), vec![all.clone()]).await?).boxed());
     }
     // Values carry the time at which they were due, measured from here.
     let epoch = Instant::now();
@@ -36,18 +38,20 @@ pub(crate) async fn run(channels: &[Channel], pids: &[u32], watchers: usize, sha
     fan_out::run(pids, epoch, watches, writers).await
 }
 
-async fn open(channel: Channel) -> Result<impl Stream<Item = Result<WatchResponse, Status>>> {
-    let request =
-        WatchCreateRequest { key: format!("{PREFIX}/").into(), range_end: format!("{PREFIX}0").into(), ..WatchCreateRequest::default() };
-    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
+/// A stream with these watches. Of several, none may have an event before the last has begun.
+pub(crate) async fn open(channel: Channel, watches: Vec<WatchCreateRequest>) -> Result<impl Stream<Item = Result<WatchResponse, Status>>> {
+    let count = watches.len();
+    let creates = watches.into_iter().map(|watch| WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch)) });
     // A call lasts for as long as it may ask more, whether its answers are wanted or not: so that has to end when they are dropped.
     let (wanted, unwanted) = oneshot::channel::<()>();
-    let asks = futures::stream::iter([create]).chain(futures::stream::pending()).take_until(unwanted);
+    let asks = futures::stream::iter(creates).chain(futures::stream::pending()).take_until(unwanted);
     let client = WatchClient::new(channel).max_decoding_message_size(usize::MAX).watch(asks).await;
     let mut stream = client.context("open a watch")?.into_inner();
-    let first = stream.message().await.context("open a watch")?.context("the watch stream ended")?;
-    if !first.created || first.canceled {
-        bail!("the watch was refused: {}", first.cancel_reason);
+    for _ in 0..count {
+        let told = stream.message().await.context("open a watch")?.context("the watch stream ended")?;
+        if !told.created || told.canceled {
+            bail!("the watch was refused: {}", told.cancel_reason);
+        }
     }
     Ok(stream.inspect(move |_| {
         let _held = &wanted;

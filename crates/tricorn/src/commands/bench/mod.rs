@@ -2,6 +2,7 @@
 
 mod apis;
 mod calm;
+mod crowds;
 mod report;
 mod stores;
 
@@ -36,6 +37,8 @@ enum Verb {
     Stores(report::Args),
     /// The p99 of even writes during compaction, snapshots, defragmentation and catching up
     Calm(calm::Args),
+    /// The memory of a member with thousands of clients that rest or stall, beside etcd's
+    Crowds(crowds::Args),
     /// The Kubernetes API beside kube-apiserver over etcd: all loads, in turns
     Apis(report::Args),
     /// Every figure of docs/performance.md, in one run: needs root and Debian's etcd
@@ -59,6 +62,7 @@ impl Args {
             Verb::Compare(args) => forms(&compare::run(&args, &progress).await?, compare::Comparison::to_text),
             Verb::Stores(args) => forms(&Box::pin(stores::run(&args, scratch()?.path(), &progress)).await?, stores::Stores::to_text),
             Verb::Calm(args) => forms(&Box::pin(calm::run(&args, scratch()?.path(), &progress)).await?, calm::Runs::to_text),
+            Verb::Crowds(args) => forms(&Box::pin(crowds::run(&args, scratch()?.path(), &progress)).await?, crowds::Crowds::to_text),
             Verb::Apis(args) => forms(&Box::pin(apis::run(&args, scratch()?.path(), &progress)).await?, apis::Apis::to_text),
             Verb::Report(args) => forms(&Box::pin(report::run(&args, scratch()?.path(), &progress)).await?, report::Report::to_text),
         }?;

@@ -12,6 +12,7 @@ use tricorn_bench::kv::Load;
 use tricorn_bench::{EtcdCluster, Steps, Workload, at_share};
 
 use super::calm::EVEN;
+use super::crowds::{self, Crowds};
 use super::report::Args;
 
 /// Members of each store.
@@ -32,6 +33,8 @@ pub struct Stores {
     first_write_after_silence_ms: [Vec<f64>; 2],
     /// While they keep house, ours and etcd's.
     calm: [Calm; 2],
+    /// Memory with many clients.
+    crowds: Crowds,
 }
 
 /// Measures both.
@@ -53,13 +56,14 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Stores>
             times[number] = failover::first_writes(&mut cluster, loss, args.store_kills).await.with_context(|| name)?;
         }
     }
+    let crowds = crowds::run(&crowds::Args { etcd: args.etcd.clone(), percent: 100 }, dir, progress).await?;
     let (ours, etcd) = (start(sides[0], "loads").await?, start(sides[1], "loads").await?);
     let mut compared = Vec::new();
     for load in loads(args.duration).into_iter().filter(|_| args.rounds > 0) {
         compared.push(compare::between(&load, &ours.target(), &etcd.target(), args.rounds, progress).await?);
     }
     let calm = calms.try_into().ok().context("both stores were measured")?;
-    Ok(Stores { loads: compared, first_write_ms, first_write_after_silence_ms, calm })
+    Ok(Stores { loads: compared, first_write_ms, first_write_after_silence_ms, calm, crowds })
 }
 
 /// Every load, then other numbers of clients and sizes of values.
@@ -106,7 +110,7 @@ impl Stores {
                 let _ = writeln!(text, "{:<42} {side:>5} {median:>10.0} {p99:>10.0} {worst:>10.0}   of {}", "", times.len());
             }
         }
-        text + "\n" + &super::calm::table(["ours", "etcd"].into_iter().zip(&self.calm))
+        text + "\n" + &super::calm::table(["ours", "etcd"].into_iter().zip(&self.calm)) + "\n" + &self.crowds.to_text()
     }
 }
 
