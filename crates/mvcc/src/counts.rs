@@ -1,7 +1,8 @@
 //! How many keys ranges have. They are counted without their values, and those of an earlier revision from what has come and gone since.
 //!
 //! Each page of a long list says how many keys are left, and whoever counts them anew each time reads the list once for every page. What a
-//! revision holds never changes: the count of an earlier page, less the keys since, is that of this one.
+//! revision holds never changes: the count of an earlier page, less the keys since, is that of this one. And who
+//! counts the same range again later, or begins to list it again, reads only what has changed since.
 
 use crate::Result;
 use crate::read::Reader;
@@ -13,7 +14,7 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use tricorn_proto::etcdserverpb::RangeRequest;
 
-/// Counts that are kept: one for each list that is being read, and some to spare.
+/// Counts that are kept: two for each list that is being read, and some to spare.
 const KEPT: usize = 256;
 /// Bytes of the two ends of a range whose count is kept, at most.
 const ENDS_BYTES: usize = 4 << 10;
@@ -26,35 +27,46 @@ pub struct Counts(Mutex<VecDeque<Counted>>);
 
 #[derive(Debug, Clone, PartialEq)]
 struct Counted {
-    revision: i64,
+    census: Census,
     ends: Ends,
-    keys: i64,
+    /// It has come of the count of a longer range.
+    is_rest: bool,
 }
 
 impl Counts {
     /// The shortest range that ends as this one does and begins no later. It need not be the page before: clients take members in turns.
     fn around(&self, request: &RangeRequest, revision: i64) -> Option<Counted> {
-        let holds =
-            |known: &&Counted| known.revision == revision && known.ends.range_end == request.range_end && known.ends.key <= request.key;
+        let holds = |known: &&Counted| {
+            known.census.revision == revision && known.ends.range_end == request.range_end && known.ends.key <= request.key
+        };
         self.0.lock().iter().filter(holds).max_by_key(|known| &known.ends.key).cloned()
     }
 
-    /// Keeps a count in the place of the one that it went by, so that a long list does not push out those of others.
-    fn keep(&self, request: &RangeRequest, revision: i64, keys: i64, before: Option<&Counted>) {
+    /// The last count of this very range before a revision.
+    fn before(&self, request: &RangeRequest, revision: i64) -> Option<Counted> {
+        let holds = |known: &&Counted| {
+            known.census.revision < revision && known.ends.range_end == request.range_end && known.ends.key == request.key
+        };
+        self.0.lock().iter().filter(holds).max_by_key(|known| known.census.revision).cloned()
+    }
+
+    /// Keeps a count in the place of the one that it went by, so that a long list does not push out those of others. That of its first page stays.
+    fn keep(&self, request: &RangeRequest, census: Census, source: Option<&Counted>) {
         if Ends::weight(request) > ENDS_BYTES {
             return;
         }
-        let counted = Counted { revision, ends: Ends::of(request), keys };
+        let is_shorter = source.is_some_and(|source| source.ends.key != request.key);
+        let counted = Counted { census, ends: Ends::of(request), is_rest: is_shorter };
         let mut kept = self.0.lock();
-        if let Some(before) = before {
-            kept.retain(|known| known != before);
+        if let Some(source) = source.filter(|source| source.is_rest || !is_shorter) {
+            kept.retain(|known| known != source);
         }
         kept.truncate(KEPT - 1);
         kept.push_front(counted);
     }
 }
 
-/// How many keys there were in all.
+/// How many keys there were.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Census {
     /// When.
@@ -83,13 +95,18 @@ impl<'v> Reader<'v> {
 
     /// How many keys there are. While history reaches back to an `earlier` count of the same store, and is short, that is all that is read.
     pub fn census(&self, earlier: Option<Census>) -> Result<Census> {
-        let (all, revision) = (Span::From(&[]), self.revision);
-        if let Some(earlier) = earlier.filter(|earlier| (self.compacted..=revision).contains(&earlier.revision))
-            && let Some(gained) = self.gained(all, earlier.revision, earlier.keys)?
-        {
-            return Ok(Census { revision, keys: earlier.keys + gained });
-        }
-        Ok(Census { revision, keys: self.keys_at(all, revision)? })
+        let all = Span::From(&[]);
+        let keys = match self.carried(all, earlier)? {
+            Some(keys) => keys,
+            None => self.keys_at(all, self.revision)?,
+        };
+        Ok(Census { revision: self.revision, keys })
+    }
+
+    /// How many keys a span has now, if history reaches back to an earlier count of it and is no longer than that.
+    fn carried(&self, span: Span<'_>, earlier: Option<Census>) -> Result<Option<i64>> {
+        let Some(earlier) = earlier.filter(|earlier| (self.compacted..=self.revision).contains(&earlier.revision)) else { return Ok(None) };
+        Ok(self.gained(span, earlier.revision, earlier.keys)?.map(|gained| earlier.keys + gained))
     }
 
     /// Shows `see` the keys of a Range in their order, for as long as it wants them, and counts them.
@@ -112,12 +129,15 @@ impl<'v> Reader<'v> {
             return Ok(1);
         }
         let around = self.counts.and_then(|counts| counts.around(request, at));
-        let keys = match &around {
-            Some(around) => around.keys - self.keys_at(Span::Until(&around.ends.key, &request.key), at)?,
-            None => shown + self.keys_at(Span::new(&rest, &request.range_end), at)?,
+        let earlier = self.counts.filter(|_| around.is_none() && at == self.revision).and_then(|counts| counts.before(request, at));
+        let carried = self.carried(Span::new(&request.key, &request.range_end), earlier.as_ref().map(|earlier| earlier.census))?;
+        let keys = match (&around, carried) {
+            (Some(around), _) => around.census.keys - self.keys_at(Span::Until(&around.ends.key, &request.key), at)?,
+            (None, Some(keys)) => keys,
+            (None, None) => shown + self.keys_at(Span::new(&rest, &request.range_end), at)?,
         };
         if let Some(counts) = self.counts {
-            counts.keep(request, at, keys, around.as_ref());
+            counts.keep(request, Census { revision: at, keys }, around.or(earlier).as_ref());
         }
         Ok(keys)
     }
@@ -204,13 +224,30 @@ mod tests {
     }
 
     #[test]
-    fn a_list_has_one_count_however_long_it_is() {
+    fn a_list_has_two_counts_however_long_it_is() {
         let (mut rows, mut machine, counts) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap(), Counts::default());
         (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         for key in 1..100 {
             assert_eq!(Reader::open(&rows).unwrap().counting(&counts).range(&page(key, 0, 1, 101)).unwrap().count, 101 - i64::from(key));
         }
-        assert_eq!(counts.0.lock().len(), 1);
+        assert_eq!(counts.0.lock().len(), 2);
+    }
+
+    #[test]
+    fn a_range_that_is_counted_again_is_not_read_again_unless_its_history_is_gone() {
+        for (compacted, expected) in [(-1, 78), (101, 78), (102, 77)] {
+            let (mut rows, mut machine, counts) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap(), Counts::default());
+            (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
+            for key in [1, 11, 21] {
+                Reader::open(&rows).unwrap().counting(&counts).range(&page(key, 80, 10, 0)).unwrap();
+            }
+            for change in [delete(2), delete(3), delete(90), put(2, Vec::new()), put(4, Vec::new())] {
+                run(&mut machine, &mut rows, change);
+            }
+            // Only who reads the keys misses this one.
+            rows.delete(Table::CURRENT, vec![70].into());
+            assert_eq!(Reader::new(&rows, 106, compacted).counting(&counts).range(&page(1, 80, 10, 0)).unwrap().count, expected);
+        }
     }
 
     #[test]
