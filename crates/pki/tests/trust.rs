@@ -416,7 +416,8 @@ fn any_of_gos_curves_signs_with_any_of_its_hashes() {
             ["-sha256", "-sha384", "-sha512"].iter().flat_map(|hash| rustls::ALL_VERSIONS.iter().map(move |one| (hash, *one)))
         {
             let server = RotatingIdentity::new(&make("server", Some("ca"), &format!("{hash} -extfile v3"))).unwrap();
-            let user = RotatingIdentity::new(&make("user", Some("ca"), hash)).unwrap();
+            // It calls itself an authority, so that webpki does not judge it.
+            let user = RotatingIdentity::new(&make("user", None, &format!("{hash} -CA ca.crt -CAkey ca.key"))).unwrap();
             for (of_clients, of_servers, passes) in [(&ca, &ca, true), (&namesake, &ca, false), (&ca, &namesake, false)] {
                 let only = Handshake { versions: vec![version], ..Handshake::default() };
                 let server = only.server_config(server.clone(), &ClientAuth::Required(of_clients.certificate_pem.clone()), &[]).unwrap();
