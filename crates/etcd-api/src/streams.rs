@@ -17,7 +17,7 @@ use tonic::codec::BufferSettings;
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstDecoder;
 
-use crate::unary::{ENCODING, GRPC, PREFIX, prefix};
+use crate::unary::{ENCODING, GRPC, PREFIX, no_message, prefix};
 
 /// What is there already leaves together, until it is so many bytes. A part that is as large leaves as it is.
 const PIECE_BYTES: usize = 32 << 10;
@@ -72,7 +72,7 @@ where
 /// The request of a call that has one.
 pub(crate) async fn only<Q>(request: Request<Streaming<Q>>) -> Result<Request<Q>, Status> {
     let (metadata, extensions, mut messages) = request.into_parts();
-    let message = messages.message().await?.ok_or_else(|| Status::internal("Missing request message."))?;
+    let message = messages.message().await?.ok_or_else(no_message)?;
     // Who leaves before the end of a request has the stream reset.
     messages.trailers().await?;
     Ok(Request::from_parts(metadata, extensions, message))

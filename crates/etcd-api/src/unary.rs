@@ -123,22 +123,35 @@ async fn read(body: &mut Arriving, largest: usize) -> Result<Bytes, Status> {
     while !body.is_end_stream() {
         let Some(frame) = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await else { break };
         let Ok(data) = frame?.into_data() else { continue };
-        if whole.is_empty() {
-            whole = data;
-        } else {
-            let mut longer = whole.try_into_mut().unwrap_or_else(|whole| BytesMut::from(&whole[..]));
-            longer.extend_from_slice(&data);
-            whole = longer.freeze();
-        }
+        append(&mut whole, data);
         check(&whole, largest)?;
         // Who says that it is short may go on sending.
         if whole.len() > PREFIX + largest {
             return Err(too_large(whole.len() - PREFIX, largest));
         }
     }
-    let length = check(&whole, largest)?.filter(|length| whole.len() >= PREFIX + length);
-    let length = length.ok_or_else(|| Status::internal("Missing request message."))?;
-    Ok(whole.slice(PREFIX..PREFIX + length))
+    take_message(&mut whole, largest)?.ok_or_else(no_message)
+}
+
+/// Adds a piece to what has come of a body. The first one is not copied.
+pub(crate) fn append(came: &mut Bytes, piece: Bytes) {
+    if came.is_empty() {
+        *came = piece;
+    } else {
+        let mut longer = BytesMut::from(std::mem::take(came));
+        longer.extend_from_slice(&piece);
+        *came = longer.freeze();
+    }
+}
+
+/// Takes the first message out of that, if all of it has come.
+pub(crate) fn take_message(came: &mut Bytes, largest: usize) -> Result<Option<Bytes>, Status> {
+    let length = check(came, largest)?.filter(|length| came.len() >= PREFIX + length);
+    Ok(length.map(|length| came.split_to(PREFIX + length).slice(PREFIX..)))
+}
+
+pub(crate) fn no_message() -> Status {
+    Status::internal("Missing request message.")
 }
 
 /// The length of the message that begins here, once it is known.

@@ -3,7 +3,7 @@
 
 use axum::Router;
 use axum::body::Body;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::header::CONTENT_TYPE;
 use http::uri::PathAndQuery;
@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
-use crate::unary::{GRPC, PREFIX, check, prefix};
+use crate::unary::{GRPC, append, prefix, take_message};
 
 /// Calls one of `services`.
 pub(crate) async fn call(
@@ -47,19 +47,14 @@ impl Raw {
     /// The next one; none at the end.
     pub async fn message(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(length) = check(&self.came, usize::MAX)?.filter(|length| self.came.len() >= PREFIX + length) {
-                return Ok(Some(self.came.split_to(PREFIX + length).slice(PREFIX..)));
+            if let Some(message) = take_message(&mut self.came, usize::MAX)? {
+                return Ok(Some(message));
             }
             let Some(frame) = self.body.frame().await else {
                 return if self.has_ended { Ok(None) } else { Err(Status::internal("etcdserver: the answer broke off")) };
             };
             match frame.map_err(|error| Status::from_error(error.into()))?.into_data() {
-                Ok(piece) if self.came.is_empty() => self.came = piece,
-                Ok(piece) => {
-                    let mut longer = BytesMut::from(std::mem::take(&mut self.came));
-                    longer.extend_from_slice(&piece);
-                    self.came = longer.freeze();
-                }
+                Ok(piece) => append(&mut self.came, piece),
                 Err(frame) => self.has_ended = frame.trailers_ref().map(outcome).transpose()?.is_some() && self.came.is_empty(),
             }
         }
