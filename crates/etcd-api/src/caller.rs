@@ -9,7 +9,7 @@ use tricorn_proto::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 
-use crate::shared::{Shared, no_leader, requires_leader};
+use crate::shared::{Shared, requires_leader};
 
 /// Whoever has called a service that is built out of others.
 pub(crate) struct Caller {
@@ -29,12 +29,8 @@ impl Caller {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
 
-    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        self.range_with_place(request).await.map(Response::into_inner)
-    }
-
-    /// The same for an answer that goes on to the client: it keeps its place among those that have not been taken.
-    pub async fn range_with_place(&self, request: RangeRequest) -> Result<Response<RangeResponse>, Status> {
+    /// The answer goes on to the client, and so keeps its place among those that have not been taken.
+    pub async fn range(&self, request: RangeRequest) -> Result<Response<RangeResponse>, Status> {
         Kv::range(&self.shared, self.asking(request)).await.map_err(without_code)
     }
 
@@ -54,13 +50,9 @@ impl Caller {
         passed_on(Lease::lease_revoke(&self.shared, self.asking(LeaseRevokeRequest { id })).await).map(|_| ())
     }
 
-    /// Returns when a wait has to end before what it waits for has come, with what to say then.
+    /// See [`Shared::cut_short`].
     pub async fn cut_short(&self) -> Status {
-        let shared = &self.shared;
-        tokio::select! {
-            () = shared.stop.cancelled() => Status::unavailable("etcdserver: server stopped"),
-            () = shared.store.leader_lost(shared.config.no_leader_grace), if requires_leader(&self.metadata) => no_leader(),
-        }
+        self.shared.cut_short(requires_leader(&self.metadata)).await
     }
 }
 

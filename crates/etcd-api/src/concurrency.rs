@@ -16,9 +16,21 @@ use tricorn_proto::mvccpb::KeyValue;
 use tricorn_store::{Store, WatchMessage, WatchOptions};
 
 use crate::caller::Caller;
+use crate::room::Claim;
+use crate::shared::Shared;
 
 /// Seconds that a lease lives which is made because the client has named none; etcd's number.
 const SESSION_TTL_SECONDS: i64 = 60;
+
+/// Times that one who waits has a name in memory, about: in its key, its prefix, its watches and its answer.
+const COPIES_OF_A_NAME: usize = 8;
+
+/// Room for one who waits under `name`, and for its answer; "too many requests" if there is none.
+pub(crate) fn room_for(shared: &Shared, name: &[u8], value: &[u8]) -> Result<Claim, Status> {
+    let mut claim = shared.waiting.claim();
+    claim.cover(name.len() * COPIES_OF_A_NAME + value.len())?;
+    Ok(claim)
+}
 
 /// What a turn is wanted for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -315,7 +327,6 @@ fn first(response: &TxnResponse, at: usize) -> Option<&KeyValue> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::shared::Shared;
     use std::sync::Arc;
     use tricorn_store::{MemoryDisk, Storage, StoreConfig};
 
@@ -325,9 +336,7 @@ mod tests {
         let mut config = StoreConfig::new("a", "");
         config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
         let store = Store::start(config).await.unwrap();
-        let (tokens, config, stop, background, is_full) = Default::default();
-        let exits = Arc::new(crate::leaving::Exits::new(0));
-        let shared = Shared { store: store.clone(), tokens, config, exits, stop, background, is_full };
+        let shared = Shared::new(store.clone(), Arc::default(), Default::default());
         for id in [1, 2] {
             store.lease_grant(LeaseGrantRequest { id, ttl: 100 }).await.unwrap();
         }

@@ -12,6 +12,8 @@ pub const ETCD_VERSION: &str = "3.6.6";
 pub const ETCD_CLUSTER_VERSION: &str = "3.6.0";
 /// The version of etcd whose database a snapshot is.
 pub(crate) const STORAGE_VERSION: &str = "3.6.0";
+/// Bytes beyond the largest request: what the message around it takes; etcd's number.
+const OVERHEAD_BYTES: usize = 512 << 10;
 
 /// Settings of the door.
 #[derive(Clone, Debug)]
@@ -48,6 +50,8 @@ pub struct EtcdApiConfig {
     /// Bytes that answers to ranges may have together until they are taken, beside one of any size; and as many for those of single keys, and
     /// of writes. Further large reads wait for their turn; further large answers to writes are not given.
     pub max_leaving_bytes: usize,
+    /// Bytes that watches, and callers who wait for a lock or an election or observe one, may take together; further ones are "too many requests".
+    pub max_waiting_bytes: usize,
     /// Requests and streams under way at once on one connection.
     pub max_concurrent_streams: u32,
     /// How long a connection may be quiet before its client is asked whether it is there, if ever.
@@ -62,6 +66,13 @@ pub struct EtcdApiConfig {
     pub no_leader_grace: Duration,
     /// How long open requests may take to end after a shutdown has been asked for.
     pub drain: Duration,
+}
+
+impl EtcdApiConfig {
+    /// Bytes of the largest message that is taken.
+    pub(crate) fn largest_message(&self) -> usize {
+        self.max_request_bytes + OVERHEAD_BYTES
+    }
 }
 
 impl Default for EtcdApiConfig {
@@ -82,6 +93,7 @@ impl Default for EtcdApiConfig {
             max_arriving_bytes: 512 << 20,
             max_streaming_bytes: 128 << 20,
             max_leaving_bytes: 256 << 20,
+            max_waiting_bytes: 1 << 30,
             max_concurrent_streams: 10_000,
             ping_interval: Some(Duration::from_secs(30)),
             ping_timeout: Duration::from_secs(20),

@@ -9,7 +9,8 @@ use tricorn_proto::v3electionpb::{
 };
 
 use crate::caller::Caller;
-use crate::concurrency::{Purpose, Wish, lease_or_new, oldest, prefix_of, proclaim, resign, wait_for_turn};
+use crate::concurrency::{Purpose, Wish, lease_or_new, oldest, prefix_of, proclaim, resign, room_for, wait_for_turn};
+use crate::leaving::within;
 use crate::observe::Observer;
 use crate::shared::Shared;
 
@@ -18,10 +19,11 @@ impl Election for Shared {
     async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
         self.screen(&request)?;
         let (caller, CampaignRequest { name, lease, value }) = Caller::of(self, request);
+        let room = room_for(self, &name, &value)?;
         let turn = wait_for_turn(caller, Wish { purpose: Purpose::Election, name: name.clone(), lease, value }).await?;
         let leader = LeaderKey { name, key: turn.key, rev: turn.revision, lease: turn.lease };
         // etcd tells when the candidate entered, not when it won.
-        Ok(Response::new(CampaignResponse { header: turn.entered, leader: Some(leader) }))
+        Ok(within(room, CampaignResponse { header: turn.entered, leader: Some(leader) }))
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
@@ -36,7 +38,7 @@ impl Election for Shared {
     async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
         self.screen(&request)?;
         let (caller, LeaderRequest { name }) = Caller::of(self, request);
-        let (metadata, found, place) = caller.range_with_place(oldest(&prefix_of(&name))).await?.into_parts();
+        let (metadata, found, place) = caller.range(oldest(&prefix_of(&name))).await?.into_parts();
         let kv = found.kvs.into_iter().next().ok_or_else(|| Status::unknown("election: no leader"))?;
         Ok(Response::from_parts(metadata, LeaderResponse { header: found.header, kv: Some(kv) }, place))
     }
@@ -46,8 +48,8 @@ impl Election for Shared {
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
         self.screen(&request)?;
         let (caller, LeaderRequest { name }) = Caller::of(self, request);
-        let observer = Observer::new(caller, prefix_of(&name));
-        Ok(Response::new(try_unfold(observer, Observer::next).boxed()))
+        let observer = Observer::new(caller, room_for(self, &name, &[])?, prefix_of(&name));
+        Ok(observer.keeper.clone().of(try_unfold(observer, Observer::next).boxed()))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {

@@ -34,10 +34,7 @@ impl Kv for Shared {
 
     async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
         let pages = Pages::new(self.admit(&request)?, self.exits.clone(), request.into_inner())?;
-        let keeper = pages.keeper.clone();
-        let mut response = Response::new(try_unfold(pages, Pages::next).boxed());
-        response.extensions_mut().insert(keeper);
-        Ok(response)
+        Ok(pages.keeper.clone().of(try_unfold(pages, Pages::next).boxed()))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
@@ -90,7 +87,7 @@ impl Pages {
         if self.done {
             return Ok(None);
         }
-        let page = self.exits.ranges.read_one(|| self.store.range_page(self.rest.clone(), CHUNK_BYTES));
+        let page = self.exits.ranges.read(&self.store, self.rest.clone(), async |store, rest| store.range_page(rest, CHUNK_BYTES).await);
         let mut found = self.keeper.next(page).await?;
         self.header = self.header.or(found.header);
         let keys = i64::try_from(found.kvs.len()).unwrap_or(i64::MAX);

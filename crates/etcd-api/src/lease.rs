@@ -9,7 +9,7 @@ use tricorn_proto::etcdserverpb::{
 };
 
 use crate::error::status_of;
-use crate::shared::{Shared, answer, no_leader, requires_leader};
+use crate::shared::{Shared, answer, requires_leader};
 
 #[tonic::async_trait]
 impl Lease for Shared {
@@ -30,16 +30,8 @@ impl Lease for Shared {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let store = self.admit(&request)?;
-        let wants_leader = requires_leader(request.metadata());
-        let end = {
-            let shared = self.clone();
-            async move {
-                tokio::select! {
-                    () = shared.stop.cancelled() => Err(Status::unavailable("etcdserver: server stopped")),
-                    () = shared.store.leader_lost(shared.config.no_leader_grace), if wants_leader => Err(no_leader()),
-                }
-            }
-        };
+        let (shared, wants_leader) = (self.clone(), requires_leader(request.metadata()));
+        let end = async move { Err(shared.cut_short(wants_leader).await) };
         // One renewal at a time, in the order asked: a client that asks faster waits.
         let renewals = request.into_inner().and_then(move |renewal| {
             // The revision of before: whoever is told that a lease lives at a revision must not find it revoked at that one.

@@ -84,7 +84,7 @@ impl Leaving {
         Box::pin(self.in_turn(|share| read(store.metered(move |bytes| share.covers(bytes)), request.clone()))).await
     }
 
-    /// The same for what no meter hears of, such as one key or one page: it is weighed when it is whole.
+    /// The same for what no meter hears of, such as one key: it is weighed when it is whole.
     pub async fn read_one<T: Message, F>(&self, read: impl Fn() -> F) -> Result<Response<T>, Status>
     where
         F: Future<Output = Result<T>>,
@@ -142,15 +142,18 @@ impl Leaving {
     }
 }
 
+/// An answer that has a place already, and keeps it until it has been taken.
+pub(crate) fn within<T>(claim: Claim, answer: T) -> Response<T> {
+    Share::of(Place::Inside(claim)).around(answer)
+}
+
 impl Share {
     fn of(place: Place) -> Self {
         Self(Arc::new(Mutex::new(Account { place, bytes: 0, is_refused: false })))
     }
 
     fn around<T>(self, answer: T) -> Response<T> {
-        let mut response = Response::new(answer);
-        response.extensions_mut().insert(Keeper(Arc::new(Mutex::new(Some(self)))));
-        response
+        Keeper(Arc::new(Mutex::new(Some(self)))).of(answer)
     }
 
     fn account(&self) -> MutexGuard<'_, Account> {
@@ -178,6 +181,13 @@ impl Share {
 }
 
 impl Keeper {
+    /// The response with that message, or that stream.
+    pub fn of<T>(self, answer: T) -> Response<T> {
+        let mut response = Response::new(answer);
+        response.extensions_mut().insert(self);
+        response
+    }
+
     fn share(&self) -> MutexGuard<'_, Option<Share>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

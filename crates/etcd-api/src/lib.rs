@@ -34,8 +34,6 @@ mod streams;
 mod tokens;
 mod unary;
 mod watch;
-mod watch_answer;
-mod watch_session;
 
 pub use config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, EtcdApiConfig};
 pub use error::{ServeError, status_of};

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tonic::Status;
+use tonic::{Response, Status};
 use tricorn_proto::etcdserverpb::ResponseHeader;
 use tricorn_proto::mvccpb::KeyValue;
 use tricorn_proto::mvccpb::event::EventType;
@@ -13,13 +13,18 @@ use tricorn_store::{WatchMessage, WatchOptions, Watcher};
 
 use crate::caller::Caller;
 use crate::concurrency::{end_of, oldest};
+use crate::leaving::Keeper;
+use crate::room::Claim;
 
-/// Follows the leaders of one election. It moves when it is asked for more, so a slow client costs no memory.
+/// Follows the leaders of one election. It moves when it is asked for more, and what a slow client has not taken keeps its place among answers.
 pub(crate) struct Observer {
     caller: Arc<Caller>,
     prefix: Bytes,
     state: State,
+    /// These share their bytes with all who watch.
     ready: VecDeque<LeaderResponse>,
+    pub keeper: Keeper,
+    _room: Claim,
 }
 
 enum State {
@@ -32,30 +37,30 @@ enum State {
 }
 
 impl Observer {
-    pub fn new(caller: Caller, prefix: Bytes) -> Self {
-        Self { caller: Arc::new(caller), prefix, state: State::Looking, ready: VecDeque::new() }
+    pub fn new(caller: Caller, room: Claim, prefix: Bytes) -> Self {
+        Self { caller: Arc::new(caller), prefix, state: State::Looking, ready: VecDeque::new(), keeper: Keeper::default(), _room: room }
     }
 
     /// The next announcement.
     pub async fn next(mut self) -> Result<Option<(LeaderResponse, Self)>, Status> {
-        let caller = self.caller.clone();
+        let (caller, keeper) = (self.caller.clone(), self.keeper.clone());
         let found = tokio::select! {
-            found = self.find() => found?,
+            found = keeper.next(self.find()) => found?,
             status = caller.cut_short() => return Err(status),
         };
         Ok(Some((found, self)))
     }
 
-    async fn find(&mut self) -> Result<LeaderResponse, Status> {
+    async fn find(&mut self) -> Result<Response<LeaderResponse>, Status> {
         loop {
             if let Some(found) = self.ready.pop_front() {
-                return Ok(found);
+                return self.caller.shared.exits.keys.read_one(|| std::future::ready(Ok(found.clone()))).await;
             }
             let message = match &mut self.state {
-                State::Looking => {
-                    self.look().await?;
-                    continue;
-                }
+                State::Looking => match self.look().await? {
+                    Some(found) => return Ok(found),
+                    None => continue,
+                },
                 State::Vacant(watcher) | State::Following(watcher) => watcher.next().await,
             };
             match message {
@@ -74,18 +79,15 @@ impl Observer {
         }
     }
 
-    async fn look(&mut self) -> Result<(), Status> {
-        let found = self.caller.range(oldest(&self.prefix)).await?;
-        let from = found.header.as_ref().map_or(0, |header| header.revision) + 1;
-        self.state = match found.kvs.into_iter().next() {
-            Some(kv) => {
-                let following = self.watch(kv.key.clone(), Bytes::new(), from);
-                self.ready.push_back(LeaderResponse { header: found.header, kv: Some(kv) });
-                State::Following(following)
-            }
+    /// Who leads now, if anybody does.
+    async fn look(&mut self) -> Result<Option<Response<LeaderResponse>>, Status> {
+        let (metadata, found, place) = self.caller.range(oldest(&self.prefix)).await?.into_parts();
+        let (from, kv) = (found.header.as_ref().map_or(0, |header| header.revision) + 1, found.kvs.into_iter().next());
+        self.state = match &kv {
+            Some(kv) => State::Following(self.watch(kv.key.clone(), Bytes::new(), from)),
             None => State::Vacant(self.watch(self.prefix.clone(), end_of(&self.prefix), from)),
         };
-        Ok(())
+        Ok(kv.is_some().then(|| Response::from_parts(metadata, LeaderResponse { header: found.header, kv }, place)))
     }
 
     /// Takes an event in; whether to go on with those of the same revision.

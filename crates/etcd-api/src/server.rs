@@ -48,7 +48,7 @@ use crate::gateway;
 use crate::gateway::pages::{self, Pages};
 use crate::gateway::socket::{self, Sequel};
 use crate::http::{Endpoints, routes, unknown};
-use crate::leaving::{self, Exits};
+use crate::leaving;
 use crate::listener::{Address, Listener, Socket};
 use crate::metrics::Metrics;
 use crate::room::Room;
@@ -60,8 +60,6 @@ use crate::{streams, watch};
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Between two warnings of handshakes that failed.
 const WARNING_GAP: Duration = Duration::from_secs(1);
-/// Request bytes beyond the largest request: what the message around it takes; etcd's number.
-const OVERHEAD_BYTES: usize = 512 << 10;
 /// What a client may send on a stream before it must wait.
 const WINDOW: u32 = 1 << 20;
 
@@ -95,15 +93,7 @@ pub fn serve(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) -
 
 async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) -> Result<EtcdApi, ServeError> {
     let config = Arc::new(config);
-    let shared = Shared {
-        store,
-        tokens: config.tokens.clone(),
-        config: config.clone(),
-        exits: Arc::new(Exits::new(config.max_leaving_bytes)),
-        stop: shutdown.clone(),
-        background: TaskTracker::new(),
-        is_full: Arc::default(),
-    };
+    let shared = Shared::new(store, config.clone(), shutdown.clone());
     let metrics = Arc::new(Metrics::new());
     let endpoints = routes(Endpoints { shared: shared.clone(), metrics: metrics.clone() });
     let mut tasks = JoinSet::new();
@@ -111,7 +101,7 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
     tasks.spawn(report_health(shared.clone(), reporter));
     // tonic answers what it does not know by itself; ours tells gRPC and HTTP apart.
     let services = grpc_routes(&shared).add_service(health).into_axum_router().reset_fallback().merge(stream_routes(&shared));
-    let largest = largest_message(&config);
+    let largest = config.largest_message();
     let [room, of_streams] = [config.max_arriving_bytes, config.max_streaming_bytes].map(Room::new);
     let rooms = (room.clone(), of_streams.clone());
     let bound = MapRequestLayer::new(move |request: Request<Body>| {
@@ -161,12 +151,8 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
     Ok(EtcdApi { addresses, metrics_addresses, tasks, background: shared.background, drain: config.drain })
 }
 
-fn largest_message(config: &EtcdApiConfig) -> usize {
-    config.max_request_bytes + OVERHEAD_BYTES
-}
-
 fn grpc_routes(shared: &Shared) -> Routes {
-    let largest = largest_message(&shared.config);
+    let largest = shared.config.largest_message();
     Routes::new(KvServer::new(shared.clone()).max_decoding_message_size(largest))
         .add_service(LeaseServer::new(shared.clone()))
         .add_service(ClusterServer::new(shared.clone()))
@@ -412,7 +398,7 @@ impl Door {
         if let (Some(shared), Some(call)) = (&self.short, Call::of(&request)) {
             let method = self.metrics.started(request.uri().path());
             let begun = Instant::now();
-            let (response, code) = call.answer(shared, request.map(arriving), largest_message(&self.config)).await;
+            let (response, code) = call.answer(shared, request.map(arriving), self.config.largest_message()).await;
             if let Some(method) = method {
                 self.metrics.handled(method, code as usize, begun.elapsed());
             }

@@ -14,6 +14,7 @@ use tricorn_store::{Credential, Result, Store};
 use crate::config::EtcdApiConfig;
 use crate::error::status_of;
 use crate::leaving::Exits;
+use crate::room::Room;
 use crate::tokens::TokenMode;
 
 /// Metadata in which a token is shown: etcd's own, and that of its JSON gateway.
@@ -33,6 +34,8 @@ pub(crate) struct Shared {
     pub tokens: TokenMode,
     pub config: Arc<EtcdApiConfig>,
     pub exits: Arc<Exits>,
+    /// Of watches, and of those who wait for a lock or an election.
+    pub waiting: Room,
     pub stop: CancellationToken,
     pub background: TaskTracker,
     /// This member is known not to stay a learner. That does not change any more, and need not be looked up for each request.
@@ -40,6 +43,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    pub fn new(store: Store, config: Arc<EtcdApiConfig>, stop: CancellationToken) -> Self {
+        let (exits, waiting) = (Arc::new(Exits::new(config.max_leaving_bytes)), Room::new(config.max_waiting_bytes));
+        Self { store, tokens: config.tokens.clone(), config, exits, waiting, stop, background: TaskTracker::new(), is_full: Arc::default() }
+    }
+
     /// The store as the client of this request may use it. Refuses what [`Shared::screen`] does.
     pub fn admit<T: 'static>(&self, request: &Request<T>) -> Result<Store, Status> {
         self.screen(request)?;
@@ -61,6 +69,14 @@ impl Shared {
             return Err(no_leader());
         }
         Ok(())
+    }
+
+    /// Returns when a wait or a stream has to end though its client would go on, with what to say then.
+    pub async fn cut_short(&self, wants_leader: bool) -> Status {
+        tokio::select! {
+            () = self.stop.cancelled() => Status::unavailable("etcdserver: server stopped"),
+            () = self.store.leader_lost(self.config.no_leader_grace), if wants_leader => no_leader(),
+        }
     }
 
     /// How a client has said who it is. A token counts for more than a certificate.
@@ -86,7 +102,7 @@ pub(crate) fn requires_leader(metadata: &MetadataMap) -> bool {
     metadata.get("hasleader").is_some_and(|value| value == "true")
 }
 
-pub(crate) fn no_leader() -> Status {
+fn no_leader() -> Status {
     Status::unavailable("etcdserver: no leader")
 }
 

@@ -202,6 +202,14 @@ mod tests {
     }
 
     #[test]
+    fn a_page_is_given_up_where_the_meter_has_no_more_room() {
+        let (rows, _) = filled(8 << 10);
+        let reader = Reader::open(&rows).unwrap().metered(Some(&|bytes| bytes <= 100 << 10));
+        assert_eq!(reader.page(&range(1, 101), 200 << 10), Err(crate::Error::Abandoned));
+        assert!(reader.page(&range(1, 101), 50 << 10).unwrap().more);
+    }
+
+    #[test]
     fn a_range_that_has_outgrown_its_limit_is_not_put_together_again() {
         let ((mut rows, mut machine), answers) = (filled(8 << 10), Answers::default());
         let request = RangeRequest { limit: 100, ..range(1, 0) };

@@ -110,7 +110,7 @@ impl<'v> Reader<'v> {
         Self { abandoned: Some(abandoned), ..self }
     }
 
-    /// Gives up a range or a transaction, with [`Error::Abandoned`], once `meter` has no room for its answer.
+    /// Gives up a range, a page or a transaction, with [`Error::Abandoned`], once `meter` has no room for its answer.
     #[must_use]
     pub fn metered(self, meter: Option<&'v Meter>) -> Self {
         Self { meter, ..self }
@@ -297,6 +297,7 @@ impl<'v> Reader<'v> {
             }
             let next = record.or_bare(request.keys_only).to_key_value(key, self.view)?;
             taken += weight(&next.key, &next.value);
+            self.afford(taken)?;
             kvs.push(next);
             Ok(Then::Next)
         })?;

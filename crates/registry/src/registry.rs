@@ -314,7 +314,7 @@ impl Registry {
             ..WatchOptions::default()
         };
         let mut watcher = self.inner.store.watch(options);
-        watcher.handle().request_progress();
+        watcher.request_progress();
         let (mut changes, mut room) = (VecDeque::new(), self.room_for(0).ok_or_else(|| too_old(from, until))?);
         let read = async {
             loop {

@@ -11,6 +11,9 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tricorn_store::{WatchMessage, WatchOptions};
 
+/// A watch that has said nothing for so long is asked how far it has come.
+const QUIET: Duration = Duration::from_millis(700);
+
 /// How far a watch has come.
 pub struct Watch {
     number: usize,
@@ -45,7 +48,6 @@ impl Watch {
                 key: self.range.0.clone(),
                 range_end: self.range.1.clone(),
                 start_revision: seen + 1,
-                progress: Some(Duration::from_millis(700)),
                 ..WatchOptions::default()
             };
             // The watch runs on the member; messages are lost with it.
@@ -54,8 +56,12 @@ impl Watch {
             drop(host.spawn(async move {
                 let mut watcher = store.watch(options);
                 drop(store);
-                while let Some(message) = watcher.next().await {
-                    if sent.send(message).is_err() {
+                loop {
+                    let Ok(message) = tokio::time::timeout(QUIET, watcher.next()).await else {
+                        watcher.request_progress();
+                        continue;
+                    };
+                    if message.is_none_or(|message| sent.send(message).is_err()) {
                         return;
                     }
                     if lazy {

@@ -45,9 +45,9 @@ impl Events {
     }
 
     /// The same without what the keys were before.
-    pub(crate) fn without_previous(&self) -> Self {
+    pub(crate) fn without_previous(self) -> Self {
         if self.iter().all(|event| event.prev_kv.is_none()) {
-            return self.clone();
+            return self;
         }
         let bare = || self.iter().map(|event| Event { prev_kv: None, ..event.clone() }).collect();
         self.0.bare.get_or_init(bare).clone()
@@ -119,7 +119,7 @@ mod tests {
         let whole = WatchResponse::decode(&bytes[..]).unwrap();
         assert_eq!((whole.watch_id, whole.events), (7, vec![event("a", true), event("b", false), event("c", false)]));
         assert_eq!(*first.without_previous(), [event("a", false), event("b", false)]);
-        assert!(Arc::ptr_eq(&second.without_previous().0, &second.0), "nothing to leave out, nothing to copy");
+        assert!(Arc::ptr_eq(&second.clone().without_previous().0, &second.0), "nothing to leave out, nothing to copy");
     }
 
     #[tokio::test]

@@ -5,24 +5,23 @@
 
 use crate::counters::Counters;
 use crate::events::Events;
-use crate::interests::{Group, Interests};
+use crate::interests::{Group, Interests, Keys};
 use crate::mutation::{Mutation, active};
 use crate::watcher::Past;
-use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Waker;
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
 use tricorn_mvcc::Span;
 
 /// Revisions a watcher may be behind before it is sent to read history.
 const QUEUE: usize = 512;
 /// Bytes of their keys and values, as long as there is more than one.
 const QUEUE_BYTES: usize = 16 << 20;
-/// Revisions that a queue keeps room for.
-const USUAL: usize = 32;
+/// Revisions that a queue keeps room for while its watcher sleeps: there may be a million of them.
+const USUAL: usize = 8;
 /// Watchers that apply wakes itself, one by one.
 const FEW: usize = 2;
 
@@ -48,17 +47,17 @@ struct Queue {
     next: i64,
     progress_wanted: bool,
     closed: bool,
+    /// Of its watcher, which has found nothing to do.
+    sleeper: Option<Waker>,
 }
 
 /// What one watcher is fed from.
 pub(crate) struct Feed {
     id: u64,
-    key: Bytes,
-    range_end: Bytes,
+    keys: Keys,
     queue: Mutex<Queue>,
     /// Watchers that the newest events went to.
     audience: AtomicUsize,
-    pub wake: Notify,
 }
 
 /// What a watcher should do next.
@@ -84,31 +83,39 @@ impl Queue {
     fn is_full(&self) -> bool {
         self.items.len() >= QUEUE || self.bytes >= QUEUE_BYTES
     }
+
+    fn pop(&mut self) -> Option<Item> {
+        self.items.pop_front().inspect(|item| self.bytes -= item.bytes())
+    }
 }
 
 impl Feed {
     pub fn span(&self) -> Span<'_> {
-        Span::new(&self.key, &self.range_end)
+        self.keys.span()
     }
 
-    pub fn step(&self) -> Step {
+    /// The next item, if one is queued.
+    pub fn pop(&self) -> Option<Item> {
+        self.queue.lock().pop()
+    }
+
+    /// What its watcher should do. One that is to wait is woken by `waker`, once.
+    pub fn step(&self, waker: &Waker) -> Step {
         let mut queue = self.queue.lock();
-        if let Some(item) = queue.items.pop_front() {
-            queue.bytes -= item.bytes();
+        if let Some(item) = queue.pop() {
             return Step::Deliver(item);
         }
         if queue.closed {
-            Step::Closed
-        } else if queue.live {
-            Step::Wait
-        } else {
-            Step::CatchUp(queue.next)
+            return Step::Closed;
         }
-    }
-
-    /// Its watcher has nothing to do, which a busy one seldom has.
-    pub fn rests(&self) {
-        forget_burst(&mut self.queue.lock().items);
+        if !queue.live {
+            return Step::CatchUp(queue.next);
+        }
+        if queue.items.capacity() > USUAL {
+            queue.items.shrink_to_fit();
+        }
+        queue.sleeper = Some(waker.clone());
+        Step::Wait
     }
 
     /// How many watchers got the newest events that this one got.
@@ -122,11 +129,9 @@ impl Feed {
         queue.next = queue.next.max(next);
     }
 
-    /// Queues what is new to it: one lock and one call for all that was applied together. Whether its watcher is to be woken: one
-    /// that has not taken all yet does not sleep.
-    fn push(&self, news: &[(i64, Events)], counters: &Counters) -> bool {
+    /// Queues what is new to it: one lock and one call for all that was applied together. Gives what wakes its watcher, if that sleeps.
+    fn push(&self, news: &[(i64, Events)], counters: &Counters) -> Option<Waker> {
         let mut queue = self.queue.lock();
-        let was_empty = queue.items.is_empty();
         for (revision, events) in news {
             if !queue.live || *revision < queue.next {
                 continue;
@@ -140,20 +145,13 @@ impl Feed {
                 queue.next = revision + 1;
             }
         }
-        was_empty && !queue.items.is_empty()
+        if queue.items.is_empty() { None } else { queue.sleeper.take() }
     }
 }
 
-/// Gives back the room that a queue needed once: there may be a hundred thousand of them.
-pub(crate) fn forget_burst<T>(queue: &mut VecDeque<T>) {
-    if queue.capacity() > USUAL {
-        queue.shrink_to_fit();
-    }
-}
-
-/// Feeds whose watchers are woken when this is dropped.
+/// Watchers that are woken when this is dropped.
 #[derive(Default)]
-struct Sleepers(Vec<Arc<Feed>>);
+struct Sleepers(Vec<Waker>);
 
 impl Sleepers {
     /// From another thread each would cost a system call, and the first would have sent its event before the next on the same connection
@@ -167,7 +165,7 @@ impl Sleepers {
 
 impl Drop for Sleepers {
     fn drop(&mut self) {
-        self.0.iter().for_each(|feed| feed.wake.notify_one());
+        self.0.drain(..).for_each(Waker::wake);
     }
 }
 
@@ -205,11 +203,11 @@ impl Inner {
     }
 
     /// Tells those whose time has come.
-    fn report_to_early(&mut self) {
+    fn report_to_early(&mut self, sleepers: &mut Sleepers) {
         for feed in std::mem::take(&mut self.early) {
             let mut queue = feed.queue.lock();
             if std::mem::take(&mut queue.progress_wanted) && self.report_progress(&feed, &mut queue) {
-                feed.wake.notify_one();
+                sleepers.0.extend(queue.sleeper.take());
             }
         }
     }
@@ -230,28 +228,21 @@ impl Hub {
     }
 
     /// Feeds a new watcher from `start` on; 0 for what happens from now on.
-    pub fn add(&self, key: Bytes, range_end: Bytes, start: i64) -> Arc<Feed> {
+    pub fn add(&self, keys: Keys, start: i64) -> Arc<Feed> {
         let mut inner = self.inner.lock();
         inner.next_id += 1;
         inner.runtime = Handle::try_current().ok();
         let next = if start > 0 { start } else { inner.revision + 1 };
         let queue = Queue { live: next > inner.revision, next, closed: inner.closed, ..Queue::default() };
-        let feed = Arc::new(Feed {
-            id: inner.next_id,
-            key,
-            range_end,
-            queue: Mutex::new(queue),
-            audience: AtomicUsize::new(1),
-            wake: Notify::new(),
-        });
-        inner.feeds.add(feed.key.clone(), feed.range_end.clone(), feed.id, feed.clone());
+        let feed = Arc::new(Feed { id: inner.next_id, keys: keys.clone(), queue: Mutex::new(queue), audience: AtomicUsize::new(1) });
+        inner.feeds.add(keys, feed.id, feed.clone());
         feed
     }
 
     pub fn remove(&self, feed: &Feed) {
         let mut inner = self.inner.lock();
         inner.early.retain(|early| early.id != feed.id);
-        inner.feeds.remove(&feed.key, &feed.range_end, feed.id);
+        inner.feeds.remove(&feed.keys, feed.id);
     }
 
     /// Takes a feed that has read all of history back on the live one. False when more has happened meanwhile.
@@ -270,20 +261,15 @@ impl Hub {
 
     /// Queues a progress report for each, behind every event before it. Whether all have theirs at once, and so of one revision.
     pub fn request_progress<'a>(&self, feeds: impl IntoIterator<Item = &'a Arc<Feed>>) -> bool {
+        let mut sleepers = Sleepers::default();
         let mut inner = self.inner.lock();
         let mut are_queued = true;
         for feed in feeds {
-            are_queued &= inner.report_progress(feed, &mut feed.queue.lock());
-            feed.wake.notify_one();
+            let mut queue = feed.queue.lock();
+            are_queued &= inner.report_progress(feed, &mut queue);
+            sleepers.0.extend(queue.sleeper.take());
         }
         are_queued
-    }
-
-    /// How far an idle watcher has come; none when it is not idle.
-    pub fn idle_progress(&self, feed: &Feed) -> Option<i64> {
-        let inner = self.inner.lock();
-        let queue = feed.queue.lock();
-        (queue.live && queue.items.is_empty() && queue.next <= inner.revision + 1).then_some(inner.revision)
     }
 
     pub fn watchers(&self) -> usize {
@@ -302,18 +288,17 @@ impl Hub {
                 let news = news(batch, inside);
                 for feed in group.values() {
                     feed.audience.store(group.len(), Ordering::Relaxed);
-                    if feed.push(&news, &self.counters) {
-                        sleepers.0.push(feed.clone());
-                    }
+                    sleepers.0.extend(feed.push(&news, &self.counters));
                 }
             });
         }
-        inner.report_to_early();
+        inner.report_to_early(&mut sleepers);
         sleepers.wake(inner.runtime.as_ref());
     }
 
     /// The state has been replaced by a snapshot: everybody reads history from where they are.
     pub fn replaced(&self, revision: i64) {
+        let mut sleepers = Sleepers::default();
         let mut inner = self.inner.lock();
         let before = inner.revision;
         inner.revision = revision;
@@ -326,18 +311,19 @@ impl Hub {
                 queue.next = queue.next.max(before + 1);
                 queue.live = false;
             }
-            drop(queue);
-            feed.wake.notify_one();
+            sleepers.0.extend(queue.sleeper.take());
         }
     }
 
     /// Ends every watch.
     pub fn close(&self) {
+        let mut sleepers = Sleepers::default();
         let mut inner = self.inner.lock();
         inner.closed = true;
         for feed in inner.feeds.groups().flat_map(Group::values) {
-            feed.queue.lock().closed = true;
-            feed.wake.notify_one();
+            let mut queue = feed.queue.lock();
+            queue.closed = true;
+            sleepers.0.extend(queue.sleeper.take());
         }
     }
 }
@@ -371,7 +357,7 @@ fn news(batch: &[Published], some: &[(&[u8], Place)]) -> Vec<(i64, Events)> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use futures::FutureExt;
+    use std::task::Wake;
     use tricorn_proto::mvccpb::{Event, KeyValue};
 
     fn changed(revision: i64, keys: &[&'static str]) -> Published {
@@ -381,7 +367,7 @@ mod tests {
 
     /// Takes what is queued: revisions, and how many events each has.
     fn told(feed: &Feed) -> Vec<(i64, usize)> {
-        let next = || match feed.step() {
+        let next = || match feed.step(Waker::noop()) {
             Step::Deliver(Item::Events(revision, events)) => Some((revision, events.len())),
             _ => None,
         };
@@ -391,21 +377,33 @@ mod tests {
     #[test]
     fn of_what_was_applied_together_each_watch_is_told_its_part_in_order() {
         let hub = Hub::new(5, Arc::default());
-        let watch = |key: &'static str, range_end: &'static str, start| hub.add(key.into(), range_end.into(), start);
+        let watch = |key: &str, range_end: &str, start| hub.add(Keys::new(key.as_bytes(), range_end.as_bytes()), start);
         let (all, later, one) = (watch("a", "m", 0), watch("a", "m", 8), watch("k", "", 0));
         hub.publish(&[changed(6, &["k"]), changed(7, &["z"]), changed(8, &["b", "k", "z"]), changed(9, &["b"])]);
         assert_eq!(told(&all), [(6, 1), (8, 2), (9, 1)]);
         assert_eq!(told(&later), [(8, 2), (9, 1)]);
         assert_eq!(told(&one), [(6, 1), (8, 1)]);
         hub.publish(&[]);
-        assert!(matches!(all.step(), Step::Wait));
+        assert!(matches!(all.step(Waker::noop()), Step::Wait));
+    }
+
+    #[derive(Default)]
+    struct Wakes(AtomicUsize);
+
+    impl Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     #[test]
     fn many_are_woken_by_their_runtime_or_without_it_when_it_has_ended() {
         let (hub, runtime) = (Hub::new(0, Arc::default()), tokio::runtime::Builder::new_current_thread().build().unwrap());
-        let feeds: Vec<_> = runtime.block_on(async { (0..=FEW).map(|_| hub.add("k".into(), Bytes::new(), 0)).collect() });
-        let woken = || feeds.iter().filter_map(|feed| feed.wake.notified().now_or_never()).count();
+        let feeds: Vec<_> = runtime.block_on(async { (0..=FEW).map(|_| hub.add(Keys::new(b"k", b""), 0)).collect() });
+        let wakes = Arc::new(Wakes::default());
+        let sleep = || feeds.iter().for_each(|feed| assert!(matches!(feed.step(&wakes.clone().into()), Step::Wait)));
+        let woken = || wakes.0.swap(0, Ordering::Relaxed);
+        sleep();
         hub.publish(&[changed(1, &["k"])]);
         assert_eq!(woken(), 0);
         runtime.block_on(tokio::task::yield_now());
@@ -415,6 +413,7 @@ mod tests {
         hub.publish(&[changed(2, &["k"])]);
         assert_eq!(woken(), 0, "who has something to take does not sleep");
         feeds.iter().for_each(|feed| assert_eq!(told(feed).len(), 2));
+        sleep();
         hub.publish(&[changed(3, &["k"])]);
         assert_eq!(woken(), FEW + 1);
     }
@@ -422,9 +421,9 @@ mod tests {
     #[test]
     fn events_of_a_revision_keep_their_order_whatever_their_keys() {
         let hub = Hub::new(0, Arc::default());
-        let feed = hub.add("a".into(), "m".into(), 0);
+        let feed = hub.add(Keys::new(b"a", b"m"), 0);
         hub.publish(&[changed(1, &["k", "z", "b", "c"])]);
-        let Step::Deliver(Item::Events(_, events)) = feed.step() else { panic!("nothing was told") };
+        let Step::Deliver(Item::Events(_, events)) = feed.step(Waker::noop()) else { panic!("nothing was told") };
         assert_eq!(events.iter().filter_map(|event| event.kv.clone()).map(|kv| kv.key).collect::<Vec<_>>(), ["k", "b", "c"]);
     }
 
@@ -432,29 +431,29 @@ mod tests {
     fn whoever_has_no_room_for_all_that_was_applied_reads_the_rest_from_history() {
         let counters = Arc::new(Counters::default());
         let hub = Hub::new(0, counters.clone());
-        let feed = hub.add("a".into(), "m".into(), 0);
+        let feed = hub.add(Keys::new(b"a", b"m"), 0);
         let batch: Vec<_> = (1..).take(QUEUE + 3).map(|revision| changed(revision, &["k"])).collect();
         hub.publish(&batch);
         assert_eq!(told(&feed).len(), QUEUE);
         let unread = batch[QUEUE].revision;
-        assert!(matches!(feed.step(), Step::CatchUp(next) if next == unread));
+        assert!(matches!(feed.step(Waker::noop()), Step::CatchUp(next) if next == unread));
         assert_eq!(counters.slow_watchers.get(), 1, "it fell behind once");
     }
 
     #[test]
     fn a_watch_of_a_time_to_come_hears_of_no_time_before_it_though_a_snapshot_came() {
         let hub = Hub::new(5, Arc::new(Counters::default()));
-        let feed = hub.add(Bytes::from_static(b"k"), Bytes::new(), 20);
+        let feed = hub.add(Keys::new(b"k", b""), 20);
         hub.replaced(8);
-        assert!(matches!(feed.step(), Step::CatchUp(20)));
+        assert!(matches!(feed.step(Waker::noop()), Step::CatchUp(20)));
         hub.request_progress([&feed]);
         assert!(hub.attach(&feed));
-        assert!(matches!(feed.step(), Step::Wait), "revision 8 is before it begins");
+        assert!(matches!(feed.step(Waker::noop()), Step::Wait), "revision 8 is before it begins");
         let quiet = |revision| Published { revision, events: Events::from(Vec::new()) };
         hub.publish(&[quiet(18)]);
-        assert!(matches!(feed.step(), Step::Wait));
+        assert!(matches!(feed.step(Waker::noop()), Step::Wait));
         hub.publish(&[quiet(19)]);
-        assert!(matches!(feed.step(), Step::Deliver(Item::Progress(19))));
-        assert!(matches!(feed.step(), Step::Wait), "once");
+        assert!(matches!(feed.step(Waker::noop()), Step::Deliver(Item::Progress(19))));
+        assert!(matches!(feed.step(Waker::noop()), Step::Wait), "once");
     }
 }

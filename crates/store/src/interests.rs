@@ -3,19 +3,98 @@
 //! All keys of a range begin with its stem, the bytes that its first key and its end have in common; one key is its own stem. So the
 //! ranges that a key may lie in are among those whose stem it begins with, and there is one place to look for each length that stems have.
 
-use bytes::Bytes;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
 use tricorn_mvcc::Span;
 
+/// A key, and the end of its range as etcd writes it. They are ordered by the first, then by the second. Clones share their bytes.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Keys {
+    both: Arc<[u8]>,
+    length_of_key: usize,
+}
+
+impl Keys {
+    pub fn new(key: &[u8], range_end: &[u8]) -> Self {
+        Self { both: key.iter().chain(range_end).copied().collect(), length_of_key: key.len() }
+    }
+
+    fn parts(&self) -> (&[u8], &[u8]) {
+        self.both.split_at(self.length_of_key)
+    }
+
+    pub fn span(&self) -> Span<'_> {
+        let (key, range_end) = self.parts();
+        Span::new(key, range_end)
+    }
+
+    fn length_of_stem(&self) -> usize {
+        match self.span() {
+            Span::One(key) => key.len(),
+            Span::From(_) => 0,
+            Span::Until(start, end) => start.iter().zip(end).take_while(|(one, other)| one == other).count(),
+        }
+    }
+}
+
+impl Ord for Keys {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.parts().cmp(&other.parts())
+    }
+}
+
+impl PartialOrd for Keys {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 /// Those who care about the same keys, by their numbers.
-pub(crate) type Group<T> = BTreeMap<u64, T>;
+pub(crate) enum Group<T> {
+    /// Most are alone, and a map has room for eleven from its start.
+    One(u64, T),
+    Many(BTreeMap<u64, T>),
+}
 
-/// Groups by their first key and the end of their range.
-type Ranges<T> = BTreeMap<(Bytes, Bytes), Group<T>>;
+impl<T> Group<T> {
+    pub fn len(&self) -> usize {
+        if let Self::Many(all) = self { all.len() } else { 1 }
+    }
 
-/// Things, each with a number of its own and with a key or a range as etcd writes it.
+    pub fn values(&self) -> impl Iterator<Item = &T> {
+        let (one, many) = match self {
+            Self::One(_, thing) => (Some(thing), None),
+            Self::Many(all) => (None, Some(all.values())),
+        };
+        one.into_iter().chain(many.unwrap_or_default())
+    }
+
+    fn add(&mut self, number: u64, thing: T) {
+        let mut all = match std::mem::replace(self, Self::Many(BTreeMap::new())) {
+            Self::One(number, thing) => [(number, thing)].into(),
+            Self::Many(all) => all,
+        };
+        all.insert(number, thing);
+        *self = Self::Many(all);
+    }
+
+    /// Takes one out. Whether any other is left.
+    fn outlives(&mut self, number: u64) -> bool {
+        match self {
+            Self::One(only, _) => *only != number,
+            Self::Many(all) => {
+                all.remove(&number);
+                !all.is_empty()
+            }
+        }
+    }
+}
+
+/// Things, each with a number of its own and with a key or a range.
 pub(crate) struct Interests<T> {
-    by_length_of_stem: BTreeMap<usize, Ranges<T>>,
+    by_length_of_stem: BTreeMap<usize, BTreeMap<Keys, Group<T>>>,
 }
 
 impl<T> Default for Interests<T> {
@@ -24,25 +103,22 @@ impl<T> Default for Interests<T> {
     }
 }
 
-fn length_of_stem(key: &[u8], range_end: &[u8]) -> usize {
-    match Span::new(key, range_end) {
-        Span::One(key) => key.len(),
-        Span::From(_) => 0,
-        Span::Until(start, end) => start.iter().zip(end).take_while(|(one, other)| one == other).count(),
-    }
-}
-
 impl<T> Interests<T> {
-    pub fn add(&mut self, key: Bytes, range_end: Bytes, number: u64, thing: T) {
-        let ranges = self.by_length_of_stem.entry(length_of_stem(&key, &range_end)).or_default();
-        ranges.entry((key, range_end)).or_default().insert(number, thing);
+    pub fn add(&mut self, keys: Keys, number: u64, thing: T) {
+        match self.by_length_of_stem.entry(keys.length_of_stem()).or_default().entry(keys) {
+            Entry::Vacant(place) => drop(place.insert(Group::One(number, thing))),
+            Entry::Occupied(mut group) => group.get_mut().add(number, thing),
+        }
     }
 
-    pub fn remove(&mut self, key: &Bytes, range_end: &Bytes, number: u64) {
-        let length = length_of_stem(key, range_end);
-        tidy(&mut self.by_length_of_stem, &length, |ranges| {
-            tidy(ranges, &(key.clone(), range_end.clone()), |group| drop(group.remove(&number)));
-        });
+    pub fn remove(&mut self, keys: &Keys, number: u64) {
+        let Entry::Occupied(mut groups) = self.by_length_of_stem.entry(keys.length_of_stem()) else { return };
+        if groups.get_mut().get_mut(keys).is_some_and(|group| !group.outlives(number)) {
+            groups.get_mut().remove(keys);
+        }
+        if groups.get().is_empty() {
+            groups.remove();
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -55,12 +131,11 @@ impl<T> Interests<T> {
 
     /// Shows each group, once, the part of `keyed` that it cares about, if there is one. `keyed` is in the order of its keys.
     pub fn concerned<K>(&self, keyed: &[(&[u8], K)], mut show: impl FnMut(&Group<T>, &[(&[u8], K)])) {
-        for (length, ranges) in &self.by_length_of_stem {
+        for (length, groups) in &self.by_length_of_stem {
             for alike in keyed.chunk_by(|(one, _), (next, _)| one.get(..*length) == next.get(..*length)) {
                 let Some(stem) = alike.first().and_then(|(key, _)| key.get(..*length)) else { continue };
-                let from_stem = ranges.range((Bytes::copy_from_slice(stem), Bytes::new())..);
-                for ((start, end), group) in from_stem.take_while(|((start, _), _)| start.starts_with(stem)) {
-                    let (span, from_start) = (Span::new(start, end), &alike[alike.partition_point(|(key, _)| *key < &start[..])..]);
+                for (keys, group) in groups.range(Keys::new(stem, &[])..).take_while(|(keys, _)| keys.parts().0.starts_with(stem)) {
+                    let (span, from_start) = (keys.span(), &alike[alike.partition_point(|(key, _)| *key < keys.parts().0)..]);
                     let inside = &from_start[..from_start.partition_point(|(key, _)| span.contains(key))];
                     if !inside.is_empty() {
                         show(group, inside);
@@ -71,23 +146,14 @@ impl<T> Interests<T> {
     }
 }
 
-/// Takes something out of an inner map, which goes with the last that it holds.
-fn tidy<K: Ord, A, B>(outer: &mut BTreeMap<K, BTreeMap<A, B>>, key: &K, take_out: impl FnOnce(&mut BTreeMap<A, B>)) {
-    let Some(inner) = outer.get_mut(key) else { return };
-    take_out(inner);
-    if inner.is_empty() {
-        outer.remove(key);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::collection::vec;
     use proptest::prelude::*;
 
-    fn key() -> impl Strategy<Value = Bytes> {
-        vec(prop::sample::select(&[0, 1, 255][..]), 0..4).prop_map(Bytes::from)
+    fn key() -> impl Strategy<Value = Vec<u8>> {
+        vec(prop::sample::select(&[0, 1, 255][..]), 0..4)
     }
 
     proptest! {
@@ -95,21 +161,21 @@ mod tests {
         fn each_is_shown_once_what_lies_in_its_span(spans in vec((key(), key(), any::<bool>()), 0..30), mut keys in vec(key(), 0..30)) {
             let numbered = || (0..).zip(&spans);
             let mut interests = Interests::default();
-            numbered().for_each(|(number, (key, end, _))| interests.add(key.clone(), end.clone(), number, ()));
-            numbered().filter(|(_, (.., stays))| !stays).for_each(|(number, (key, end, _))| interests.remove(key, end, number));
+            numbered().for_each(|(number, (key, end, _))| interests.add(Keys::new(key, end), number, number));
+            numbered().filter(|(_, (.., stays))| !stays).for_each(|(number, (key, end, _))| interests.remove(&Keys::new(key, end), number));
             keys.sort();
             let keyed: Vec<(&[u8], usize)> = keys.iter().map(|key| &key[..]).zip(0..).collect();
 
             let mut shown: Vec<(u64, Vec<usize>)> = Vec::new();
             interests.concerned(&keyed, |group, inside| {
-                shown.extend(group.keys().map(|number| (*number, inside.iter().map(|(_, place)| *place).collect())));
+                shown.extend(group.values().map(|number| (*number, inside.iter().map(|(_, place)| *place).collect())));
             });
             shown.sort();
             let inside = |span: Span<'_>| keyed.iter().filter(|(key, _)| span.contains(key)).map(|(_, place)| *place).collect::<Vec<_>>();
             let staying = numbered().filter(|(_, (.., stays))| *stays).map(|(number, (key, end, _))| (number, inside(Span::new(key, end))));
             prop_assert_eq!(shown, staying.filter(|(_, inside)| !inside.is_empty()).collect::<Vec<_>>());
 
-            numbered().for_each(|(number, (key, end, _))| interests.remove(key, end, number));
+            numbered().for_each(|(number, (key, end, _))| interests.remove(&Keys::new(key, end), number));
             prop_assert!(interests.is_empty());
         }
     }

@@ -42,9 +42,15 @@ impl Pacing {
 
     /// Waits for the next tick, if the stream is busy. May be dropped and called again.
     pub async fn rest(&self) {
-        if self.is_held && Instant::now() < self.tick {
-            tokio::time::sleep_until(self.tick).await;
+        if let Some(tick) = self.held_until() {
+            tokio::time::sleep_until(tick).await;
         }
+    }
+
+    /// What [`Pacing::rest`] would wait for.
+    #[must_use]
+    pub fn held_until(&self) -> Option<Instant> {
+        (self.is_held && Instant::now() < self.tick).then_some(self.tick)
     }
 
     /// The first tick after the last answer.

@@ -187,8 +187,8 @@ impl Store {
         has_them
     }
 
-    /// The same store for one read, whose answer grows only as long as `meter` has room for it: see [`Reader::metered`]. Writes and pages do
-    /// not ask, nor need a range of one key.
+    /// The same store for one read, whose answer grows only as long as `meter` has room for it: see [`Reader::metered`]. Writes do not
+    /// ask, nor need a range of one key.
     pub fn metered(&self, meter: impl Fn(usize) -> bool + Send + Sync + 'static) -> Self {
         Self { meter: Some(Arc::new(meter)), ..self.clone() }
     }
@@ -357,8 +357,7 @@ impl Store {
     /// Watches keys on this member. A start that has been compacted away shows as the first message.
     #[must_use]
     pub fn watch(&self, options: WatchOptions) -> Watcher {
-        let state = &self.node().state;
-        Watcher::new(state.hub.clone(), state.clone(), options)
+        Watcher::new(self.node().state.clone(), options)
     }
 
     /// Returns once this member's state holds everything committed before the call; the revision it has reached.

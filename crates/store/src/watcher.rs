@@ -3,15 +3,16 @@
 use crate::error::{Error, Result};
 use crate::events::Events;
 use crate::host;
-use crate::hub::{Feed, Hub, Item, Step, forget_burst};
+use crate::hub::{Feed, Item, Step};
+use crate::interests::Keys;
 use crate::state::State;
 use bytes::Bytes;
+use futures::FutureExt;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::task::{Context, Poll, ready};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tricorn_mvcc::{History, HistoryLimits};
 use tricorn_proto::mvccpb::Event;
@@ -52,13 +53,19 @@ impl Past {
     }
 }
 
-/// What a watch is reading from history.
-enum Reading {
-    /// The events of a revision, since the feed does not say what was before: see [`Events::lack_previous`].
+/// What a watch gets from history and not from its feed. Reading goes on while nobody waits for the next message: who does may be called away
+/// more often than a read takes.
+enum Backlog {
+    /// The events of a revision are being read, since the feed does not say what was before: see [`Events::lack_previous`].
     Whole(i64, AbortOnDropHandle<Result<Events>>),
-    /// What it has missed; none if that cannot be found by its keys.
-    Missed(AbortOnDropHandle<Result<Option<History>>>),
+    /// What it has missed is being read; none if that cannot be found by its keys.
+    Missed(AbortOnDropHandle<Result<Option<History>>>, Piece),
+    /// What has been read and not yet said.
+    Read { messages: VecDeque<WatchMessage>, _piece: Piece },
 }
+
+/// The right to a whole piece of history. It is kept until more is asked for than the piece had: what was taken of it may not have left yet.
+type Piece = Option<OwnedSemaphorePermit>;
 
 /// What to watch.
 #[derive(Debug, Clone, Default)]
@@ -75,8 +82,6 @@ pub struct WatchOptions {
     pub no_put: bool,
     /// Leave deletions out.
     pub no_delete: bool,
-    /// Report progress when nothing has happened for this long.
-    pub progress: Option<Duration>,
 }
 
 /// What a watch says.
@@ -103,54 +108,36 @@ pub enum WatchMessage {
     },
 }
 
-/// A running watch; dropping it ends it.
+/// A running watch; dropping it ends it. One that waits is small, and has neither a task nor a timer.
 pub struct Watcher {
-    hub: Arc<Hub>,
     state: Arc<State>,
     feed: Arc<Feed>,
-    options: WatchOptions,
-    ready: VecDeque<WatchMessage>,
-    /// That goes on while nobody waits for the next message: who does may be called away more often than a read takes.
-    reading: Option<Reading>,
+    backlog: Option<Box<Backlog>>,
+    prev_kv: bool,
+    no_put: bool,
+    no_delete: bool,
     /// Its keys have had too many versions for history to be found by them.
     is_wide: bool,
-    /// Held while `ready` has a whole piece of history.
-    piece: Option<OwnedSemaphorePermit>,
-    /// When progress is due; none if something has been said since it was last waited. Events that the filters leave out do not put it off.
-    due: Option<Instant>,
     ended: bool,
 }
 
-/// Asks things of a watch whose messages somebody else is waiting for.
-#[derive(Clone)]
-pub struct WatchHandle {
-    hub: Arc<Hub>,
-    feed: Arc<Feed>,
-}
+impl Watcher {
+    pub(crate) fn new(state: Arc<State>, options: WatchOptions) -> Self {
+        let WatchOptions { key, range_end, start_revision, prev_kv, no_put, no_delete } = options;
+        state.hub.recalling.fetch_add(prev_kv.into(), Ordering::Relaxed);
+        let feed = state.hub.add(Keys::new(&key, &range_end), start_revision);
+        Self { state, feed, backlog: None, prev_kv, no_put, no_delete, is_wide: false, ended: false }
+    }
 
-impl WatchHandle {
     /// Has the watch say how far it has come, once it has said everything before that.
     pub fn request_progress(&self) {
-        self.hub.request_progress([&self.feed]);
+        self.state.hub.request_progress([&self.feed]);
     }
 
     /// The same for several watches of one store. Whether all will say the same revision, and soon: none has history to read first, or begins later.
-    pub fn request_progress_of_all(handles: &[&Self]) -> bool {
-        handles.first().is_none_or(|first| first.hub.request_progress(handles.iter().map(|handle| &handle.feed)))
-    }
-}
-
-impl Watcher {
-    pub(crate) fn new(hub: Arc<Hub>, state: Arc<State>, options: WatchOptions) -> Self {
-        hub.recalling.fetch_add(options.prev_kv.into(), Ordering::Relaxed);
-        let feed = hub.add(options.key.clone(), options.range_end.clone(), options.start_revision);
-        Self { hub, state, feed, options, ready: VecDeque::new(), reading: None, is_wide: false, piece: None, due: None, ended: false }
-    }
-
-    /// A handle for requests beside the messages.
-    #[must_use]
-    pub fn handle(&self) -> WatchHandle {
-        WatchHandle { hub: self.hub.clone(), feed: self.feed.clone() }
+    pub fn request_progress_of_all<'a>(watchers: impl IntoIterator<Item = &'a Self>) -> bool {
+        let mut watchers = watchers.into_iter().peekable();
+        watchers.peek().copied().is_none_or(|first| first.state.hub.request_progress(watchers.map(|watcher| &watcher.feed)))
     }
 
     /// How many watches the newest events went to, this one among them.
@@ -161,125 +148,116 @@ impl Watcher {
 
     /// The next message; none after the watch has ended. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<WatchMessage> {
-        loop {
-            if let Some(message) = self.say() {
+        std::future::poll_fn(|context| self.poll_next(context)).await
+    }
+
+    /// [`Watcher::next`] for one who serves many watches. After `Pending` the waker is woken once, when there is something to do.
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchMessage>> {
+        while !self.ended {
+            let said = match self.backlog.as_deref_mut() {
+                None => match self.feed.step(context.waker()) {
+                    Step::Deliver(item) => Ok(self.take(item)),
+                    Step::CatchUp(from) => {
+                        self.backlog = self.catch_up(from).map(Box::new);
+                        continue;
+                    }
+                    Step::Wait => return Poll::Pending,
+                    Step::Closed => Err(Error::Stopped),
+                },
+                Some(Backlog::Whole(revision, read)) => {
+                    let (revision, read) = (*revision, ready!(read.poll_unpin(context)));
+                    self.backlog = None;
+                    read.unwrap_or(Err(Error::Stopped)).map(|events| self.wanted(revision, events))
+                }
+                Some(Backlog::Missed(read, piece)) => {
+                    let (read, piece) = (ready!(read.poll_unpin(context)), piece.take());
+                    self.backlog = None;
+                    read.unwrap_or(Err(Error::Stopped)).map(|history| self.take_history(history, piece)).map(|()| None)
+                }
+                Some(Backlog::Read { messages, .. }) => Ok(messages.pop_front().or_else(|| {
+                    self.backlog = None;
+                    None
+                })),
+            };
+            if let Some(message) = said.unwrap_or_else(|error| Some(self.end(&error))) {
+                return Poll::Ready(Some(message));
+            }
+        }
+        Poll::Ready(None)
+    }
+
+    /// The next message if it is there already. Who only looks for more asks here: a look at [`Watcher::next`] begins to read history, and has
+    /// the one who looked woken, both in vain.
+    pub fn at_hand(&mut self) -> Option<WatchMessage> {
+        while !self.ended {
+            match self.backlog.as_deref_mut() {
+                None => {}
+                Some(Backlog::Read { messages, .. }) => return messages.pop_front(),
+                Some(_) => break,
+            }
+            if let Some(message) = self.take(self.feed.pop()?) {
                 return Some(message);
             }
-            if self.ended {
-                return None;
-            }
-            if let Some(reading) = &mut self.reading {
-                let taken = match reading {
-                    Reading::Whole(revision, read) => {
-                        let (revision, read) = (*revision, read.await.unwrap_or(Err(Error::Stopped)));
-                        read.map(|events| self.keep(revision, &events))
-                    }
-                    Reading::Missed(read) => read.await.unwrap_or(Err(Error::Stopped)).map(|history| self.take_history(history)),
-                };
-                self.reading = None;
-                match taken {
-                    Ok(()) => continue,
-                    Err(error) => return Some(self.end(&error)),
-                }
-            }
-            self.piece = None;
-            match self.feed.step() {
-                Step::Deliver(item) => self.take(item),
-                Step::CatchUp(from) => self.catch_up(from),
-                Step::Wait => {
-                    if let Some(message) = self.wait().await {
-                        return Some(message);
-                    }
-                }
-                Step::Closed => return Some(self.end(&Error::Stopped)),
-            }
         }
+        None
     }
 
-    /// The next message if it is there already. Who only looks for more asks here: a look at [`Watcher::next`] sets timers and begins to read
-    /// history, both in vain.
-    pub fn at_hand(&mut self) -> Option<WatchMessage> {
-        while self.ready.is_empty() && self.reading.is_none() && !self.ended {
-            let Step::Deliver(item) = self.feed.step() else { return None };
-            self.take(item);
-        }
-        self.say()
-    }
-
-    fn say(&mut self) -> Option<WatchMessage> {
-        self.ready.pop_front().inspect(|_| self.due = None)
-    }
-
-    /// Makes a message of what the feed gave, or begins to read what it lacks.
-    fn take(&mut self, item: Item) {
+    /// Makes a message of what the feed gave, unless the filters leave nothing of it, or what it lacks has to be read first.
+    fn take(&mut self, item: Item) -> Option<WatchMessage> {
         match item {
-            Item::Events(revision, events) if self.options.prev_kv && events.lack_previous() => {
+            Item::Events(revision, events) if self.prev_kv && events.lack_previous() => {
                 let read = read_again(self.state.clone(), self.feed.clone(), revision, events);
-                self.reading = Some(Reading::Whole(revision, AbortOnDropHandle::new(host::spawn(read))));
+                self.backlog = Some(Box::new(Backlog::Whole(revision, AbortOnDropHandle::new(host::spawn(read)))));
+                None
             }
-            Item::Events(revision, events) => self.keep(revision, &events),
-            Item::Progress(revision) => self.ready.push_back(WatchMessage::Progress { revision }),
+            Item::Events(revision, events) => self.wanted(revision, events),
+            Item::Progress(revision) => Some(WatchMessage::Progress { revision }),
         }
     }
 
-    fn keep(&mut self, revision: i64, events: &Events) {
-        self.ready.extend(self.wanted(events).map(|events| WatchMessage::Events { revision, events }));
-    }
-
-    async fn wait(&mut self) -> Option<WatchMessage> {
-        self.feed.rests();
-        forget_burst(&mut self.ready);
-        let woken = self.feed.wake.notified();
-        let Some(period) = self.options.progress else {
-            woken.await;
+    /// Begins to read history, unless none is left to be read.
+    fn catch_up(&self, from: i64) -> Option<Backlog> {
+        let hub = &self.state.hub;
+        if hub.attach(&self.feed) {
             return None;
-        };
-        let due = *self.due.get_or_insert_with(|| Instant::now() + period);
-        tokio::time::timeout_at(due, woken).await.err()?;
-        self.due = None;
-        self.hub.idle_progress(&self.feed).map(|revision| WatchMessage::Progress { revision })
-    }
-
-    fn catch_up(&mut self, from: i64) {
-        if self.hub.attach(&self.feed) {
-            return;
         }
         let (state, feed) = (self.state.clone(), self.feed.clone());
-        self.piece = self.hub.past.pieces.clone().try_acquire_owned().ok();
-        let whole = HistoryLimits { previous: self.options.prev_kv, ..HistoryLimits::default() };
-        let limits = if self.piece.is_some() { whole } else { HistoryLimits { bytes: SMALL_PIECE, ..whole } };
+        let piece = hub.past.pieces.clone().try_acquire_owned().ok();
+        let whole = HistoryLimits { previous: self.prev_kv, ..HistoryLimits::default() };
+        let limits = if piece.is_some() { whole } else { HistoryLimits { bytes: SMALL_PIECE, ..whole } };
         let by_keys = !self.is_wide && state.applied.borrow().revision - from >= FAR_BEHIND;
-        let read = self.hub.past.read(move || {
+        let read = hub.past.read(move || {
             // Of the compacted revision only the log knows all: the keys are asked once that is read.
             state.read(|reader| match by_keys && from > reader.compacted() {
                 true => reader.history_of_few(from, feed.span(), HistoryLimits { rows: FEW_VERSIONS, ..whole }),
                 false => reader.history(from, feed.span(), limits).map(Some),
             })
         });
-        self.reading = Some(Reading::Missed(read));
+        Some(Backlog::Missed(read, piece))
     }
 
-    fn take_history(&mut self, history: Option<History>) {
+    fn take_history(&mut self, history: Option<History>, piece: Piece) {
         let Some(history) = history else {
             self.is_wide = true;
             return;
         };
-        let (mut next, mut bytes) = (history.next, 0);
+        let (mut messages, mut next, mut bytes) = (VecDeque::new(), history.next, 0);
         for (revision, events) in history.revisions {
             // What was found by its keys may be more than a small piece.
-            if self.piece.is_none() && bytes > SMALL_PIECE {
+            if piece.is_none() && bytes > SMALL_PIECE {
                 next = revision;
                 break;
             }
             let events = Events::from(events);
             bytes += events.bytes();
-            self.keep(revision, &events);
+            messages.extend(self.wanted(revision, events));
         }
         self.feed.caught_up_to(next);
+        self.backlog = Some(Box::new(Backlog::Read { messages, _piece: piece }));
     }
 
     fn end(&mut self, error: &Error) -> WatchMessage {
-        (self.ended, self.piece) = (true, None);
+        self.ended = true;
         let canceled = |compact_revision, error: &Error| WatchMessage::Canceled { compact_revision, reason: error.to_string() };
         if !matches!(error, Error::Refused(tricorn_mvcc::Error::Compacted)) {
             return canceled(0, error);
@@ -292,26 +270,23 @@ impl Watcher {
     }
 
     /// What the filters leave; shared when that is everything.
-    fn wanted(&self, events: &Events) -> Option<Events> {
-        let options = &self.options;
+    fn wanted(&self, revision: i64, events: Events) -> Option<WatchMessage> {
         let keep = |event: &Event| match event.r#type() {
-            EventType::Put => !options.no_put,
-            EventType::Delete => !options.no_delete,
+            EventType::Put => !self.no_put,
+            EventType::Delete => !self.no_delete,
         };
-        let all = !(options.no_put || options.no_delete) || events.iter().all(keep);
-        let events = if options.prev_kv { events.clone() } else { events.without_previous() };
-        if all {
-            return Some(events);
+        let mut events = if self.prev_kv { events } else { events.without_previous() };
+        if (self.no_put || self.no_delete) && !events.iter().all(keep) {
+            events = Some(events.iter().filter(|event| keep(event)).cloned().collect::<Events>()).filter(|left| !left.is_empty())?;
         }
-        let left: Events = events.iter().filter(|event| keep(event)).cloned().collect();
-        (!left.is_empty()).then_some(left)
+        Some(WatchMessage::Events { revision, events })
     }
 }
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.hub.remove(&self.feed);
-        self.hub.recalling.fetch_sub(self.options.prev_kv.into(), Ordering::Relaxed);
+        self.state.hub.remove(&self.feed);
+        self.state.hub.recalling.fetch_sub(self.prev_kv.into(), Ordering::Relaxed);
     }
 }
 
@@ -338,7 +313,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::fixtures::alone;
-    use futures::FutureExt;
+    use std::time::{Duration, Instant};
     use tricorn_mvcc::{Change, Table};
     use tricorn_proto::etcdserverpb::PutRequest;
 
@@ -401,8 +376,8 @@ mod tests {
         let store = alone().await;
         let put = |byte: u8| store.put(PutRequest { key: "k".into(), value: vec![byte; 5000].into(), ..PutRequest::default() }, None);
         put(1).await.unwrap();
-        let feed = store.node().state.hub.add("k".into(), bytes::Bytes::new(), 0);
-        let is_bare = || matches!(feed.step(), Step::Deliver(Item::Events(_, events)) if events.lack_previous());
+        let feed = store.node().state.hub.add(Keys::new(b"k", b""), 0);
+        let is_bare = || matches!(feed.pop(), Some(Item::Events(_, events)) if events.lack_previous());
         let mut watch = store.watch(WatchOptions { key: "k".into(), prev_kv: true, ..WatchOptions::default() });
         put(2).await.unwrap();
         let Some(WatchMessage::Events { events, .. }) = watch.at_hand() else { panic!("it has to be read") };

@@ -17,6 +17,9 @@ use tricorn_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
 use tricorn_proto::mvccpb::KeyValue;
+use tricorn_proto::v3electionpb::{CampaignRequest, LeaderRequest};
+use tricorn_proto::v3lockpb::LockRequest;
+use tricorn_proto::v3lockpb::lock_client::LockClient;
 
 /// A chunk may have so much beyond the mebibyte at which it ends: its last value, and what the message adds.
 const CHUNK: usize = (1 << 20) + 600_000;
@@ -125,11 +128,12 @@ async fn keys_and_pages_that_are_not_taken_make_their_like_wait() {
 async fn answers_about_leases_users_and_elections_that_are_not_taken_make_their_like_wait() {
     let name = "n".repeat(300_000);
     let of_lease = LeaseTimeToLiveRequest { id: 7, keys: true }.encode_to_vec();
-    let of_election = tricorn_proto::v3electionpb::LeaderRequest { name: "e".into() }.encode_to_vec();
+    let of_election = LeaderRequest { name: "e".into() }.encode_to_vec();
     for (call, request) in [
         ("etcdserverpb.Lease/LeaseTimeToLive", of_lease),
         ("etcdserverpb.Auth/RoleList", Vec::new()),
-        ("v3electionpb.Election/Leader", of_election),
+        ("v3electionpb.Election/Leader", of_election.clone()),
+        ("v3electionpb.Election/Observe", of_election),
     ] {
         let (ours, put) = cramped().await;
         ours.store.lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
@@ -144,6 +148,43 @@ async fn answers_about_leases_users_and_elections_that_are_not_taken_make_their_
         drop(within(futures::future::join(third, frees)).await);
         ours.stop().await;
     }
+}
+
+#[tokio::test]
+async fn announcements_that_are_not_taken_make_their_like_wait() {
+    let (ours, put) = cramped().await;
+    let request = LeaderRequest { name: "e".into() }.encode_to_vec();
+    let observe = async || untaken(&ours, "v3electionpb.Election/Observe", KINDS[0], &request).await;
+    let held = [observe().await, observe().await, observe().await];
+    within(async {
+        while ours.store.status().watchers < held.len() {
+            tokio::task::yield_now().await
+        }
+    })
+    .await;
+    ours.store.put(PutRequest { key: "e/1".into(), ..put }, None).await.unwrap();
+    within(async { while read_waits(&ours).await < 2 {} }).await;
+    drop(held);
+    ours.stop().await;
+}
+
+#[tokio::test]
+async fn who_has_not_taken_a_turn_under_a_long_name_keeps_its_like_out_of_the_queue() {
+    let ours = Ours::start(|config| config.max_waiting_bytes = 1_000_000).await;
+    let name = |letter: &str| Bytes::from(letter.repeat(100_000));
+    let lock = LockRequest { name: name("a"), lease: 0 }.encode_to_vec();
+    let campaign = CampaignRequest { name: name("b"), ..CampaignRequest::default() }.encode_to_vec();
+    let mut client = LockClient::connect(format!("http://{}", ours.address)).await.unwrap();
+    for (call, request, next) in [("v3lockpb.Lock/Lock", lock, "c"), ("v3electionpb.Election/Campaign", campaign, "d")] {
+        let held = untaken(&ours, call, KINDS[0], &request).await;
+        let revision = ours.store.revision();
+        let refusal = client.lock(LockRequest { name: name(next), lease: 0 }).await.unwrap_err();
+        assert_eq!((refusal.message(), ours.store.revision()), ("etcdserver: too many requests", revision), "{call}");
+        client.lock(LockRequest { name: next.into(), lease: 0 }).await.unwrap();
+        drop(held);
+        within(async { while client.lock(LockRequest { name: name(next), lease: 0 }).await.is_err() {} }).await;
+    }
+    ours.stop().await;
 }
 
 #[tokio::test]

@@ -15,4 +15,5 @@ mod same_as_etcd;
 mod server;
 mod support;
 mod taken_over;
+mod watches;
 mod websocket;

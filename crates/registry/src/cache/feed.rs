@@ -78,7 +78,6 @@ async fn follow(store: &Store, reader: Reader<'_>, cache: &Cache) -> Result<(), 
     // The watch exists before the first reader is let in, so that nobody waits for a revision that it would not report.
     let options = WatchOptions { key: prefix, range_end, start_revision: revision + 1, ..WatchOptions::default() };
     let mut watcher = store.watch(options);
-    let handle = watcher.handle();
     cache.set_trouble(None);
     cache.change(|state| state.fill(revision, objects));
     let mut news = News::new();
@@ -87,7 +86,7 @@ async fn follow(store: &Store, reader: Reader<'_>, cache: &Cache) -> Result<(), 
             message = watcher.next() => message,
             () = news.age() => continue,
             () = cache.progress_wanted() => {
-                handle.request_progress();
+                watcher.request_progress();
                 continue;
             }
             // A key that is taken away too early is missed now, while somebody still has it, and not at a restart weeks later.

@@ -57,10 +57,10 @@ async fn puts_reads_transactions_and_watches() {
         }
     }
     assert_eq!(seen, [(2, 0, false), (3, 0, true), (4, 1, true)]);
-    watch.handle().request_progress();
+    watch.request_progress();
     assert_eq!(within(watch.next()).await.unwrap(), WatchMessage::Progress { revision: 4 });
     let mut early = store.watch(WatchOptions { key: "k1".into(), start_revision: 7, ..WatchOptions::default() });
-    early.handle().request_progress();
+    early.request_progress();
     for value in ["5", "6"] {
         store.put(put("other", value), None).await.unwrap();
     }
@@ -104,7 +104,7 @@ async fn whoever_wants_to_know_what_was_before_is_told_however_much_goes_at_once
     within(store.delete_range(delete, None)).await.unwrap();
     for (mut watch, events, told) in [(all, 40, 40), (some, 5, 5), (bare, 40, 0)] {
         // What is asked for meanwhile comes behind it.
-        watch.handle().request_progress();
+        watch.request_progress();
         let Some(WatchMessage::Events { revision: 42, events: seen }) = within(glance(&mut watch)).await else { panic!("no events") };
         let whole = seen.iter().filter(|event| event.prev_kv.as_ref().is_some_and(|kv| kv.value.len() == large.len())).count();
         assert_eq!((seen.len(), whole), (events, told));
@@ -218,23 +218,4 @@ async fn a_member_that_has_stopped_has_let_go_of_its_disk() {
         within(futures::future::try_join_all(puts)).await.unwrap();
         within(store.shutdown()).await.unwrap();
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn events_that_a_watch_leaves_out_do_not_put_off_its_progress() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = Store::start(StoreConfig::new("a", dir.path())).await.unwrap();
-    within(store.put(put("k", "v"), None)).await.unwrap();
-    let mut watch =
-        store.watch(WatchOptions { key: "k".into(), no_put: true, progress: Some(Duration::from_secs(1)), ..WatchOptions::default() });
-    let told = async {
-        loop {
-            tokio::select! {
-                message = watch.next() => return message,
-                written = store.put(put("k", "v"), None) => written.map(drop).unwrap(),
-            }
-        }
-    };
-    assert!(matches!(within(told).await, Some(WatchMessage::Progress { .. })));
-    store.shutdown().await.unwrap();
 }

@@ -153,7 +153,7 @@ async fn past_since(store: &Store, key: &str, since: i64, most: usize) -> Result
     let options = WatchOptions { key: Bytes::copy_from_slice(key.as_bytes()), start_revision: since + 1, ..WatchOptions::default() };
     let mut watcher = store.watch(options);
     // It comes behind everything that has happened.
-    watcher.handle().request_progress();
+    watcher.request_progress();
     loop {
         match watcher.next().await {
             Some(WatchMessage::Events { events, .. }) => {
