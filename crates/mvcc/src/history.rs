@@ -1,7 +1,7 @@
 //! What happened: events read back from the log, for watchers that begin in the past or fell behind.
 
 use crate::read::Reader;
-use crate::record::{LogRow, Record, Revision, log_key, old_key, old_prefix, shared_key_value, split_log_key, split_old_key};
+use crate::record::{LogRow, Record, Revision, behind_old, log_key, old_key, old_prefix, shared_key_value, split_log_key, split_old_key};
 use crate::span::Span;
 use crate::table::Table;
 use crate::{Error, Result};
@@ -9,6 +9,9 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use tricorn_proto::mvccpb::event::EventType;
 use tricorn_proto::mvccpb::{Event, KeyValue};
+
+/// To pass so many bytes costs about as much as to look at a row.
+const LOOK_BYTES: usize = 512;
 
 /// How much to read. It stops at the end of the revision in which one of the numbers is passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,11 +78,14 @@ impl Reader<'_> {
     }
 
     /// All of the same at once, for a span that has seen few changes: they are found by its keys, however many other keys have changed. None if
-    /// it has more versions, of any age, than `limits` allow, or if `from` is not behind the compacted revision, of which only the log knows all.
-    pub fn history_of_few(&self, from: i64, span: Span<'_>, limits: HistoryLimits) -> Result<Option<History>> {
-        let Some(versions) = (if from > self.compacted { self.versions(span, limits)? } else { None }) else { return Ok(None) };
+    /// it has seen more than `limits` allow, if more than `looks` rows would have to be looked at, or if `from` is not behind the compacted revision,
+    /// of which only the log knows all. A key costs two looks beside its changes, however many versions it has from before.
+    pub fn history_of_few(&self, from: i64, span: Span<'_>, limits: HistoryLimits, looks: usize) -> Result<Option<History>> {
+        let Some(versions) = (if from > self.compacted { self.versions(from, span, limits, looks)? } else { None }) else {
+            return Ok(None);
+        };
         let mut found = History { revisions: Vec::new(), next: self.revision + 1 };
-        for revision in versions.range(Revision { main: from, sub: 0 }..) {
+        for revision in &versions {
             let row = self.view.get(Table::LOG, &log_key(*revision))?;
             let row = row.ok_or_else(|| Error::State(format!("revision {}.{} is not in the log", revision.main, revision.sub)))?;
             found.push(*revision, self.event(*revision, &LogRow::decode(&row)?, limits.previous)?);
@@ -87,14 +93,14 @@ impl Reader<'_> {
         Ok(Some(found))
     }
 
-    /// When the keys of a span were written or deleted, unless that takes more reading than `limits` allow.
-    fn versions(&self, span: Span<'_>, limits: HistoryLimits) -> Result<Option<BTreeSet<Revision>>> {
+    /// When the keys of a span were written or deleted since `from`, unless that takes more reading than is allowed.
+    fn versions(&self, from: i64, span: Span<'_>, limits: HistoryLimits, looks: usize) -> Result<Option<BTreeSet<Revision>>> {
         let end = match span {
             Span::One(key) => Some([key, &[0]].concat()),
             Span::Until(start, end) => Some(end.max(start).to_vec()),
             Span::From(_) => None,
         };
-        let (mut versions, mut bytes) = (BTreeSet::new(), 0);
+        let (mut versions, mut bytes, mut looked) = (BTreeSet::new(), 0, 0);
         let (old_start, old_end) = (old_prefix(span.start()), end.as_deref().map(old_prefix));
         for (table, start, end) in [(Table::CURRENT, span.start(), end), (Table::OLD, &old_start[..], old_end)] {
             let mut cursor = self.view.scan(table, start, end.as_deref())?;
@@ -104,12 +110,21 @@ impl Reader<'_> {
                 } else {
                     Record::decode(row).map(|record| (record.modified, record.bytes()))?
                 };
-                versions.insert(revision);
-                bytes += key.len() + row_bytes;
-                if versions.len() > limits.rows || bytes > limits.bytes {
+                looked += 1 + (key.len() + row.len()) / LOOK_BYTES;
+                if revision.main >= from {
+                    versions.insert(revision);
+                    bytes += key.len() + row_bytes;
+                }
+                if looked > looks || versions.len() > limits.rows || bytes > limits.bytes {
                     return Ok(None);
                 }
-                cursor.advance()?;
+                if table == Table::OLD && revision.main < from {
+                    // The newest come first.
+                    let next_key = behind_old(&split_old_key(key)?.0);
+                    cursor.skip_to(&next_key)?;
+                } else {
+                    cursor.advance()?;
+                }
             }
         }
         Ok(Some(versions))

@@ -20,9 +20,11 @@ use tricorn_proto::mvccpb::event::EventType;
 
 /// Who is so many revisions behind asks for the versions of its keys before it goes through the log: after a failover thousands of watches come
 /// back with revisions that are old because their keys are quiet.
-const FAR_BEHIND: i64 = 256;
-/// Versions that are looked at before that is given up.
+const FAR_BEHIND: usize = 32;
+/// That is given up at so many changes.
 const FEW_VERSIONS: usize = 1024;
+/// And when more rows have been looked at than the log would have, or than this.
+const MOST_LOOKS: usize = 1 << 16;
 /// Watches of a member that read history at the same time. Raft has its slow work done by the same threads.
 const READERS: usize = 8;
 /// Watches of a member that hold a whole piece of history, which is about a megabyte. All others read it by `SMALL_PIECE` bytes: none waits for
@@ -116,7 +118,7 @@ pub struct Watcher {
     prev_kv: bool,
     no_put: bool,
     no_delete: bool,
-    /// Its keys have had too many versions for history to be found by them.
+    /// What it is catching up on could not be found by its keys.
     is_wide: bool,
     ended: bool,
 }
@@ -216,20 +218,22 @@ impl Watcher {
     }
 
     /// Begins to read history, unless none is left to be read.
-    fn catch_up(&self, from: i64) -> Option<Backlog> {
+    fn catch_up(&mut self, from: i64) -> Option<Backlog> {
         let hub = &self.state.hub;
         if hub.attach(&self.feed) {
+            self.is_wide = false;
             return None;
         }
         let (state, feed) = (self.state.clone(), self.feed.clone());
         let piece = hub.past.pieces.clone().try_acquire_owned().ok();
         let whole = HistoryLimits { previous: self.prev_kv, ..HistoryLimits::default() };
         let limits = if piece.is_some() { whole } else { HistoryLimits { bytes: SMALL_PIECE, ..whole } };
-        let by_keys = !self.is_wide && state.applied.borrow().revision - from >= FAR_BEHIND;
+        let behind = usize::try_from(state.applied.borrow().revision - from).unwrap_or(0);
+        let by_keys = !self.is_wide && behind >= FAR_BEHIND;
         let read = hub.past.read(move || {
             // Of the compacted revision only the log knows all: the keys are asked once that is read.
             state.read(|reader| match by_keys && from > reader.compacted() {
-                true => reader.history_of_few(from, feed.span(), HistoryLimits { rows: FEW_VERSIONS, ..whole }),
+                true => reader.history_of_few(from, feed.span(), HistoryLimits { rows: FEW_VERSIONS, ..whole }, behind.min(MOST_LOOKS)),
                 false => reader.history(from, feed.span(), limits).map(Some),
             })
         });
@@ -336,7 +340,7 @@ mod tests {
     async fn who_is_far_behind_is_told_all_whether_its_keys_were_quiet_or_not() {
         let store = alone().await;
         let put = |key: &'static str| store.put(PutRequest { key: key.into(), ..PutRequest::default() }, None);
-        let last = FEW_VERSIONS as i64 + FAR_BEHIND;
+        let last = FEW_VERSIONS as i64 + 256;
         for revision in 2..=last {
             put(if revision % 100 == 0 { "quiet" } else { "busy" }).await.unwrap();
         }

@@ -149,7 +149,7 @@ fn compare(host: &Host, model: &Model) {
 fn by_keys(host: &Host, model: &Model) {
     let spans = [Span::One(b"a"), Span::One(b"cd"), Span::Until(b"ab", b"c"), Span::Until(b"c", b"b"), Span::From(b"b")];
     for (from, span) in (1..=model.revision() + 1).zip(spans.into_iter().cycle()) {
-        let found = host.reader().history_of_few(from, span, HistoryLimits::default()).unwrap();
+        let found = host.reader().history_of_few(from, span, HistoryLimits::default(), usize::MAX).unwrap();
         let logged = (from > model.compacted).then(|| host.reader().history(from, span, HistoryLimits::default()).unwrap());
         assert_eq!(found.map(|all| (all.revisions, all.next)), logged.map(|all| (all.revisions, all.next)), "{span:?} from {from}");
     }

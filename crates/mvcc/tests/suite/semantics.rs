@@ -569,19 +569,20 @@ fn a_sweep_does_not_go_back_to_what_it_has_dropped() {
 }
 
 #[test]
-fn history_is_found_by_keys_as_long_as_they_have_few_versions() {
+fn history_is_found_by_keys_as_long_as_they_are_few_and_have_seen_few_changes() {
     let mut host = Host::new();
-    for key in ["a", "b", "a\0", "a", "b", "b"] {
+    for key in ["a"; 100].into_iter().chain(["b", "a\0", "a", "b", "b"]) {
         host.put(key, "12345");
     }
-    let found = |span, rows, bytes| {
-        let history = host.reader().history_of_few(3, span, HistoryLimits { rows, bytes, previous: false }).unwrap();
+    let found = |span, rows, bytes, looks| {
+        let history = host.reader().history_of_few(102, span, HistoryLimits { rows, bytes, previous: false }, looks).unwrap();
         history.map(|history| history.revisions.iter().map(|(revision, _)| *revision).collect::<Vec<_>>())
     };
-    assert_eq!(found(Span::One(b"a"), 2, 1000), Some(vec![5]));
-    assert_eq!(found(Span::Until(b"a", b"b"), 3, 1000), Some(vec![4, 5]));
-    assert_eq!(found(Span::One(b"b"), 2, 1000), None);
-    assert_eq!(found(Span::One(b"a"), 2, 50), None);
+    assert_eq!(found(Span::One(b"a"), 1, 1000, 2), Some(vec![104]), "its old versions are passed");
+    assert_eq!(found(Span::Until(b"a", b"c"), 5, 1000, 6), Some(vec![102, 103, 104, 105, 106]));
+    assert_eq!(found(Span::Until(b"a", b"c"), 5, 1000, 5), None);
+    assert_eq!(found(Span::One(b"b"), 2, 1000, 10), None);
+    assert_eq!(found(Span::One(b"b"), 3, 50, 10), None);
 }
 
 /// Some versions of etcd keep it and others do not, and all of them leave it out.
