@@ -29,7 +29,7 @@ async fn a_bench_that_is_interrupted_leaves_no_data() {
 async fn every_crowd_is_measured_on_both_sides() {
     let ran = run_within(SOON, binary(), &["bench", "crowds", "--percent", "1", "-o", "json"], &[]).await;
     let rows: Vec<Value> = serde_json::from_str(&ran.ok()).unwrap();
-    assert_eq!(rows.iter().map(|row| row["count"].as_u64().unwrap()).collect::<Vec<_>>(), [10, 100, 500, 5, 5, 1]);
+    assert_eq!(rows.iter().map(|row| row["count"].as_u64().unwrap()).collect::<Vec<_>>(), [10, 100, 500, 5, 5, 1, 5]);
     assert!(rows.iter().all(|row| (0..2).all(|side| row["rss_bytes"][side].as_u64().unwrap() > 10 << 20)), "{rows:?}");
 }
 

@@ -33,17 +33,20 @@ pub enum Crowd {
     Stalled,
     /// Streams that read nothing of 20 MB of history.
     StalledInThePast,
+    /// Streams that read nothing while 600 KB are written to the key that each has for itself.
+    StalledApart,
 }
 
 impl Crowd {
     /// All sorts, with how many there are to be, and what they are called.
-    pub const ALL: [(Self, usize, &str); 6] = [
+    pub const ALL: [(Self, usize, &str); 7] = [
         (Self::Connections, 1000, "connections that have listed"),
         (Self::Streams, 10_000, "idle watch streams"),
         (Self::Watches, 50_000, "idle watches, 100 a stream"),
         (Self::CaughtUp, 500, "streams that have caught up"),
         (Self::Stalled, 500, "streams that do not read"),
         (Self::StalledInThePast, 100, "the same, begun in the past"),
+        (Self::StalledApart, 500, "the same, each with its own key"),
     ];
 
     /// Gathers so many at a new member, and returns its resident bytes when it has come to rest.
@@ -65,7 +68,8 @@ impl Crowd {
             Self::StalledInThePast => 2000,
             _ => 0,
         };
-        write(&writer, past).await?;
+        write(&writer, past, 1).await?;
+        let own = |number: usize| WatchCreateRequest { key: key(PREFIX, number as u64), ..WatchCreateRequest::default() };
         let (key, range_end) = (format!("{PREFIX}/").into(), format!("{PREFIX}0").into());
         let all = WatchCreateRequest { key, range_end, start_revision: i64::from(past > 0), ..WatchCreateRequest::default() };
         let quiet = |number: usize| WatchCreateRequest { key: format!("quiet/{number}").into(), ..WatchCreateRequest::default() };
@@ -76,7 +80,11 @@ impl Crowd {
                 KvClient::new(channel).range(range).await.context("list")?;
                 continue;
             }
-            let watches = if a_connection > 1 { (first..first + a_stream).map(quiet).collect() } else { vec![all.clone()] };
+            let watches = match self {
+                Self::Streams | Self::Watches => (first..first + a_stream).map(quiet).collect(),
+                Self::StalledApart => vec![own(first)],
+                _ => vec![all.clone()],
+            };
             let mut stream = Box::pin(open(channel, watches).await?);
             let mut missed = if matches!(self, Self::CaughtUp) { past } else { 0 };
             while missed > 0 {
@@ -86,23 +94,25 @@ impl Crowd {
             }
             streams.push(stream);
         }
-        if matches!(self, Self::Stalled) {
-            write(&writer, 2000).await?;
+        match self {
+            Self::Stalled => write(&writer, 2000, 1).await?,
+            Self::StalledApart => write(&writer, count, 60).await?,
+            _ => {}
         }
         let (usage, rests) = at_rest(&member.pids).await.context("look at the member's process")?;
         ensure!(rests, "the member does not come to rest");
         // One that had let them go would have least.
-        for stream in streams.iter_mut().filter(|_| matches!(self, Self::Stalled | Self::StalledInThePast)) {
+        for stream in streams.iter_mut().filter(|_| matches!(self, Self::Stalled | Self::StalledInThePast | Self::StalledApart)) {
             ensure!(stream.try_next().await?.is_some_and(|told| !told.canceled), "a stream that did not read was ended");
         }
         Ok(usage.rss_bytes)
     }
 }
 
-async fn write(channel: &Channel, keys: usize) -> Result<()> {
+async fn write(channel: &Channel, keys: usize, versions: usize) -> Result<()> {
     let put = async |number: usize| {
         let request = PutRequest { key: key(PREFIX, number as u64), value: value(VALUE_BYTES), ..PutRequest::default() };
         KvClient::new(channel.clone()).put(request).await.map(drop)
     };
-    futures::stream::iter(0..keys).map(put).buffer_unordered(8).try_collect().await.context("write")
+    futures::stream::iter((0..versions).flat_map(|_| 0..keys)).map(put).buffer_unordered(8).try_collect().await.context("write")
 }

@@ -54,15 +54,23 @@ pub(crate) const NOT_LEADER: &str = "election: not leader";
 
 /// A turn that is wanted.
 pub(crate) struct Wish {
-    pub purpose: Purpose,
-    pub name: Bytes,
+    purpose: Purpose,
+    name: Bytes,
     /// 0: a new one is made.
-    pub lease: i64,
-    pub value: Bytes,
+    lease: i64,
+    value: Bytes,
+}
+
+impl Wish {
+    /// Of copies: the fields of a request keep all that came with them.
+    pub fn new(purpose: Purpose, name: Bytes, lease: i64, value: Bytes) -> Self {
+        Self { purpose, name: Bytes::copy_from_slice(&name), lease, value: Bytes::copy_from_slice(&value) }
+    }
 }
 
 /// A turn that has come.
 pub(crate) struct Turn {
+    pub name: Bytes,
     pub key: Bytes,
     /// The revision that made the key.
     pub revision: i64,
@@ -73,15 +81,16 @@ pub(crate) struct Turn {
     pub come: Option<ResponseHeader>,
 }
 
-/// Waits for a turn. Whoever goes away before it has come leaves the queue.
-pub(crate) async fn wait_for_turn(caller: Caller, wish: Wish) -> Result<Turn, Status> {
+/// Waits for a turn. Whoever goes away before it has come leaves the queue. The room that it took is for the answer.
+pub(crate) async fn wait_for_turn(caller: Caller, wish: Wish) -> Result<(Turn, Claim), Status> {
+    let room = room_for(&caller.shared, &wish.name, &wish.value)?;
     let (answer, answered) = oneshot::channel();
     // Apart from the call, which may be dropped at any point: leaving takes a write.
-    caller.shared.background.clone().spawn(stand_in_queue(caller, wish, answer));
+    caller.shared.background.clone().spawn(stand_in_queue(caller, wish, room, answer));
     answered.await.unwrap_or_else(|_| Err(Status::internal("etcdserver: the wait has ended without an answer")))
 }
 
-async fn stand_in_queue(caller: Caller, wish: Wish, mut answer: oneshot::Sender<Result<Turn, Status>>) {
+async fn stand_in_queue(caller: Caller, wish: Wish, room: Claim, mut answer: oneshot::Sender<Result<(Turn, Claim), Status>>) {
     let place = match Place::enter(&caller, &wish).await {
         Ok(place) => place,
         // Whether anybody still listens makes no difference.
@@ -97,9 +106,9 @@ async fn stand_in_queue(caller: Caller, wish: Wish, mut answer: oneshot::Sender<
         // Before the answer: a client that has been told of a failure must not get the turn after that.
         place.leave().await;
     }
-    let undelivered = answer.send(turn).is_err();
+    let undelivered = answer.send(turn.map(|turn| (turn, room))).err();
     // A turn that has come stays, unless nobody knows its lease.
-    if undelivered && !failed && place.granted {
+    if undelivered.is_some() && !failed && place.granted {
         place.leave().await;
     }
 }
@@ -164,7 +173,7 @@ impl<'a> Place<'a> {
             proclaim(self.caller, &self.key, self.revision, self.lease, wish.value.clone()).await?;
         }
         let come = if self.first { self.entered } else { self.wait(wish.purpose).await? };
-        Ok(Turn { key: self.key.clone(), revision: self.revision, lease: self.lease, entered: self.entered, come })
+        Ok(Turn { name: wish.name.clone(), key: self.key.clone(), revision: self.revision, lease: self.lease, entered: self.entered, come })
     }
 
     async fn wait(&self, purpose: Purpose) -> Result<Option<ResponseHeader>, Status> {
@@ -343,7 +352,13 @@ mod tests {
         for lease in [1, 1, 2, 0] {
             let (caller, ()) = Caller::of(&shared, tonic::Request::new(()));
             let (answer, _) = oneshot::channel();
-            stand_in_queue(caller, Wish { purpose: Purpose::Lock, name: "l".into(), lease, value: Bytes::new() }, answer).await;
+            stand_in_queue(
+                caller,
+                Wish { purpose: Purpose::Lock, name: "l".into(), lease, value: Bytes::new() },
+                shared.waiting.claim(),
+                answer,
+            )
+            .await;
             let queue = store.range(RangeRequest { limit: 0, ..oldest(&"l/".into()) }).await.unwrap();
             assert_eq!(queue.kvs.iter().map(|kv| &kv.key).collect::<Vec<_>>(), ["l/1"], "{lease}");
         }

@@ -50,7 +50,8 @@ pub struct EtcdApiConfig {
     /// Bytes that answers to ranges may have together until they are taken, beside one of any size; and as many for those of single keys, and
     /// of writes. Further large reads wait for their turn; further large answers to writes are not given.
     pub max_leaving_bytes: usize,
-    /// Bytes that watches, and callers who wait for a lock or an election or observe one, may take together; further ones are "too many requests".
+    /// Bytes that watches, and callers who wait for a lock or an election or observe one, may take together, beyond 16 KiB a stream or call; further ones
+    /// are "too many requests".
     pub max_waiting_bytes: usize,
     /// Requests and streams under way at once on one connection.
     pub max_concurrent_streams: u32,

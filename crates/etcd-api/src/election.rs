@@ -19,9 +19,8 @@ impl Election for Shared {
     async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
         self.screen(&request)?;
         let (caller, CampaignRequest { name, lease, value }) = Caller::of(self, request);
-        let room = room_for(self, &name, &value)?;
-        let turn = wait_for_turn(caller, Wish { purpose: Purpose::Election, name: name.clone(), lease, value }).await?;
-        let leader = LeaderKey { name, key: turn.key, rev: turn.revision, lease: turn.lease };
+        let (turn, room) = wait_for_turn(caller, Wish::new(Purpose::Election, name, lease, value)).await?;
+        let leader = LeaderKey { name: turn.name, key: turn.key, rev: turn.revision, lease: turn.lease };
         // etcd tells when the candidate entered, not when it won.
         Ok(within(room, CampaignResponse { header: turn.entered, leader: Some(leader) }))
     }

@@ -7,7 +7,7 @@ use tricorn_proto::v3lockpb::lock_server::Lock;
 use tricorn_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 use crate::caller::Caller;
-use crate::concurrency::{Purpose, Wish, room_for, wait_for_turn};
+use crate::concurrency::{Purpose, Wish, wait_for_turn};
 use crate::leaving::within;
 use crate::shared::Shared;
 
@@ -16,8 +16,7 @@ impl Lock for Shared {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         self.screen(&request)?;
         let (caller, LockRequest { name, lease }) = Caller::of(self, request);
-        let room = room_for(self, &name, &[])?;
-        let turn = wait_for_turn(caller, Wish { purpose: Purpose::Lock, name, lease, value: Bytes::new() }).await?;
+        let (turn, room) = wait_for_turn(caller, Wish::new(Purpose::Lock, name, lease, Bytes::new())).await?;
         Ok(within(room, LockResponse { header: turn.come, key: turn.key }))
     }
 

@@ -40,12 +40,15 @@ pub struct History {
 }
 
 impl History {
-    /// The next event.
-    fn push(&mut self, revision: Revision, event: Event) {
+    /// Adds the next event. Gives the bytes of its key and its values.
+    fn push(&mut self, revision: Revision, event: Event) -> usize {
+        let values = [&event.kv, &event.prev_kv].into_iter().flatten().map(|kv| kv.value.len());
+        let bytes = event.kv.as_ref().map_or(0, |kv| kv.key.len()) + values.sum::<usize>();
         match self.revisions.last_mut() {
             Some((main, events)) if *main == revision.main => events.push(event),
             _ => self.revisions.push((revision.main, vec![event])),
         }
+        bytes
     }
 }
 
@@ -68,54 +71,52 @@ impl Reader<'_> {
             rows += 1;
             let row = LogRow::decode(row)?;
             if span.contains(row.key) {
-                let event = self.event(revision, &row, limits.previous)?;
-                bytes += row.key.len() + [&event.kv, &event.prev_kv].into_iter().flatten().map(|kv| kv.value.len()).sum::<usize>();
-                found.push(revision, event);
+                bytes += found.push(revision, self.event(revision, &row, limits.previous)?);
             }
             cursor.advance()?;
         }
         Ok(found)
     }
 
-    /// All of the same at once, for a span that has seen few changes: they are found by its keys, however many other keys have changed. None if
-    /// it has seen more than `limits` allow, if more than `looks` rows would have to be looked at, or if `from` is not behind the compacted revision,
-    /// of which only the log knows all. A key costs two looks beside its changes, however many versions it has from before.
+    /// The same for a span that has seen few changes: they are found by its keys, however many other keys have changed. None if they are more than
+    /// `limits.rows`, if more than `looks` rows would have to be looked at, or if `from` is not behind the compacted revision, of which only the log
+    /// knows all. A key costs two looks beside its changes, however many versions it has from before.
     pub fn history_of_few(&self, from: i64, span: Span<'_>, limits: HistoryLimits, looks: usize) -> Result<Option<History>> {
-        let Some(versions) = (if from > self.compacted { self.versions(from, span, limits, looks)? } else { None }) else {
+        let Some(versions) = (if from > self.compacted { self.versions(from, span, limits.rows, looks)? } else { None }) else {
             return Ok(None);
         };
-        let mut found = History { revisions: Vec::new(), next: self.revision + 1 };
-        for revision in &versions {
-            let row = self.view.get(Table::LOG, &log_key(*revision))?;
+        let (mut found, mut bytes, mut last) = (History { revisions: Vec::new(), next: self.revision + 1 }, 0, 0);
+        for revision in versions {
+            if revision.main != last && bytes >= limits.bytes {
+                found.next = revision.main;
+                break;
+            }
+            last = revision.main;
+            let row = self.view.get(Table::LOG, &log_key(revision))?;
             let row = row.ok_or_else(|| Error::State(format!("revision {}.{} is not in the log", revision.main, revision.sub)))?;
-            found.push(*revision, self.event(*revision, &LogRow::decode(&row)?, limits.previous)?);
+            bytes += found.push(revision, self.event(revision, &LogRow::decode(&row)?, limits.previous)?);
         }
         Ok(Some(found))
     }
 
-    /// When the keys of a span were written or deleted since `from`, unless that takes more reading than is allowed.
-    fn versions(&self, from: i64, span: Span<'_>, limits: HistoryLimits, looks: usize) -> Result<Option<BTreeSet<Revision>>> {
+    /// When the keys of a span were written or deleted since `from`, unless that was more than `most` times, or takes more than `looks` to find out.
+    fn versions(&self, from: i64, span: Span<'_>, most: usize, looks: usize) -> Result<Option<BTreeSet<Revision>>> {
         let end = match span {
             Span::One(key) => Some([key, &[0]].concat()),
             Span::Until(start, end) => Some(end.max(start).to_vec()),
             Span::From(_) => None,
         };
-        let (mut versions, mut bytes, mut looked) = (BTreeSet::new(), 0, 0);
+        let (mut versions, mut looked) = (BTreeSet::new(), 0);
         let (old_start, old_end) = (old_prefix(span.start()), end.as_deref().map(old_prefix));
         for (table, start, end) in [(Table::CURRENT, span.start(), end), (Table::OLD, &old_start[..], old_end)] {
             let mut cursor = self.view.scan(table, start, end.as_deref())?;
             while let Some((key, row)) = cursor.row() {
-                let (revision, row_bytes) = if table == Table::OLD && row.is_empty() {
-                    (split_old_key(key)?.1, 0)
-                } else {
-                    Record::decode(row).map(|record| (record.modified, record.bytes()))?
-                };
+                let revision = if table == Table::OLD { split_old_key(key)?.1 } else { Record::decode(row)?.modified };
                 looked += 1 + (key.len() + row.len()) / LOOK_BYTES;
                 if revision.main >= from {
                     versions.insert(revision);
-                    bytes += key.len() + row_bytes;
                 }
-                if looked > looks || versions.len() > limits.rows || bytes > limits.bytes {
+                if looked > looks || versions.len() > most {
                     return Ok(None);
                 }
                 if table == Table::OLD && revision.main < from {

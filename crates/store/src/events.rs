@@ -37,6 +37,11 @@ impl Events {
         self.0.bytes
     }
 
+    /// About the bytes that they take in memory, unencoded.
+    pub(crate) fn weight(&self) -> usize {
+        self.0.bytes + size_of_val::<[Event]>(self)
+    }
+
     /// The field `events` of an encoded [`WatchResponse`] that holds these: fields of a message may follow each other as they are.
     #[must_use]
     pub fn encoded(&self) -> &Bytes {

@@ -1,7 +1,7 @@
 //! Who watches what: every applied revision is handed, once and shared, to those whose keys it touched.
 //!
 //! Each watcher has a bounded queue. One that does not keep up is taken off the live feed and reads history until it has
-//! caught up; it never holds up apply, and it misses nothing.
+//! caught up; it never holds up apply, and it misses nothing. Nor may all queues together keep much: what has lain in them for long is dropped.
 
 use crate::counters::Counters;
 use crate::events::Events;
@@ -9,7 +9,7 @@ use crate::interests::{Group, Interests, Keys};
 use crate::mutation::{Mutation, active};
 use crate::watcher::Past;
 use parking_lot::Mutex;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Waker;
@@ -18,8 +18,13 @@ use tricorn_mvcc::Span;
 
 /// Revisions a watcher may be behind before it is sent to read history.
 const QUEUE: usize = 512;
-/// Bytes of their keys and values, as long as there is more than one.
+/// Bytes that their events take, as long as there is more than one.
 const QUEUE_BYTES: usize = 16 << 20;
+/// Each time that events of so many bytes have been handed out, queues are emptied that still have some from before the last time. Events are shared,
+/// so no sum over the queues says what they keep: this way it is twice as much at most.
+const GENERATION_BYTES: usize = 16 << 20;
+/// A queue with no more bytes is not emptied: one event is cheaper to keep than to find again.
+const LITTLE_BYTES: usize = 16 << 10;
 /// Revisions that a queue keeps room for while its watcher sleeps: there may be a million of them.
 const USUAL: usize = 8;
 /// Watchers that apply wakes itself, one by one.
@@ -72,7 +77,7 @@ pub(crate) enum Step {
 impl Item {
     fn bytes(&self) -> usize {
         match self {
-            Self::Events(_, events) => events.bytes(),
+            Self::Events(_, events) => events.weight(),
             Self::Progress(_) => 0,
         }
     }
@@ -82,6 +87,15 @@ impl Queue {
     /// Whether what comes next has to be read from history.
     fn is_full(&self) -> bool {
         self.items.len() >= QUEUE || self.bytes >= QUEUE_BYTES
+    }
+
+    /// Sends its watcher to read history in the place of what is queued, if that begins no later than `old` and is not little.
+    fn drop_if_as_old(&mut self, old: i64, counters: &Counters) {
+        let first = self.items.iter().find_map(|item| if let Item::Events(revision, _) = item { Some(*revision) } else { None });
+        let Some(first) = first.filter(|first| *first <= old && self.bytes > LITTLE_BYTES) else { return };
+        counters.slow_watchers.add(self.live.into());
+        self.progress_wanted |= std::mem::take(&mut self.items).iter().any(|item| matches!(item, Item::Progress(_)));
+        (self.next, self.bytes, self.live) = (first, 0, false);
     }
 
     fn pop(&mut self) -> Option<Item> {
@@ -140,7 +154,7 @@ impl Feed {
                 queue.live = false;
                 counters.slow_watchers.add(1);
             } else {
-                queue.bytes += events.bytes();
+                queue.bytes += events.weight();
                 queue.items.push_back(Item::Events(*revision, events.clone()));
                 queue.next = revision + 1;
             }
@@ -175,8 +189,10 @@ struct Inner {
     next_id: u64,
     closed: bool,
     feeds: Interests<Arc<Feed>>,
-    /// Watchers of a time to come that want to hear of progress: there is none before they begin.
-    early: Vec<Arc<Feed>>,
+    /// Watchers of a time to come that want to hear of progress: there is none before they begin. By that time, and their numbers.
+    early: BTreeMap<(i64, u64), Arc<Feed>>,
+    /// See [`GENERATION_BYTES`]: the revision of the last time, and the bytes since then.
+    generation: (i64, usize),
     /// Where the newest watcher runs.
     runtime: Option<Handle>,
 }
@@ -191,8 +207,8 @@ impl Inner {
             queue.next = queue.next.max(self.revision + 1);
         }
         let early = queue.live && queue.next > self.revision + 1;
-        if early && !queue.progress_wanted {
-            self.early.push(feed.clone());
+        if early {
+            self.early.insert((queue.next, feed.id), feed.clone());
         }
         let now = queue.live && !early;
         queue.progress_wanted = !now;
@@ -204,11 +220,21 @@ impl Inner {
 
     /// Tells those whose time has come.
     fn report_to_early(&mut self, sleepers: &mut Sleepers) {
-        for feed in std::mem::take(&mut self.early) {
+        while let Some(due) = self.early.first_entry().filter(|first| first.key().0 <= self.revision + 1) {
+            let feed = due.remove();
             let mut queue = feed.queue.lock();
             if std::mem::take(&mut queue.progress_wanted) && self.report_progress(&feed, &mut queue) {
                 sleepers.0.extend(queue.sleeper.take());
             }
+        }
+    }
+
+    /// Hears that events of so many bytes have been handed out.
+    fn age(&mut self, bytes: usize, counters: &Counters) {
+        self.generation.1 += bytes;
+        if self.generation.1 >= GENERATION_BYTES {
+            let (old, _) = std::mem::replace(&mut self.generation, (self.revision, 0));
+            self.feeds.groups().flat_map(Group::values).for_each(|feed| feed.queue.lock().drop_if_as_old(old, counters));
         }
     }
 }
@@ -241,7 +267,8 @@ impl Hub {
 
     pub fn remove(&self, feed: &Feed) {
         let mut inner = self.inner.lock();
-        inner.early.retain(|early| early.id != feed.id);
+        // One whose time has come may be there under an earlier one, until the next revision.
+        inner.early.remove(&(feed.queue.lock().next, feed.id));
         inner.feeds.remove(&feed.keys, feed.id);
     }
 
@@ -284,13 +311,17 @@ impl Hub {
         inner.revision = last.revision;
         let mut sleepers = Sleepers::default();
         if !inner.feeds.is_empty() {
+            let mut bytes = 0;
             inner.feeds.concerned(&by_key(batch), |group, inside| {
                 let news = news(batch, inside);
+                bytes += news.iter().map(|(_, events)| events.weight()).sum::<usize>();
                 for feed in group.values() {
                     feed.audience.store(group.len(), Ordering::Relaxed);
                     sleepers.0.extend(feed.push(&news, &self.counters));
                 }
             });
+            // What several groups have got is there once.
+            inner.age(bytes.min(batch.iter().map(|published| published.events.weight()).sum()), &self.counters);
         }
         inner.report_to_early(&mut sleepers);
         sleepers.wake(inner.runtime.as_ref());
@@ -441,6 +472,30 @@ mod tests {
     }
 
     #[test]
+    fn what_lies_in_queues_for_long_is_read_from_history_unless_it_is_little() {
+        let counters = Arc::new(Counters::default());
+        let hub = Hub::new(0, counters.clone());
+        let [stalled, little, late, quick] = ["a", "b", "c", "d"].map(|key| hub.add(Keys::new(key.as_bytes(), b""), 0));
+        let write = |revision, key: &'static str, bytes| {
+            let kv = KeyValue { key: key.into(), value: vec![0; bytes].into(), ..KeyValue::default() };
+            hub.publish(&[Published { revision, events: vec![Event { kv: Some(kv), ..Event::default() }].into() }]);
+            told(&quick).len()
+        };
+        hub.request_progress([&stalled]);
+        write(1, "b", 100);
+        write(2, "a", LITTLE_BYTES);
+        assert_eq!(write(3, "d", GENERATION_BYTES), 1);
+        write(4, "c", LITTLE_BYTES);
+        write(5, "unwatched", GENERATION_BYTES);
+        assert_eq!(counters.slow_watchers.get(), 0);
+        assert_eq!(write(6, "d", GENERATION_BYTES), 1);
+        assert_eq!((told(&little), told(&late), counters.slow_watchers.get()), (vec![(1, 1)], vec![(4, 1)], 1));
+        assert!(matches!(stalled.step(Waker::noop()), Step::CatchUp(2)));
+        stalled.caught_up_to(7);
+        assert!(hub.attach(&stalled) && matches!(stalled.pop(), Some(Item::Progress(6))), "what it was asked is not forgotten");
+    }
+
+    #[test]
     fn a_watch_of_a_time_to_come_hears_of_no_time_before_it_though_a_snapshot_came() {
         let hub = Hub::new(5, Arc::new(Counters::default()));
         let feed = hub.add(Keys::new(b"k", b""), 20);
@@ -455,5 +510,9 @@ mod tests {
         hub.publish(&[quiet(19)]);
         assert!(matches!(feed.step(Waker::noop()), Step::Deliver(Item::Progress(19))));
         assert!(matches!(feed.step(Waker::noop()), Step::Wait), "once");
+        let gone = hub.add(Keys::new(b"k", b""), 99);
+        hub.request_progress([&gone]);
+        hub.remove(&gone);
+        assert_eq!(Arc::strong_count(&gone), 1);
     }
 }

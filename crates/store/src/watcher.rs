@@ -118,8 +118,8 @@ pub struct Watcher {
     prev_kv: bool,
     no_put: bool,
     no_delete: bool,
-    /// What it is catching up on could not be found by its keys.
-    is_wide: bool,
+    /// Pieces that it has read since it fell behind, as long as they can be found by its keys.
+    by_keys: Option<u8>,
     ended: bool,
 }
 
@@ -128,7 +128,7 @@ impl Watcher {
         let WatchOptions { key, range_end, start_revision, prev_kv, no_put, no_delete } = options;
         state.hub.recalling.fetch_add(prev_kv.into(), Ordering::Relaxed);
         let feed = state.hub.add(Keys::new(&key, &range_end), start_revision);
-        Self { state, feed, backlog: None, prev_kv, no_put, no_delete, is_wide: false, ended: false }
+        Self { state, feed, backlog: None, prev_kv, no_put, no_delete, by_keys: Some(0), ended: false }
     }
 
     /// Has the watch say how far it has come, once it has said everything before that.
@@ -221,7 +221,7 @@ impl Watcher {
     fn catch_up(&mut self, from: i64) -> Option<Backlog> {
         let hub = &self.state.hub;
         if hub.attach(&self.feed) {
-            self.is_wide = false;
+            self.by_keys = Some(0);
             return None;
         }
         let (state, feed) = (self.state.clone(), self.feed.clone());
@@ -229,12 +229,14 @@ impl Watcher {
         let whole = HistoryLimits { previous: self.prev_kv, ..HistoryLimits::default() };
         let limits = if piece.is_some() { whole } else { HistoryLimits { bytes: SMALL_PIECE, ..whole } };
         let behind = usize::try_from(state.applied.borrow().revision - from).unwrap_or(0);
-        let by_keys = !self.is_wide && behind >= FAR_BEHIND;
+        // Each piece looks at all keys again: the more there are, the sooner the log is cheaper.
+        self.by_keys = self.by_keys.and_then(|pieces| pieces.checked_add(1));
+        let looks = self.by_keys.filter(|_| behind >= FAR_BEHIND).map(|pieces| behind.min(MOST_LOOKS) / usize::from(pieces));
         let read = hub.past.read(move || {
             // Of the compacted revision only the log knows all: the keys are asked once that is read.
-            state.read(|reader| match by_keys && from > reader.compacted() {
-                true => reader.history_of_few(from, feed.span(), HistoryLimits { rows: FEW_VERSIONS, ..whole }, behind.min(MOST_LOOKS)),
-                false => reader.history(from, feed.span(), limits).map(Some),
+            state.read(|reader| match looks.filter(|_| from > reader.compacted()) {
+                Some(looks) => reader.history_of_few(from, feed.span(), HistoryLimits { rows: FEW_VERSIONS, ..limits }, looks),
+                None => reader.history(from, feed.span(), limits).map(Some),
             })
         });
         Some(Backlog::Missed(read, piece))
@@ -242,21 +244,11 @@ impl Watcher {
 
     fn take_history(&mut self, history: Option<History>, piece: Piece) {
         let Some(history) = history else {
-            self.is_wide = true;
+            self.by_keys = None;
             return;
         };
-        let (mut messages, mut next, mut bytes) = (VecDeque::new(), history.next, 0);
-        for (revision, events) in history.revisions {
-            // What was found by its keys may be more than a small piece.
-            if piece.is_none() && bytes > SMALL_PIECE {
-                next = revision;
-                break;
-            }
-            let events = Events::from(events);
-            bytes += events.bytes();
-            messages.extend(self.wanted(revision, events));
-        }
-        self.feed.caught_up_to(next);
+        let messages = history.revisions.into_iter().filter_map(|(revision, events)| self.wanted(revision, events.into())).collect();
+        self.feed.caught_up_to(history.next);
         self.backlog = Some(Box::new(Backlog::Read { messages, _piece: piece }));
     }
 
@@ -350,7 +342,7 @@ mod tests {
             for wanted in (150..=last).filter(|revision| (revision % 100 != 0) == is_wide).chain([now]) {
                 assert!(matches!(watch.next().await, Some(WatchMessage::Events { revision, .. }) if revision == wanted), "{wanted}");
             }
-            assert_eq!(watch.is_wide, is_wide);
+            assert_eq!(watch.by_keys.is_none(), is_wide);
         }
         store.shutdown().await.unwrap();
     }

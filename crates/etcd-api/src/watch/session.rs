@@ -25,7 +25,7 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Between two answers to a busy watch, at least.
 const GAP: Duration = Duration::from_millis(2);
 /// About what a watch that waits takes, beside its keys.
-const WATCH_BYTES: usize = 512;
+const WATCH_BYTES: usize = 600;
 
 /// A watch that is open.
 struct Open {
@@ -210,8 +210,11 @@ impl Session {
 
     /// Asks those how far they are that want it, and have been quiet since the last time. etcd, too, has one clock for a stream.
     pub fn notify(&mut self) {
-        Watcher::request_progress_of_all(self.watches.values().filter(|open| open.notify && open.is_quiet).map(|open| &open.watcher));
-        self.watches.values_mut().for_each(|open| open.is_quiet = true);
+        for open in self.watches.values_mut().filter(|open| open.notify) {
+            if std::mem::replace(&mut open.is_quiet, true) {
+                open.watcher.request_progress();
+            }
+        }
         self.is_notifying = false;
         if self.watches.values().any(|open| open.notify) {
             self.notify_later();
@@ -248,6 +251,7 @@ impl Session {
         let Some(open) = self.watches.get_mut(&watch_id) else { return };
         let Some(round) = self.round.as_mut().filter(|round| open.is_asked && revision >= round.since) else {
             if open.notify {
+                self.told = self.told.max(revision);
                 self.say(self.at(watch_id, revision));
             }
             return self.turns.push(Turn::Watch(watch_id));

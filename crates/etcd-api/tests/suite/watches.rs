@@ -283,7 +283,7 @@ async fn each_of_many_watches_that_come_and_go_is_told_all_once_and_progress_is_
     };
     tokio::select! {
         () = writing => {}
-        () = listening => {}
+        () = within(listening) => {}
     }
     ours.stop().await;
 }

@@ -582,7 +582,11 @@ fn history_is_found_by_keys_as_long_as_they_are_few_and_have_seen_few_changes() 
     assert_eq!(found(Span::Until(b"a", b"c"), 5, 1000, 6), Some(vec![102, 103, 104, 105, 106]));
     assert_eq!(found(Span::Until(b"a", b"c"), 5, 1000, 5), None);
     assert_eq!(found(Span::One(b"b"), 2, 1000, 10), None);
-    assert_eq!(found(Span::One(b"b"), 3, 50, 10), None);
+    for (previous, revisions, next) in [(false, 3, 107), (true, 2, 106)] {
+        let limits = HistoryLimits { rows: 3, bytes: 15, previous };
+        let history = host.reader().history_of_few(102, Span::One(b"b"), limits, 10).unwrap().unwrap();
+        assert_eq!((history.revisions.len(), history.next), (revisions, next), "what the keys were counts among the bytes");
+    }
 }
 
 /// Some versions of etcd keep it and others do not, and all of them leave it out.
