@@ -18,7 +18,7 @@ const LOOK_BYTES: usize = 512;
 pub struct HistoryLimits {
     /// Log rows looked at.
     pub rows: usize,
-    /// Bytes of keys and values found.
+    /// Bytes of the events found.
     pub bytes: usize,
     /// What the keys were before, too. Of a revision that has deleted very much that is very much.
     pub previous: bool,
@@ -40,10 +40,10 @@ pub struct History {
 }
 
 impl History {
-    /// Adds the next event. Gives the bytes of its key and its values.
+    /// Adds the next event. Gives the bytes that it takes in memory: of short keys and values that is many times their own.
     fn push(&mut self, revision: Revision, event: Event) -> usize {
         let values = [&event.kv, &event.prev_kv].into_iter().flatten().map(|kv| kv.value.len());
-        let bytes = event.kv.as_ref().map_or(0, |kv| kv.key.len()) + values.sum::<usize>();
+        let bytes = size_of::<Event>() + event.kv.as_ref().map_or(0, |kv| kv.key.len()) + values.sum::<usize>();
         match self.revisions.last_mut() {
             Some((main, events)) if *main == revision.main => events.push(event),
             _ => self.revisions.push((revision.main, vec![event])),

@@ -76,7 +76,8 @@ impl<'p, 'v> Writer<'p, 'v> {
             value: self.pending.place(revision, kept.as_deref().unwrap_or(&request.value)),
         };
         let row = record.encode();
-        let kv = shared_key_value(request.key.clone(), &row, &*self.pending)?;
+        // A copy: an event that waits for a slow client would keep all commands that came with this one.
+        let kv = shared_key_value(Bytes::copy_from_slice(&request.key), &row, &*self.pending)?;
         let prev_kv = self.change(kv, revision, before.as_ref(), Some(row), request.prev_kv)?;
         Ok(PutResponse { header: header(revision.main), prev_kv })
     }

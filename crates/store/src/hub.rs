@@ -10,8 +10,8 @@ use crate::mutation::{Mutation, active};
 use crate::watcher::Past;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::Waker;
 use tokio::runtime::Handle;
 use tricorn_mvcc::Span;
@@ -23,7 +23,7 @@ const QUEUE_BYTES: usize = 16 << 20;
 /// Each time that events of so many bytes have been handed out, queues are emptied that still have some from before the last time. Events are shared,
 /// so no sum over the queues says what they keep: this way it is twice as much at most.
 const GENERATION_BYTES: usize = 16 << 20;
-/// A queue with no more bytes is not emptied: one event is cheaper to keep than to find again.
+/// A queue is not emptied if its share of what it keeps is no more than this: each who shares an event would read a copy of its own.
 const LITTLE_BYTES: usize = 16 << 10;
 /// Revisions that a queue keeps room for while its watcher sleeps: there may be a million of them.
 const USUAL: usize = 8;
@@ -52,6 +52,8 @@ struct Queue {
     next: i64,
     progress_wanted: bool,
     closed: bool,
+    /// It is in [`Inner::laden`].
+    is_laden: bool,
     /// Of its watcher, which has found nothing to do.
     sleeper: Option<Waker>,
 }
@@ -89,10 +91,14 @@ impl Queue {
         self.items.len() >= QUEUE || self.bytes >= QUEUE_BYTES
     }
 
-    /// Sends its watcher to read history in the place of what is queued, if that begins no later than `old` and is not little.
+    fn keeps_much(&self, audience: usize) -> bool {
+        self.bytes > LITTLE_BYTES.saturating_mul(audience)
+    }
+
+    /// Sends its watcher to read history in the place of what is queued, if that begins no later than `old`.
     fn drop_if_as_old(&mut self, old: i64, counters: &Counters) {
         let first = self.items.iter().find_map(|item| if let Item::Events(revision, _) = item { Some(*revision) } else { None });
-        let Some(first) = first.filter(|first| *first <= old && self.bytes > LITTLE_BYTES) else { return };
+        let Some(first) = first.filter(|first| *first <= old) else { return };
         counters.slow_watchers.add(self.live.into());
         self.progress_wanted |= std::mem::take(&mut self.items).iter().any(|item| matches!(item, Item::Progress(_)));
         (self.next, self.bytes, self.live) = (first, 0, false);
@@ -144,7 +150,7 @@ impl Feed {
     }
 
     /// Queues what is new to it: one lock and one call for all that was applied together. Gives what wakes its watcher, if that sleeps.
-    fn push(&self, news: &[(i64, Events)], counters: &Counters) -> Option<Waker> {
+    fn push(self: &Arc<Self>, news: &[(i64, Events)], counters: &Counters, laden: &mut Vec<Weak<Self>>) -> Option<Waker> {
         let mut queue = self.queue.lock();
         for (revision, events) in news {
             if !queue.live || *revision < queue.next {
@@ -158,6 +164,9 @@ impl Feed {
                 queue.items.push_back(Item::Events(*revision, events.clone()));
                 queue.next = revision + 1;
             }
+        }
+        if queue.keeps_much(self.audience()) && !std::mem::replace(&mut queue.is_laden, true) {
+            laden.push(Arc::downgrade(self));
         }
         if queue.items.is_empty() { None } else { queue.sleeper.take() }
     }
@@ -193,6 +202,8 @@ struct Inner {
     early: BTreeMap<(i64, u64), Arc<Feed>>,
     /// See [`GENERATION_BYTES`]: the revision of the last time, and the bytes since then.
     generation: (i64, usize),
+    /// Those that have kept much since the last time.
+    laden: Vec<Weak<Feed>>,
     /// Where the newest watcher runs.
     runtime: Option<Handle>,
 }
@@ -234,7 +245,15 @@ impl Inner {
         self.generation.1 += bytes;
         if self.generation.1 >= GENERATION_BYTES {
             let (old, _) = std::mem::replace(&mut self.generation, (self.revision, 0));
-            self.feeds.groups().flat_map(Group::values).for_each(|feed| feed.queue.lock().drop_if_as_old(old, counters));
+            self.laden.retain(|feed| {
+                let Some(feed) = feed.upgrade() else { return false };
+                let mut queue = feed.queue.lock();
+                if queue.keeps_much(feed.audience()) {
+                    queue.drop_if_as_old(old, counters);
+                }
+                queue.is_laden = queue.keeps_much(feed.audience());
+                queue.is_laden
+            });
         }
     }
 }
@@ -311,16 +330,16 @@ impl Hub {
         inner.revision = last.revision;
         let mut sleepers = Sleepers::default();
         if !inner.feeds.is_empty() {
-            let mut bytes = 0;
-            inner.feeds.concerned(&by_key(batch), |group, inside| {
+            let (Inner { feeds, laden, .. }, mut bytes) = (&mut *inner, 0);
+            feeds.concerned(&by_key(batch), |group, inside| {
                 let news = news(batch, inside);
                 bytes += news.iter().map(|(_, events)| events.weight()).sum::<usize>();
                 for feed in group.values() {
                     feed.audience.store(group.len(), Ordering::Relaxed);
-                    sleepers.0.extend(feed.push(&news, &self.counters));
+                    sleepers.0.extend(feed.push(&news, &self.counters, laden));
                 }
             });
-            // What several groups have got is there once.
+            // Groups share the keys and values that they have got.
             inner.age(bytes.min(batch.iter().map(|published| published.events.weight()).sum()), &self.counters);
         }
         inner.report_to_early(&mut sleepers);
@@ -475,7 +494,8 @@ mod tests {
     fn what_lies_in_queues_for_long_is_read_from_history_unless_it_is_little() {
         let counters = Arc::new(Counters::default());
         let hub = Hub::new(0, counters.clone());
-        let [stalled, little, late, quick] = ["a", "b", "c", "d"].map(|key| hub.add(Keys::new(key.as_bytes(), b""), 0));
+        let [stalled, little, late, quick, sharing, _] =
+            ["a", "b", "c", "d", "e", "e"].map(|key| hub.add(Keys::new(key.as_bytes(), b""), 0));
         let write = |revision, key: &'static str, bytes| {
             let kv = KeyValue { key: key.into(), value: vec![0; bytes].into(), ..KeyValue::default() };
             hub.publish(&[Published { revision, events: vec![Event { kv: Some(kv), ..Event::default() }].into() }]);
@@ -484,15 +504,18 @@ mod tests {
         hub.request_progress([&stalled]);
         write(1, "b", 100);
         write(2, "a", LITTLE_BYTES);
-        assert_eq!(write(3, "d", GENERATION_BYTES), 1);
-        write(4, "c", LITTLE_BYTES);
-        write(5, "unwatched", GENERATION_BYTES);
+        write(3, "e", LITTLE_BYTES);
+        assert_eq!(write(4, "d", GENERATION_BYTES), 1);
+        write(5, "c", LITTLE_BYTES);
+        write(6, "unwatched", GENERATION_BYTES);
         assert_eq!(counters.slow_watchers.get(), 0);
-        assert_eq!(write(6, "d", GENERATION_BYTES), 1);
-        assert_eq!((told(&little), told(&late), counters.slow_watchers.get()), (vec![(1, 1)], vec![(4, 1)], 1));
+        assert_eq!(write(7, "d", GENERATION_BYTES), 1);
+        assert_eq!((told(&little), told(&sharing), counters.slow_watchers.get()), (vec![(1, 1)], vec![(3, 1)], 1));
         assert!(matches!(stalled.step(Waker::noop()), Step::CatchUp(2)));
-        stalled.caught_up_to(7);
-        assert!(hub.attach(&stalled) && matches!(stalled.pop(), Some(Item::Progress(6))), "what it was asked is not forgotten");
+        assert_eq!(write(8, "d", GENERATION_BYTES), 1);
+        assert!(matches!(late.step(Waker::noop()), Step::CatchUp(5)));
+        stalled.caught_up_to(9);
+        assert!(hub.attach(&stalled) && matches!(stalled.pop(), Some(Item::Progress(8))), "what it was asked is not forgotten");
     }
 
     #[test]

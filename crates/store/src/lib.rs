@@ -94,4 +94,4 @@ pub use takeover::inspect_etcd_log;
 pub use tricorn_mvcc as mvcc;
 pub use tricorn_proto::peer::Caller;
 pub use types::Member;
-pub use watcher::{WatchMessage, WatchOptions, Watcher};
+pub use watcher::{WatchMessage, WatchOptions, WatchStream, Watcher};

@@ -8,13 +8,14 @@ use crate::interests::Keys;
 use crate::state::State;
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::OptionFuture;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
-use tricorn_mvcc::{History, HistoryLimits};
+use tricorn_mvcc::HistoryLimits;
 use tricorn_proto::mvccpb::Event;
 use tricorn_proto::mvccpb::event::EventType;
 
@@ -31,6 +32,8 @@ const READERS: usize = 8;
 /// another's client.
 const WHOLE_PIECES: usize = 32;
 const SMALL_PIECE: usize = 16 << 10;
+/// Watches of one stream that read or hold a piece. Its client takes them one after the other anyway, if at all.
+const PIECES_A_STREAM: usize = 4;
 
 /// What the watches of one member share when they read history.
 pub(crate) struct Past {
@@ -45,13 +48,20 @@ impl Default for Past {
 }
 
 impl Past {
-    /// Reads when its turn has come. A task waits for that: a watch whose client does not read is not polled, and would keep its turn for ever.
-    fn read<T: Send + 'static>(&self, read: impl FnOnce() -> Result<T> + Send + 'static) -> AbortOnDropHandle<Result<T>> {
-        let turn = self.readers.clone().acquire_owned();
-        AbortOnDropHandle::new(host::spawn(async move {
-            let turn = turn.await;
-            host::blocking(move || (read(), drop(turn)).0).await.unwrap_or(Err(Error::Stopped))
-        }))
+    /// Reads when its turn has come. A task must wait for that: a watch whose client does not read is not polled, and would keep its turn for ever.
+    async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+        let turn = self.readers.clone().acquire_owned().await;
+        host::blocking(move || (read(), drop(turn)).0).await.unwrap_or(Err(Error::Stopped))
+    }
+}
+
+/// Watches whose messages go to one client, in one line. Few of them read history at a time; who leaves one of those unread holds up the others.
+#[derive(Debug, Clone)]
+pub struct WatchStream(Arc<Semaphore>);
+
+impl Default for WatchStream {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(PIECES_A_STREAM)))
     }
 }
 
@@ -61,13 +71,24 @@ enum Backlog {
     /// The events of a revision are being read, since the feed does not say what was before: see [`Events::lack_previous`].
     Whole(i64, AbortOnDropHandle<Result<Events>>),
     /// What it has missed is being read; none if that cannot be found by its keys.
-    Missed(AbortOnDropHandle<Result<Option<History>>>, Piece),
+    Missed(AbortOnDropHandle<Result<Option<Missed>>>),
     /// What has been read and not yet said.
     Read { messages: VecDeque<WatchMessage>, _piece: Piece },
 }
 
-/// The right to a whole piece of history. It is kept until more is asked for than the piece had: what was taken of it may not have left yet.
-type Piece = Option<OwnedSemaphorePermit>;
+/// A piece of what a watch has missed.
+struct Missed {
+    revisions: Vec<(i64, Vec<Event>)>,
+    /// Nothing more had happened when it was read.
+    is_last: bool,
+    piece: Piece,
+}
+
+/// The right to hold a piece of history. It is kept until more is asked for than the piece had: what was taken of it may not have left yet.
+struct Piece {
+    _of_stream: Option<OwnedSemaphorePermit>,
+    whole: Option<OwnedSemaphorePermit>,
+}
 
 /// What to watch.
 #[derive(Debug, Clone, Default)]
@@ -84,6 +105,8 @@ pub struct WatchOptions {
     pub no_put: bool,
     /// Leave deletions out.
     pub no_delete: bool,
+    /// The stream that it is one of.
+    pub stream: Option<WatchStream>,
 }
 
 /// What a watch says.
@@ -114,6 +137,7 @@ pub enum WatchMessage {
 pub struct Watcher {
     state: Arc<State>,
     feed: Arc<Feed>,
+    stream: Option<WatchStream>,
     backlog: Option<Box<Backlog>>,
     prev_kv: bool,
     no_put: bool,
@@ -125,10 +149,10 @@ pub struct Watcher {
 
 impl Watcher {
     pub(crate) fn new(state: Arc<State>, options: WatchOptions) -> Self {
-        let WatchOptions { key, range_end, start_revision, prev_kv, no_put, no_delete } = options;
+        let WatchOptions { key, range_end, start_revision, prev_kv, no_put, no_delete, stream } = options;
         state.hub.recalling.fetch_add(prev_kv.into(), Ordering::Relaxed);
         let feed = state.hub.add(Keys::new(&key, &range_end), start_revision);
-        Self { state, feed, backlog: None, prev_kv, no_put, no_delete, by_keys: Some(0), ended: false }
+        Self { state, feed, stream, backlog: None, prev_kv, no_put, no_delete, by_keys: Some(0), ended: false }
     }
 
     /// Has the watch say how far it has come, once it has said everything before that.
@@ -146,6 +170,12 @@ impl Watcher {
     #[must_use]
     pub fn audience(&self) -> usize {
         self.feed.audience()
+    }
+
+    /// Whether it is busy with history: it may take long then to say how far it has come, and should not be kept waiting.
+    #[must_use]
+    pub fn is_catching_up(&self) -> bool {
+        self.backlog.is_some()
     }
 
     /// The next message; none after the watch has ended. Dropping the future loses nothing.
@@ -171,10 +201,10 @@ impl Watcher {
                     self.backlog = None;
                     read.unwrap_or(Err(Error::Stopped)).map(|events| self.wanted(revision, events))
                 }
-                Some(Backlog::Missed(read, piece)) => {
-                    let (read, piece) = (ready!(read.poll_unpin(context)), piece.take());
+                Some(Backlog::Missed(read)) => {
+                    let read = ready!(read.poll_unpin(context));
                     self.backlog = None;
-                    read.unwrap_or(Err(Error::Stopped)).map(|history| self.take_history(history, piece)).map(|()| None)
+                    read.unwrap_or(Err(Error::Stopped)).map(|found| self.take_history(found)).map(|()| None)
                 }
                 Some(Backlog::Read { messages, .. }) => Ok(messages.pop_front().or_else(|| {
                     self.backlog = None;
@@ -218,37 +248,21 @@ impl Watcher {
     }
 
     /// Begins to read history, unless none is left to be read.
-    fn catch_up(&mut self, from: i64) -> Option<Backlog> {
-        let hub = &self.state.hub;
-        if hub.attach(&self.feed) {
-            self.by_keys = Some(0);
+    fn catch_up(&self, from: i64) -> Option<Backlog> {
+        if self.state.hub.attach(&self.feed) {
             return None;
         }
-        let (state, feed) = (self.state.clone(), self.feed.clone());
-        let piece = hub.past.pieces.clone().try_acquire_owned().ok();
-        let whole = HistoryLimits { previous: self.prev_kv, ..HistoryLimits::default() };
-        let limits = if piece.is_some() { whole } else { HistoryLimits { bytes: SMALL_PIECE, ..whole } };
-        let behind = usize::try_from(state.applied.borrow().revision - from).unwrap_or(0);
-        // Each piece looks at all keys again: the more there are, the sooner the log is cheaper.
-        self.by_keys = self.by_keys.and_then(|pieces| pieces.checked_add(1));
-        let looks = self.by_keys.filter(|_| behind >= FAR_BEHIND).map(|pieces| behind.min(MOST_LOOKS) / usize::from(pieces));
-        let read = hub.past.read(move || {
-            // Of the compacted revision only the log knows all: the keys are asked once that is read.
-            state.read(|reader| match looks.filter(|_| from > reader.compacted()) {
-                Some(looks) => reader.history_of_few(from, feed.span(), HistoryLimits { rows: FEW_VERSIONS, ..limits }, looks),
-                None => reader.history(from, feed.span(), limits).map(Some),
-            })
-        });
-        Some(Backlog::Missed(read, piece))
+        let read = read_missed(self.state.clone(), self.feed.clone(), self.stream.clone(), from, self.prev_kv, self.by_keys);
+        Some(Backlog::Missed(AbortOnDropHandle::new(host::spawn(read))))
     }
 
-    fn take_history(&mut self, history: Option<History>, piece: Piece) {
-        let Some(history) = history else {
+    fn take_history(&mut self, found: Option<Missed>) {
+        let Some(Missed { revisions, is_last, piece }) = found else {
             self.by_keys = None;
             return;
         };
-        let messages = history.revisions.into_iter().filter_map(|(revision, events)| self.wanted(revision, events.into())).collect();
-        self.feed.caught_up_to(history.next);
+        self.by_keys = if is_last { Some(0) } else { self.by_keys.and_then(|pieces| pieces.checked_add(1)) };
+        let messages = revisions.into_iter().filter_map(|(revision, events)| self.wanted(revision, events.into())).collect();
         self.backlog = Some(Box::new(Backlog::Read { messages, _piece: piece }));
     }
 
@@ -286,13 +300,47 @@ impl Drop for Watcher {
     }
 }
 
+/// The next piece of history. With `by_keys`, the number of pieces before it, keys are asked where that pays: none if they could not tell.
+async fn read_missed(
+    state: Arc<State>,
+    feed: Arc<Feed>,
+    stream: Option<WatchStream>,
+    from: i64,
+    previous: bool,
+    by_keys: Option<u8>,
+) -> Result<Option<Missed>> {
+    let _of_stream = OptionFuture::from(stream.map(|stream| stream.0.acquire_owned())).await.and_then(std::result::Result::ok);
+    let hub = state.hub.clone();
+    let piece = Piece { _of_stream, whole: hub.past.pieces.clone().try_acquire_owned().ok() };
+    let whole = HistoryLimits { previous, ..HistoryLimits::default() };
+    let limits = if piece.whole.is_some() { whole } else { HistoryLimits { bytes: SMALL_PIECE, ..whole } };
+    let behind = usize::try_from(state.applied.borrow().revision - from).unwrap_or(0);
+    // Each piece looks at all keys again: the more there are, the sooner the log is cheaper.
+    let looks = by_keys.filter(|_| behind >= FAR_BEHIND).map(|pieces| behind.min(MOST_LOOKS) / (usize::from(pieces) + 1));
+    let read = move || {
+        state.read(|reader| {
+            // Of the compacted revision only the log knows all: the keys are asked once that is read.
+            let found = match looks.filter(|_| from > reader.compacted()) {
+                Some(looks) => reader.history_of_few(from, feed.span(), HistoryLimits { rows: FEW_VERSIONS, ..limits }, looks)?,
+                None => Some(reader.history(from, feed.span(), limits)?),
+            };
+            Ok(found.map(|history| {
+                // At once: by the time that the piece has been taken, a busy store has always gone on.
+                feed.caught_up_to(history.next);
+                state.hub.attach(&feed);
+                Missed { revisions: history.revisions, is_last: history.next > reader.revision(), piece }
+            }))
+        })
+    };
+    hub.past.read(read).await
+}
+
 /// The events of one revision with all that the keys were before. They stay as they are when that has been compacted meanwhile.
 async fn read_again(state: Arc<State>, feed: Arc<Feed>, revision: i64, bare: Events) -> Result<Events> {
     let events = bare.clone();
     let read = async move {
         let limits = HistoryLimits { rows: 1, bytes: 1, previous: true };
-        let read = state.hub.clone().past.read(move || state.read(|reader| reader.history(revision, feed.span(), limits)));
-        match read.await.unwrap_or(Err(Error::Stopped)) {
+        match state.hub.clone().past.read(move || state.read(|reader| reader.history(revision, feed.span(), limits))).await {
             Ok(history) => {
                 let found = history.revisions.into_iter().find(|(found, _)| *found == revision);
                 Ok(found.map_or(events, |(_, whole)| whole.into()))
@@ -331,7 +379,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn who_is_far_behind_is_told_all_whether_its_keys_were_quiet_or_not() {
         let store = alone().await;
-        let put = |key: &'static str| store.put(PutRequest { key: key.into(), ..PutRequest::default() }, None);
+        let put = |key: &'static str| store.put(PutRequest { key: key.into(), value: vec![0; 1000].into(), ..PutRequest::default() }, None);
         let last = FEW_VERSIONS as i64 + 256;
         for revision in 2..=last {
             put(if revision % 100 == 0 { "quiet" } else { "busy" }).await.unwrap();
@@ -341,8 +389,8 @@ mod tests {
             let now = put(key).await.unwrap().header.unwrap().revision;
             for wanted in (150..=last).filter(|revision| (revision % 100 != 0) == is_wide).chain([now]) {
                 assert!(matches!(watch.next().await, Some(WatchMessage::Events { revision, .. }) if revision == wanted), "{wanted}");
+                assert!(wanted > 200 || watch.by_keys.is_none() == is_wide);
             }
-            assert_eq!(watch.by_keys.is_none(), is_wide);
         }
         store.shutdown().await.unwrap();
     }

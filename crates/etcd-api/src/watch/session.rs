@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tricorn_proto::etcdserverpb::watch_create_request::FilterType;
 use tricorn_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
-use tricorn_store::{Events, Pacing, WatchMessage, WatchOptions, Watcher};
+use tricorn_store::{Events, Pacing, WatchMessage, WatchOptions, WatchStream, Watcher};
 
 use super::Turn;
 use super::answer::Answer;
@@ -67,6 +67,7 @@ pub(crate) struct Session {
     /// A few at most, if they are taken before anything more is done.
     pub answers: VecDeque<Answer>,
     watches: HashMap<i64, Open>,
+    stream: WatchStream,
     /// Their share of the room, and how many bytes they count for.
     claim: Claim,
     bytes: usize,
@@ -81,7 +82,19 @@ pub(crate) struct Session {
 impl Session {
     pub fn new(shared: Shared, turns: Turns<Turn>) -> Self {
         let (answers, watches, claim) = (VecDeque::new(), HashMap::new(), shared.waiting.claim());
-        Self { shared, turns, answers, watches, claim, bytes: 0, next_id: 0, round: None, told: 0, is_notifying: false }
+        Self {
+            shared,
+            turns,
+            answers,
+            watches,
+            stream: WatchStream::default(),
+            claim,
+            bytes: 0,
+            next_id: 0,
+            round: None,
+            told: 0,
+            is_notifying: false,
+        }
     }
 
     pub fn take(&mut self, asked: Asked) {
@@ -113,6 +126,7 @@ impl Session {
             // "From now on" begins behind the revision that the client is told here, so that nothing falls in between.
             start_revision: if request.start_revision > 0 { request.start_revision } else { header.revision + 1 },
             prev_kv: request.prev_kv,
+            stream: Some(self.stream.clone()),
         });
         self.say(WatchResponse { header: Some(header), watch_id, created: true, ..WatchResponse::default() });
         self.told = self.told.max(header.revision);
@@ -189,11 +203,19 @@ impl Session {
         if let Some(tick) = open.pacing.as_ref().and_then(|pacing| pacing.held_until()) {
             return self.turns.push_at(tick, Turn::Watch(watch_id));
         }
-        let Poll::Ready(first) = open.watcher.poll_next(&mut Context::from_waker(&open.waker)) else { return };
+        let first = open.watcher.poll_next(&mut Context::from_waker(&open.waker));
+        let is_catching_up = open.watcher.is_catching_up();
+        if let Some(round) = self.round.as_mut().filter(|_| is_catching_up) {
+            round.let_go(&self.turns);
+        }
+        let Poll::Ready(first) = first else { return };
         let (revision, events, other) = gather(first, &mut open.watcher);
         if !events.is_empty() {
             open.is_quiet = false;
-            open.pacing.get_or_insert_with(|| Box::new(Pacing::new(GAP))).sent(events.len(), open.watcher.audience());
+            // History comes in pieces anyway, and others of the stream wait for the place of this one.
+            if !is_catching_up {
+                open.pacing.get_or_insert_with(|| Box::new(Pacing::new(GAP))).sent(events.len(), open.watcher.audience());
+            }
             let fragment = open.fragment.then(|| self.shared.config.largest_message());
             self.told = self.told.max(revision);
             self.answers.push_back(Answer { own: self.at(watch_id, revision), events, fragment });

@@ -574,16 +574,16 @@ fn history_is_found_by_keys_as_long_as_they_are_few_and_have_seen_few_changes() 
     for key in ["a"; 100].into_iter().chain(["b", "a\0", "a", "b", "b"]) {
         host.put(key, "12345");
     }
-    let found = |span, rows, bytes, looks| {
-        let history = host.reader().history_of_few(102, span, HistoryLimits { rows, bytes, previous: false }, looks).unwrap();
+    let found = |span, rows, looks| {
+        let history = host.reader().history_of_few(102, span, HistoryLimits { rows, ..HistoryLimits::default() }, looks).unwrap();
         history.map(|history| history.revisions.iter().map(|(revision, _)| *revision).collect::<Vec<_>>())
     };
-    assert_eq!(found(Span::One(b"a"), 1, 1000, 2), Some(vec![104]), "its old versions are passed");
-    assert_eq!(found(Span::Until(b"a", b"c"), 5, 1000, 6), Some(vec![102, 103, 104, 105, 106]));
-    assert_eq!(found(Span::Until(b"a", b"c"), 5, 1000, 5), None);
-    assert_eq!(found(Span::One(b"b"), 2, 1000, 10), None);
+    assert_eq!(found(Span::One(b"a"), 1, 2), Some(vec![104]), "its old versions are passed");
+    assert_eq!(found(Span::Until(b"a", b"c"), 5, 6), Some(vec![102, 103, 104, 105, 106]));
+    assert_eq!(found(Span::Until(b"a", b"c"), 5, 5), None);
+    assert_eq!(found(Span::One(b"b"), 2, 10), None);
     for (previous, revisions, next) in [(false, 3, 107), (true, 2, 106)] {
-        let limits = HistoryLimits { rows: 3, bytes: 15, previous };
+        let limits = HistoryLimits { rows: 3, bytes: 2 * size_of::<tricorn_proto::mvccpb::Event>() + 15, previous };
         let history = host.reader().history_of_few(102, Span::One(b"b"), limits, 10).unwrap().unwrap();
         assert_eq!((history.revisions.len(), history.next), (revisions, next), "what the keys were counts among the bytes");
     }

@@ -11,7 +11,9 @@ use tokio::task::JoinSet;
 use tricorn_proto::etcdserverpb::{LeaseGrantRequest, RangeRequest};
 use tricorn_proto::peer;
 use tricorn_proto::peer::append_reply::Result as Reply;
-use tricorn_store::{Bootstrap, Error, InitialMember, Leadership, MemoryDisk, Store, StoreConfig, Timing, WatchMessage, WatchOptions};
+use tricorn_store::{
+    Bootstrap, Error, InitialMember, Leadership, MemoryDisk, Store, StoreConfig, Timing, WatchMessage, WatchOptions, WatchStream,
+};
 
 /// So many heartbeats, ten a second, take longer than any member waits for one before it stands for election.
 const LONG: u64 = 30;
@@ -329,8 +331,11 @@ async fn few_of_many_watchers_hold_much_history_and_none_waits_for_the_others() 
     for _ in 2..=last {
         within(store.put(put("k", &"v".repeat(2000)), None)).await.unwrap();
     }
-    // The first is far enough behind to ask for the versions of its key, the second reads the log.
-    for first in [2, 200] {
+    // The first reads the log; for the second so much else has happened that it asks for the versions of its key.
+    for (first, others) in [(200, 0), (2, 1500)] {
+        for _ in 0..others {
+            within(store.put(put("other", ""), None)).await.unwrap();
+        }
         let (mut watchers, mut held) = (Vec::new(), 0);
         for _ in 0..200 {
             let mut watcher = store.watch(WatchOptions { key: "k".into(), start_revision: first, ..WatchOptions::default() });
@@ -345,5 +350,26 @@ async fn few_of_many_watchers_hold_much_history_and_none_waits_for_the_others() 
             assert!(matches!(within(watcher.next()).await, Some(WatchMessage::Events { revision, .. }) if revision == wanted), "{wanted}");
         }
     }
+    within(store.shutdown()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn few_watches_of_a_stream_read_history_at_a_time_and_each_gets_its_turn() {
+    let store = alone(&Hands::default(), Timing::default()).await;
+    within(store.put(put("k", "v"), None)).await.unwrap();
+    let watch = |stream| store.watch(WatchOptions { key: "k".into(), start_revision: 2, stream: Some(stream), ..WatchOptions::default() });
+    let stream = WatchStream::default();
+    let mut holders: Vec<_> = (0..4).map(|_| watch(stream.clone())).collect();
+    for holder in &mut holders {
+        within(holder.next()).await.unwrap();
+    }
+    let mut fifth = watch(stream);
+    // Reads of another stream begin later, and take as long.
+    for _ in 0..20 {
+        assert!(futures::poll!(std::pin::pin!(fifth.next())).is_pending());
+        within(watch(WatchStream::default()).next()).await.unwrap();
+    }
+    assert!(futures::poll!(std::pin::pin!(holders[0].next())).is_pending());
+    assert!(matches!(within(fifth.next()).await, Some(WatchMessage::Events { revision: 2, .. })));
     within(store.shutdown()).await.unwrap();
 }
