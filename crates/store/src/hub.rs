@@ -7,7 +7,7 @@ use crate::counters::Counters;
 use crate::events::Events;
 use crate::interests::{Group, Interests, Keys};
 use crate::mutation::{Mutation, active};
-use crate::watcher::Past;
+use crate::past::Past;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -110,6 +110,10 @@ impl Queue {
 }
 
 impl Feed {
+    pub fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
     pub fn span(&self) -> Span<'_> {
         self.keys.span()
     }
@@ -141,12 +145,6 @@ impl Feed {
     /// How many watchers got the newest events that this one got.
     pub fn audience(&self) -> usize {
         self.audience.load(Ordering::Relaxed)
-    }
-
-    /// History has been read up to but without `next`.
-    pub fn caught_up_to(&self, next: i64) {
-        let mut queue = self.queue.lock();
-        queue.next = queue.next.max(next);
     }
 
     /// Queues what is new to it: one lock and one call for all that was applied together. Gives what wakes its watcher, if that sleeps.
@@ -291,10 +289,11 @@ impl Hub {
         inner.feeds.remove(&feed.keys, feed.id);
     }
 
-    /// Takes a feed that has read all of history back on the live one. False when more has happened meanwhile.
-    pub fn attach(&self, feed: &Arc<Feed>) -> bool {
+    /// Hears that a feed has read history up to but without `next`, and takes it back on the live one if that is all. False when more has happened.
+    pub fn caught_up_to(&self, feed: &Arc<Feed>, next: i64) -> bool {
         let mut inner = self.inner.lock();
         let mut queue = feed.queue.lock();
+        queue.next = queue.next.max(next);
         if queue.next <= inner.revision {
             return false;
         }
@@ -514,8 +513,7 @@ mod tests {
         assert!(matches!(stalled.step(Waker::noop()), Step::CatchUp(2)));
         assert_eq!(write(8, "d", GENERATION_BYTES), 1);
         assert!(matches!(late.step(Waker::noop()), Step::CatchUp(5)));
-        stalled.caught_up_to(9);
-        assert!(hub.attach(&stalled) && matches!(stalled.pop(), Some(Item::Progress(8))), "what it was asked is not forgotten");
+        assert!(hub.caught_up_to(&stalled, 9) && matches!(stalled.pop(), Some(Item::Progress(8))), "what it was asked is not forgotten");
     }
 
     #[test]
@@ -525,7 +523,7 @@ mod tests {
         hub.replaced(8);
         assert!(matches!(feed.step(Waker::noop()), Step::CatchUp(20)));
         hub.request_progress([&feed]);
-        assert!(hub.attach(&feed));
+        assert!(hub.caught_up_to(&feed, 20));
         assert!(matches!(feed.step(Waker::noop()), Step::Wait), "revision 8 is before it begins");
         let quiet = |revision| Published { revision, events: Events::from(Vec::new()) };
         hub.publish(&[quiet(18)]);

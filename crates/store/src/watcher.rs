@@ -5,89 +5,27 @@ use crate::events::Events;
 use crate::host;
 use crate::hub::{Feed, Item, Step};
 use crate::interests::Keys;
+use crate::past::{Missed, Piece, Wanted, WatchStream, read_again, read_missed};
 use crate::state::State;
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::OptionFuture;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
-use tricorn_mvcc::HistoryLimits;
 use tricorn_proto::mvccpb::Event;
 use tricorn_proto::mvccpb::event::EventType;
-
-/// Who is so many revisions behind asks for the versions of its keys before it goes through the log: after a failover thousands of watches come
-/// back with revisions that are old because their keys are quiet.
-const FAR_BEHIND: usize = 32;
-/// That is given up at so many changes.
-const FEW_VERSIONS: usize = 1024;
-/// And when more rows have been looked at than the log would have, or than this.
-const MOST_LOOKS: usize = 1 << 16;
-/// Watches of a member that read history at the same time. Raft has its slow work done by the same threads.
-const READERS: usize = 8;
-/// Watches of a member that hold a whole piece of history, which is about a megabyte. All others read it by `SMALL_PIECE` bytes: none waits for
-/// another's client.
-const WHOLE_PIECES: usize = 32;
-const SMALL_PIECE: usize = 16 << 10;
-/// Watches of one stream that read or hold a piece. Its client takes them one after the other anyway, if at all.
-const PIECES_A_STREAM: usize = 4;
-
-/// What the watches of one member share when they read history.
-pub(crate) struct Past {
-    readers: Arc<Semaphore>,
-    pieces: Arc<Semaphore>,
-}
-
-impl Default for Past {
-    fn default() -> Self {
-        Self { readers: Arc::new(Semaphore::new(READERS)), pieces: Arc::new(Semaphore::new(WHOLE_PIECES)) }
-    }
-}
-
-impl Past {
-    /// Reads when its turn has come. A task must wait for that: a watch whose client does not read is not polled, and would keep its turn for ever.
-    async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-        let turn = self.readers.clone().acquire_owned().await;
-        host::blocking(move || (read(), drop(turn)).0).await.unwrap_or(Err(Error::Stopped))
-    }
-}
-
-/// Watches whose messages go to one client, in one line. Few of them read history at a time; who leaves one of those unread holds up the others.
-#[derive(Debug, Clone)]
-pub struct WatchStream(Arc<Semaphore>);
-
-impl Default for WatchStream {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(PIECES_A_STREAM)))
-    }
-}
 
 /// What a watch gets from history and not from its feed. Reading goes on while nobody waits for the next message: who does may be called away
 /// more often than a read takes.
 enum Backlog {
     /// The events of a revision are being read, since the feed does not say what was before: see [`Events::lack_previous`].
     Whole(i64, AbortOnDropHandle<Result<Events>>),
-    /// What it has missed is being read; none if that cannot be found by its keys.
-    Missed(AbortOnDropHandle<Result<Option<Missed>>>),
+    /// What it has missed is being read.
+    Missed(AbortOnDropHandle<Result<Missed>>),
     /// What has been read and not yet said.
     Read { messages: VecDeque<WatchMessage>, _piece: Piece },
-}
-
-/// A piece of what a watch has missed.
-struct Missed {
-    revisions: Vec<(i64, Vec<Event>)>,
-    /// Nothing more had happened when it was read.
-    is_last: bool,
-    piece: Piece,
-}
-
-/// The right to hold a piece of history. It is kept until more is asked for than the piece had: what was taken of it may not have left yet.
-struct Piece {
-    _of_stream: Option<OwnedSemaphorePermit>,
-    whole: Option<OwnedSemaphorePermit>,
 }
 
 /// What to watch.
@@ -142,7 +80,7 @@ pub struct Watcher {
     prev_kv: bool,
     no_put: bool,
     no_delete: bool,
-    /// Pieces that it has read since it fell behind, as long as they can be found by its keys.
+    /// See [`Wanted::by_keys`].
     by_keys: Option<u8>,
     ended: bool,
 }
@@ -249,21 +187,16 @@ impl Watcher {
 
     /// Begins to read history, unless none is left to be read.
     fn catch_up(&self, from: i64) -> Option<Backlog> {
-        if self.state.hub.attach(&self.feed) {
+        if self.state.hub.caught_up_to(&self.feed, from) {
             return None;
         }
-        let read = read_missed(self.state.clone(), self.feed.clone(), self.stream.clone(), from, self.prev_kv, self.by_keys);
-        Some(Backlog::Missed(AbortOnDropHandle::new(host::spawn(read))))
+        let wanted = Wanted { feed: self.feed.clone(), stream: self.stream.clone(), from, previous: self.prev_kv, by_keys: self.by_keys };
+        Some(Backlog::Missed(AbortOnDropHandle::new(host::spawn(read_missed(self.state.clone(), wanted)))))
     }
 
-    fn take_history(&mut self, found: Option<Missed>) {
-        let Some(Missed { revisions, is_last, piece }) = found else {
-            self.by_keys = None;
-            return;
-        };
-        self.by_keys = if is_last { Some(0) } else { self.by_keys.and_then(|pieces| pieces.checked_add(1)) };
-        let messages = revisions.into_iter().filter_map(|(revision, events)| self.wanted(revision, events.into())).collect();
-        self.backlog = Some(Box::new(Backlog::Read { messages, _piece: piece }));
+    fn take_history(&mut self, Missed { revisions, by_keys, piece }: Missed) {
+        let messages = revisions.into_iter().filter_map(|(revision, events)| self.wanted(revision, events)).collect();
+        (self.backlog, self.by_keys) = (Some(Box::new(Backlog::Read { messages, _piece: piece })), by_keys);
     }
 
     fn end(&mut self, error: &Error) -> WatchMessage {
@@ -300,66 +233,15 @@ impl Drop for Watcher {
     }
 }
 
-/// The next piece of history. With `by_keys`, the number of pieces before it, keys are asked where that pays: none if they could not tell.
-async fn read_missed(
-    state: Arc<State>,
-    feed: Arc<Feed>,
-    stream: Option<WatchStream>,
-    from: i64,
-    previous: bool,
-    by_keys: Option<u8>,
-) -> Result<Option<Missed>> {
-    let _of_stream = OptionFuture::from(stream.map(|stream| stream.0.acquire_owned())).await.and_then(std::result::Result::ok);
-    let hub = state.hub.clone();
-    let piece = Piece { _of_stream, whole: hub.past.pieces.clone().try_acquire_owned().ok() };
-    let whole = HistoryLimits { previous, ..HistoryLimits::default() };
-    let limits = if piece.whole.is_some() { whole } else { HistoryLimits { bytes: SMALL_PIECE, ..whole } };
-    let behind = usize::try_from(state.applied.borrow().revision - from).unwrap_or(0);
-    // Each piece looks at all keys again: the more there are, the sooner the log is cheaper.
-    let looks = by_keys.filter(|_| behind >= FAR_BEHIND).map(|pieces| behind.min(MOST_LOOKS) / (usize::from(pieces) + 1));
-    let read = move || {
-        state.read(|reader| {
-            // Of the compacted revision only the log knows all: the keys are asked once that is read.
-            let found = match looks.filter(|_| from > reader.compacted()) {
-                Some(looks) => reader.history_of_few(from, feed.span(), HistoryLimits { rows: FEW_VERSIONS, ..limits }, looks)?,
-                None => Some(reader.history(from, feed.span(), limits)?),
-            };
-            Ok(found.map(|history| {
-                // At once: by the time that the piece has been taken, a busy store has always gone on.
-                feed.caught_up_to(history.next);
-                state.hub.attach(&feed);
-                Missed { revisions: history.revisions, is_last: history.next > reader.revision(), piece }
-            }))
-        })
-    };
-    hub.past.read(read).await
-}
-
-/// The events of one revision with all that the keys were before. They stay as they are when that has been compacted meanwhile.
-async fn read_again(state: Arc<State>, feed: Arc<Feed>, revision: i64, bare: Events) -> Result<Events> {
-    let events = bare.clone();
-    let read = async move {
-        let limits = HistoryLimits { rows: 1, bytes: 1, previous: true };
-        match state.hub.clone().past.read(move || state.read(|reader| reader.history(revision, feed.span(), limits))).await {
-            Ok(history) => {
-                let found = history.revisions.into_iter().find(|(found, _)| *found == revision);
-                Ok(found.map_or(events, |(_, whole)| whole.into()))
-            }
-            Err(Error::Refused(tricorn_mvcc::Error::Compacted)) => Ok(events),
-            Err(error) => Err(error),
-        }
-    };
-    bare.whole(read).await
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::fixtures::alone;
+    use crate::past::FEW_VERSIONS;
     use std::time::{Duration, Instant};
     use tricorn_mvcc::{Change, Table};
-    use tricorn_proto::etcdserverpb::PutRequest;
+    use tricorn_proto::etcdserverpb::{CompactionRequest, PutRequest};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn whoever_wants_what_is_being_compacted_is_told_what_is_left() {
@@ -429,6 +311,24 @@ mod tests {
         drop(watch);
         put(3).await.unwrap();
         assert!(is_bare());
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn who_come_back_together_share_what_they_have_missed_unless_it_has_been_compacted_since() {
+        let store = alone().await;
+        for _ in 2..=5 {
+            store.put(PutRequest { key: "k".into(), ..PutRequest::default() }, None).await.unwrap();
+        }
+        let watch = |start_revision| store.watch(WatchOptions { key: "k".into(), start_revision, ..WatchOptions::default() });
+        let events = |message| if let Some(WatchMessage::Events { events, .. }) = message { events } else { panic!("{message:?}") };
+        let mut first = watch(2);
+        let [_, third, _, fifth] = [first.next().await, first.next().await, first.next().await, first.next().await].map(events);
+        assert_eq!(events(watch(3).next().await).as_ptr(), third.as_ptr());
+        store.compact(CompactionRequest { revision: 4, physical: false }).await.unwrap();
+        assert!(matches!(watch(3).next().await, Some(WatchMessage::Canceled { compact_revision: 4, .. })));
+        drop(first);
+        assert_ne!(events(watch(5).next().await).as_ptr(), fifth.as_ptr(), "it is kept for nobody");
         store.shutdown().await.unwrap();
     }
 
