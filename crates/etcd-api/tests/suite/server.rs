@@ -306,19 +306,20 @@ async fn requests_share_room_while_they_come_in_and_streams_take_none() {
 }
 
 #[tokio::test]
-async fn streams_share_room_for_their_largest_messages_until_they_end() {
+async fn streams_share_room_for_their_largest_messages_until_no_more_can_come() {
     let ours = Ours::start(|config| config.max_streaming_bytes = 100_000).await;
     let clients = ours.clients().await;
     let watching = async |bytes: usize| {
         let request = WatchCreateRequest { key: vec![7; bytes].into(), ..WatchCreateRequest::default() };
         let asks = futures::stream::iter(vec![WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }; 3]);
-        let mut stream = clients.watch.clone().watch(asks).await?.into_inner();
+        let (ask, more) = tokio::sync::mpsc::channel(1);
+        let mut stream = clients.watch.clone().watch(asks.chain(tokio_stream::wrappers::ReceiverStream::new(more))).await?.into_inner();
         for _ in 0..3 {
             assert!(within(stream.message()).await?.unwrap().created);
         }
-        Ok::<_, tonic::Status>(stream)
+        Ok::<_, tonic::Status>((ask, stream))
     };
-    let holder = watching(100_000).await.unwrap();
+    let (holder, _still_open) = watching(100_000).await.unwrap();
     assert_eq!(watching(100_000).await.unwrap_err().message(), "etcdserver: too many requests");
     watching(10_000).await.unwrap();
     clients.kv.clone().put(PutRequest { key: "k".into(), value: vec![7; 200_000].into(), ..PutRequest::default() }).await.unwrap();
