@@ -111,7 +111,10 @@ impl Reader<'_> {
         for (table, start, end) in [(Table::CURRENT, span.start(), end), (Table::OLD, &old_start[..], old_end)] {
             let mut cursor = self.view.scan(table, start, end.as_deref())?;
             while let Some((key, row)) = cursor.row() {
-                let revision = if table == Table::OLD { split_old_key(key)?.1 } else { Record::decode(row)?.modified };
+                let (version_of, revision) = match table == Table::OLD {
+                    true => split_old_key(key).map(|(key, revision)| (Some(key), revision))?,
+                    false => (None, Record::decode(row)?.modified),
+                };
                 looked += 1 + (key.len() + row.len()) / LOOK_BYTES;
                 if revision.main >= from {
                     versions.insert(revision);
@@ -119,12 +122,10 @@ impl Reader<'_> {
                 if looked > looks || versions.len() > most {
                     return Ok(None);
                 }
-                if table == Table::OLD && revision.main < from {
+                match version_of.filter(|_| revision.main < from) {
                     // The newest come first.
-                    let next_key = behind_old(&split_old_key(key)?.0);
-                    cursor.skip_to(&next_key)?;
-                } else {
-                    cursor.advance()?;
+                    Some(key) => cursor.skip_to(&behind_old(&key))?,
+                    None => cursor.advance()?,
                 }
             }
         }
