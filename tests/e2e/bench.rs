@@ -33,6 +33,17 @@ async fn every_crowd_is_measured_on_both_sides() {
     assert!(rows.iter().all(|row| (0..2).all(|side| row["rss_bytes"][side].as_u64().unwrap() > 10 << 20)), "{rows:?}");
 }
 
+/// At this distance nothing could be written once. A busy machine makes nothing quicker than light, so only that is asked of the times.
+#[tokio::test]
+async fn members_that_are_far_apart_are_measured_on_both_sides() {
+    let ran = run_within(SOON, binary(), &["bench", "distance", "--round-trips", "60", "--duration", "1", "-o", "json"], &[]).await;
+    let rows: Vec<Value> = serde_json::from_str(&ran.ok()).unwrap();
+    assert_eq!(rows.len(), 4);
+    for measured in rows.iter().flat_map(|row| row["measured"].as_array().unwrap()) {
+        assert!(measured["operations"].as_u64().unwrap() > 0 && measured["p50_ms"].as_f64().unwrap() >= 60.0, "{measured}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_load_on_the_api_does_what_it_says() {
     let server = LoneServer::start().await;

@@ -12,6 +12,7 @@ use tricorn_proto::etcdserverpb::StatusRequest;
 use tricorn_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use crate::connect::Target;
+use crate::detour::Detour;
 use crate::port::Port;
 
 /// How long the members may take to agree on a leader.
@@ -23,6 +24,7 @@ pub struct EtcdCluster {
     members: Vec<Member>,
     /// They stay theirs while a member is off.
     _ports: Vec<Port>,
+    _detours: Vec<Detour>,
 }
 
 struct Member {
@@ -35,11 +37,20 @@ impl EtcdCluster {
     /// Starts `count` members that keep their data under `dir`, and waits until they have a leader. `verb` comes before etcd's flags:
     /// nothing for etcd itself.
     pub async fn start(program: &Path, verb: &[&str], dir: &Path, count: usize) -> Result<Self> {
+        Self::start_apart(program, verb, dir, count, None).await
+    }
+
+    /// The same with members that take a `round_trip` to reach each other. Clients are near to all.
+    pub async fn start_apart(program: &Path, verb: &[&str], dir: &Path, count: usize, round_trip: Option<Duration>) -> Result<Self> {
         let ports = (0..count * 2).map(|_| Port::reserve().context("find a free port")).collect::<Result<Vec<_>>>()?;
         let urls: Vec<String> = ports.iter().map(Port::url).collect();
         let (clients, peers) = urls.split_at(count);
-        let cluster = peers.iter().enumerate().map(|(n, url)| format!("m{n}={url}")).collect::<Vec<_>>().join(",");
-        let mut started = Self { program: program.to_owned(), members: Vec::new(), _ports: ports };
+        let detours = ports[count..].iter().filter_map(|port| Some(Detour::to(port.address(), round_trip?)));
+        let detours = detours.collect::<Result<Vec<_>, _>>().context("make the ways between members")?;
+        let advertised = |n: usize| detours.get(n).map_or_else(|| peers[n].clone(), |detour| format!("http://{}", detour.address()));
+        let advertised: Vec<String> = (0..count).map(advertised).collect();
+        let cluster = advertised.iter().enumerate().map(|(n, url)| format!("m{n}={url}")).collect::<Vec<_>>().join(",");
+        let mut started = Self { program: program.to_owned(), members: Vec::new(), _ports: ports, _detours: detours };
         for (n, (client, peer)) in clients.iter().zip(peers).enumerate() {
             let mut arguments: Vec<OsString> = verb.iter().map(OsString::from).collect();
             let name = format!("m{n}");
@@ -49,7 +60,7 @@ impl EtcdCluster {
                 ["--listen-client-urls", client],
                 ["--advertise-client-urls", client],
                 ["--listen-peer-urls", peer],
-                ["--initial-advertise-peer-urls", peer],
+                ["--initial-advertise-peer-urls", &advertised[n]],
                 ["--initial-cluster", &cluster],
                 ["--initial-cluster-state", "new"],
                 ["--quota-backend-bytes", "8589934592"],
@@ -115,6 +126,12 @@ impl EtcdCluster {
         let left = self.members.iter().enumerate().filter(|(number, _)| *number != n).map(|(_, member)| member);
         let (endpoints, pids) = left.map(|member| (member.endpoint.clone(), member.process.id())).unzip();
         Target::plain(endpoints, pids)
+    }
+
+    /// One member's address, with the processes of all.
+    pub fn only(&self, n: usize) -> Target {
+        let all = self.target();
+        Target { endpoints: all.endpoints.get(n).cloned().into_iter().collect(), ..all }
     }
 
     /// Where it is, and which processes it is.

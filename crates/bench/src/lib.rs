@@ -7,6 +7,7 @@ pub mod calm;
 pub mod compare;
 mod connect;
 mod crowd;
+mod detour;
 mod etcd;
 pub mod failover;
 mod fan_out;
@@ -21,6 +22,7 @@ mod workload;
 
 pub use connect::Target;
 pub use crowd::Crowd;
+pub use detour::Detour;
 pub use etcd::EtcdCluster;
 pub use measure::{Measurement, at_share};
 pub use port::Port;

@@ -1,5 +1,6 @@
 //! Metrics under etcd's names, in the text format that Prometheus reads: dashboards and alerts made for etcd work.
 
+use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tricorn_store::mvcc::Census;
-use tricorn_store::{BUCKETS, Counter, Counters, Store, TimingSnapshot, process_metrics};
+use tricorn_store::{BUCKETS, Counter, Counters, Peer, Store, TimingSnapshot, process_metrics};
 
 use crate::config::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 use crate::shared::Shared;
@@ -299,16 +300,30 @@ fn store_metrics(text: &mut Text, store: &Store) {
     text.gauge("etcd_disk_defrag_inflight", "1 while it is defragmented.", u8::from(now.is_defragmenting));
     text.gauge("etcd_server_snapshot_apply_in_progress_total", "1 while a leader sends it a state.", u8::from(now.is_installing));
     text.gauge("etcd_debugging_mvcc_watcher_total", "Watches that are open.", now.watchers);
+    peer_metrics(text, now.member_id, &store.peers());
+}
+
+fn peer_metrics(text: &mut Text, me: u64, peers: &BTreeMap<u64, Peer>) {
+    let to = |member: &u64| format!("To=\"{member:x}\"");
+    let between = |member: &u64| format!("Local=\"{me:x}\",Remote=\"{member:x}\"");
+    let name = "etcd_network_active_peers";
+    text.head(name, "gauge", "1 for a member that answers this one.");
+    peers.iter().for_each(|(member, peer)| text.sample(name, &between(member), u8::from(peer.is_active)));
+    let name = "etcd_network_disconnected_peers_total";
+    text.head(name, "counter", "Times that it has ceased to.");
+    peers.iter().for_each(|(member, peer)| text.sample(name, &between(member), peer.disconnections));
     let name = "etcd_network_peer_sent_failures_total";
-    text.head(name, "counter", "Heartbeats of a leader that got no answer in time.");
-    for (member, count) in counters.unanswered() {
-        text.sample(name, &format!("To=\"{member:x}\""), count);
-    }
+    text.head(name, "counter", "Probes and heartbeats that got no answer in time.");
+    peers.iter().for_each(|(member, peer)| text.sample(name, &to(member), peer.missed_probes + peer.missed_heartbeats));
     let name = "etcd_network_peer_round_trip_time_seconds";
-    text.head(name, "histogram", "Heartbeats of a leader and their answers.");
-    for (member, trips) in counters.round_trips() {
-        text.timing(name, &format!("To=\"{member:x}\""), &trips);
-    }
+    text.head(name, "histogram", "Probes and their answers.");
+    peers.iter().for_each(|(member, peer)| text.timing(name, &to(member), &peer.round_trips));
+    let name = "tricorn_store_heartbeats_total";
+    text.head(name, "counter", "Heartbeats that were answered.");
+    peers.iter().for_each(|(member, peer)| text.sample(name, &to(member), peer.heartbeats));
+    let name = "tricorn_store_peer_distance_seconds";
+    text.head(name, "gauge", "The quickest of the last probes; 0 below a millisecond, and for one that does not answer.");
+    peers.iter().for_each(|(member, peer)| text.sample(name, &to(member), peer.distance.as_secs_f64()));
 }
 
 fn counts(text: &mut Text, counters: &Counters) {

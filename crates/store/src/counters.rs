@@ -1,7 +1,6 @@
 //! What the store counts about itself.
 
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tricorn_mvcc::LeaseChange;
@@ -51,7 +50,7 @@ pub struct TimingSnapshot {
 }
 
 impl TimingSnapshot {
-    fn record(&mut self, took: Duration) {
+    pub(crate) fn record(&mut self, took: Duration) {
         let seconds = took.as_secs_f64();
         self.count += 1;
         self.sum += seconds;
@@ -82,10 +81,6 @@ pub struct Counters {
     pub fsync: Timing,
     /// Batches written to the state.
     pub commit: Timing,
-    /// Heartbeats and their answers, by the member that they went to.
-    round_trips: Mutex<BTreeMap<u64, TimingSnapshot>>,
-    /// Heartbeats that got no answer, by the same.
-    unanswered: Mutex<BTreeMap<u64, u64>>,
     /// Times a new leader was seen.
     pub leader_changes: Counter,
     /// Bytes of the commands that were applied.
@@ -157,25 +152,5 @@ impl Counters {
                 Response::ResponseTxn(inner) => self.txn(inner),
             }
         }
-    }
-
-    pub(crate) fn round_trip(&self, member: u64, took: Duration) {
-        self.round_trips.lock().entry(member).or_default().record(took);
-    }
-
-    pub(crate) fn heartbeat(&self, member: u64, last_failed: bool) {
-        *self.unanswered.lock().entry(member).or_default() += u64::from(last_failed);
-    }
-
-    /// How many of this one's heartbeats other members have not answered in time.
-    #[must_use]
-    pub fn unanswered(&self) -> BTreeMap<u64, u64> {
-        self.unanswered.lock().clone()
-    }
-
-    /// How long other members took to answer this one's heartbeats while it led.
-    #[must_use]
-    pub fn round_trips(&self) -> BTreeMap<u64, TimingSnapshot> {
-        self.round_trips.lock().clone()
     }
 }

@@ -86,7 +86,11 @@ impl Handler {
     pub async fn vote(&self, request: peer::VoteRequest) -> io::Result<peer::VoteReply> {
         let vote = vote_from_wire(request.vote.ok_or_else(|| invalid("a vote request without a vote"))?);
         let mut ask = VoteRequest::new(vote, request.last.map(from_wire));
-        ask.leadership_transfer = request.leadership_transfer;
+        ask.leadership_transfer_from = request.transfer_from.map(vote_from_wire).or_else(|| {
+            // Only the leader of the term before can have handed over.
+            let own = self.node.standing.borrow().vote;
+            (request.leadership_transfer && own.committed && own.leader_id.term + 1 == vote.leader_id.term).then_some(own)
+        });
         let raft = &self.node.raft;
         let reply = if request.pre_vote { raft.pre_vote(ask).await } else { raft.vote(ask).await }.map_err(io::Error::other)?;
         Ok(peer::VoteReply { vote: Some(vote_to_wire(&reply.vote)), granted: reply.vote_granted, last: reply.last_log_id.map(to_wire) })

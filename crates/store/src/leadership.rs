@@ -5,6 +5,7 @@ use crate::types::Types;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 use std::sync::Arc;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Election timeouts without a sign of the leader after which a follower has none, and without a sign of a quorum after which a
@@ -34,14 +35,36 @@ impl Leadership {
     }
 }
 
+/// What Raft says of this member's vote and role, of the leader and of the group.
+pub(crate) type Standing = openraft::metrics::RaftServerMetrics<Types>;
+
+/// Passes on Raft's word when one of those has changed, until Raft stops. Raft itself tells of every message of the leader too.
+pub(crate) async fn relay(node: Arc<Node>, standing: watch::Sender<Standing>) {
+    let mut told = node.raft.server_metrics();
+    loop {
+        standing.send_if_modified(|known| {
+            let now = told.borrow_and_update();
+            let is_same = (now.vote, now.state, now.current_leader) == (known.vote, known.state, known.current_leader)
+                && now.membership_config == known.membership_config;
+            if !is_same {
+                known.clone_from(&now);
+            }
+            !is_same
+        });
+        if told.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
 /// Keeps the channel and the lessor in step with Raft, and leads no more once Raft has stopped.
 pub(crate) async fn follow(node: Arc<Node>) {
-    let mut metrics = node.raft.server_metrics();
+    let mut metrics = node.standing.clone();
     let mut applied = node.state.applied.subscribe();
     let mut heard = node.heard.subscribe();
     let (mut last_leader, mut elected) = (None, None);
     loop {
-        let seen = metrics.borrow_watched().clone();
+        let seen = metrics.borrow_and_update().clone();
         let silent_at = *heard.borrow_and_update() + node.election_timeout * SILENCE;
         let leading = seen.current_leader == Some(node.id);
         elected = leading.then(|| elected.filter(|(vote, _)| *vote == seen.vote).unwrap_or((seen.vote, Instant::now())));
@@ -95,7 +118,7 @@ fn is_cut_off(node: &Node, elected: Instant) -> bool {
 }
 
 /// What this member says of leadership, but for what the watchdog adds; and whether it leads as far as Raft knows, cut off or not.
-fn observe(node: &Node, metrics: &openraft::metrics::RaftServerMetrics<Types>, silent: bool) -> (Leadership, bool) {
+fn observe(node: &Node, metrics: &Standing, silent: bool) -> (Leadership, bool) {
     let members = &metrics.membership_config;
     for (id, member) in members.nodes() {
         node.links.learn(*id, &member.peer_urls);

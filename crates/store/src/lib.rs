@@ -4,9 +4,9 @@
 //! Requests and answers are etcd's own messages. openraft and RocksDB are named here and nowhere else, and their types stay
 //! inside. This crate must never know what the keys mean: no Kubernetes, no HTTP for clients, no command line.
 
-mod answers;
 mod auth;
 mod bolt;
+mod commits;
 mod compactor;
 mod config;
 mod corruption;
@@ -25,6 +25,7 @@ mod foreign;
 mod gathering;
 mod grpc;
 mod handler;
+mod heartbeats;
 mod host;
 mod hub;
 mod identity;
@@ -45,6 +46,7 @@ mod outbox;
 mod pacing;
 mod passwords;
 mod past;
+mod peers;
 mod process;
 mod proposer;
 mod reads;
@@ -59,10 +61,10 @@ mod space;
 mod start;
 mod state;
 mod store;
+mod stride;
 mod succession;
 mod takeover;
 mod ticks;
-mod timers;
 mod tokens;
 mod trim;
 mod types;
@@ -90,6 +92,7 @@ pub use mutation::{MUTATIONS, Mutation, choose};
 pub use outbox::{Outbox, Postman, outbox};
 pub use pacing::Pacing;
 pub use past::WatchStream;
+pub use peers::Peer;
 pub use process::process_metrics;
 pub use restore::{RestoreConfig, SnapshotInfo, inspect, inspect_etcd, is_etcd, restore, restore_etcd, set_aside};
 pub use store::Store;

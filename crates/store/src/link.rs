@@ -1,6 +1,7 @@
 //! How one member reaches another. The real way is gRPC; a simulation brings its own.
 
 use crate::error::Error;
+use crate::peers::Peers;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
@@ -27,6 +28,11 @@ pub struct LinkError {
 }
 
 impl LinkError {
+    /// Nothing has come `within` the time that was allowed.
+    pub(crate) fn late(within: Duration) -> Self {
+        Self { unsent: false, late: true, reason: format!("no answer within {within:?}") }
+    }
+
     /// What it means for a write that was forwarded.
     pub(crate) fn for_write(&self) -> Error {
         if self.late { Error::Timeout } else { Error::LeaderChanged }
@@ -96,11 +102,12 @@ pub(crate) struct Links {
     known: Mutex<HashMap<u64, Known>>,
     /// Names the members whose streams of entries are to end now.
     pub given_up: watch::Sender<Vec<u64>>,
+    pub peers: Peers,
 }
 
 impl Links {
     pub fn new(transport: Arc<dyn Transport>) -> Self {
-        Self { transport, known: Mutex::new(HashMap::new()), given_up: watch::Sender::default() }
+        Self { transport, known: Mutex::new(HashMap::new()), given_up: watch::Sender::default(), peers: Peers::default() }
     }
 
     /// Where a member is now; links to where it was are dropped.

@@ -170,12 +170,7 @@ impl RaftStateMachine<Types> for StateMachine {
         }
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> Result<
-        Option<Snapshot<openraft::type_config::alias::CommittedLeaderIdOf<Types>, u64, crate::types::Member, SnapshotData>>,
-        io::Error,
-    > {
+    async fn get_current_snapshot(&mut self) -> Result<Option<crate::types::SnapshotOf<SnapshotData>>, io::Error> {
         self.settle().await?;
         let position = position(&self.state)?;
         if position.applied.is_none() {
@@ -199,10 +194,7 @@ pub(crate) struct Builder {
 impl RaftSnapshotBuilder<Types> for Builder {
     type SnapshotData = SnapshotData;
 
-    async fn build_snapshot(
-        &mut self,
-    ) -> Result<Snapshot<openraft::type_config::alias::CommittedLeaderIdOf<Types>, u64, crate::types::Member, SnapshotData>, io::Error>
-    {
+    async fn build_snapshot(&mut self) -> Result<crate::types::SnapshotOf<SnapshotData>, io::Error> {
         // Read before the flush: what is applied meanwhile may or may not become durable.
         let position = position(&self.state)?;
         let (engine, damage) = (self.state.engine(), self.state.damage.clone());

@@ -6,6 +6,8 @@ use crate::node::Node;
 use crate::store::Store;
 use crate::ticks::Ticks;
 use crate::types::{LogId, Member, StoredMembers, Types, member_from_wire, member_to_wire};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant as _};
@@ -220,15 +222,16 @@ impl Node {
         if voters.is_empty() {
             return Err(Error::Unhealthy("the last voter cannot be removed".into()));
         }
-        let (heard, quorum) = (|| self.reachable().intersection(&voters).count(), voters.len() / 2 + 1);
-        // Who has just begun to lead has not heard of everybody yet.
-        let patience = Instant::now() + self.election_timeout;
-        while heard() < quorum && Instant::now() < patience {
-            tokio::time::sleep(self.election_timeout / 10).await;
+        // One whose disk hangs still answers, and would hold up every write.
+        let mut others: FuturesUnordered<_> = voters.iter().filter(|voter| **voter != self.id).map(|voter| self.is_level(*voter)).collect();
+        let (mut left, quorum) = (usize::from(id != self.id), voters.len() / 2 + 1);
+        while left < quorum
+            && let Some(is_level) = others.next().await
+        {
+            left += usize::from(is_level);
         }
-        let left = heard();
         if left < quorum {
-            let text = format!("without member {id:x} only {left} of {} voters would be reachable", voters.len());
+            let text = format!("without member {id:x} only {left} of {} voters would be reachable and up to date", voters.len());
             return Err(Error::Unhealthy(text));
         }
         if id == self.id {
@@ -300,7 +303,7 @@ impl Node {
 
     async fn submit(&self, change: ChangeMembers<u64, Member>) -> Result<()> {
         let before = self.membership();
-        // Whoever votes no more leaves the group, also whom a change that was left half done was to remove: this one finishes it.
+        // Whoever votes no more leaves the group, also whom a change that was left half done was to remove: any change of voters finishes that.
         let submitted = tokio::time::timeout(self.request_timeout, self.raft.change_membership(change, false)).await;
         match submitted {
             Err(_) => Err(Error::Timeout),
@@ -316,11 +319,6 @@ impl Node {
                 error @ ClientWriteError::PreconditionFailed(_) => Error::Raft(error.to_string()),
             }),
         }
-    }
-
-    /// The followers that are reachable, and this member.
-    fn reachable(&self) -> BTreeSet<u64> {
-        self.followers().into_iter().filter(|one| one.is_reachable).map(|one| one.id).chain([self.id]).collect()
     }
 
     /// The members that this one leads.

@@ -23,7 +23,6 @@ use crate::types::member_of;
 use futures::future::join_all;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use openraft::async_runtime::WatchReceiver;
 use prost::Message;
 use std::io;
 use std::sync::Arc;
@@ -286,7 +285,7 @@ pub(crate) fn give(node: Arc<Node>, request: peer::StateRequest) -> BoxStream<'s
 
 /// Keeps [`PEERS`] true, until the member stops.
 pub(crate) async fn remember_peers(node: Arc<Node>) {
-    let (mut metrics, mut written) = (node.raft.server_metrics(), None);
+    let (mut metrics, mut written) = (node.standing.clone(), None);
     loop {
         let members = metrics.borrow_and_update().membership_config.clone();
         // At first Raft may name nobody, or a group from before this member's time.

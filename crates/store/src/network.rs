@@ -1,35 +1,39 @@
 //! openraft's network on top of links.
 
-use crate::answers;
+use crate::commits::Requests;
 use crate::counters::Counters;
-use crate::link::{Lane, LinkError, LinkResult, Links};
+use crate::host;
+use crate::link::{Lane, Link, LinkError, LinkResult, Links};
 use crate::machine::SnapshotData;
-use crate::types::{Member, SnapshotMeta, Types, VoteOf, entry_from_wire, entry_to_wire, from_wire, to_wire, vote_from_wire, vote_to_wire};
+use crate::types::{
+    Member, SnapshotMeta, SnapshotOf, Types, VoteOf, entry_from_wire, entry_to_wire, from_wire, to_wire, vote_from_wire, vote_to_wire,
+};
 use anyerror::AnyError;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftTypeConfig};
 use parking_lot::Mutex;
 use prost::Message;
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, ready};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::AbortOnDropHandle;
 use tricorn_proto::peer;
 use tricorn_proto::peer::append_reply::Result as Reply;
 
-/// Between two tries to open a stream of entries to a member that is not there: openraft asks again at once, since its own back-off
-/// begins with the stream.
+/// Between two tries to reach a member that is not there: one that comes back should not wait long to be heard of.
 const REDIAL: Duration = Duration::from_millis(100);
 /// How long votes and transfers wait for their answer.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -37,18 +41,26 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// Commands of this many bytes are most of the message that they came in, and stay where they are.
 const COMPACTED_BYTES: usize = 64 << 10;
 
-type SnapshotOut = openraft::storage::Snapshot<openraft::type_config::alias::CommittedLeaderIdOf<Types>, u64, Member, SnapshotData>;
-
 /// Makes a network for each member and lane.
 pub(crate) struct Networks {
-    pub links: Arc<Links>,
-    pub counters: Arc<Counters>,
+    links: Arc<Links>,
+    counters: Arc<Counters>,
+    lease: Duration,
+    stop: CancellationToken,
+    /// Ends the entries to each member. openraft waits for the answers to a stream that it has closed, which a member whose disk hangs never gives.
+    logs: BTreeMap<u64, DropGuard>,
 }
 
 impl Networks {
+    /// A heartbeat's answer is of use for as long as the leader's `lease`.
+    pub fn new(links: Arc<Links>, counters: Arc<Counters>, lease: Duration, stop: CancellationToken) -> Self {
+        Self { links, counters, lease, stop, logs: BTreeMap::new() }
+    }
+
     fn network(&self, target: u64, member: &Member, lane: Lane) -> Network {
         self.links.learn(target, &member.peer_urls);
-        Network { links: self.links.clone(), counters: self.counters.clone(), target, lane, refused: false, has_beaten: false, pulse: None }
+        let (links, counters, over) = (self.links.clone(), self.counters.clone(), self.stop.child_token());
+        Network { links, counters, lease: self.lease, target, lane, over, pulse: None }
     }
 }
 
@@ -56,7 +68,9 @@ impl RaftNetworkFactory<Types> for Networks {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> Network {
-        self.network(target, node, Lane::Log)
+        let network = self.network(target, node, Lane::Log);
+        self.logs.insert(target, network.over.clone().drop_guard());
+        network
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Network {
@@ -73,9 +87,9 @@ pub(crate) struct Network {
     counters: Arc<Counters>,
     target: u64,
     lane: Lane,
-    /// The last stream of entries could not be opened.
-    refused: bool,
-    has_beaten: bool,
+    lease: Duration,
+    /// This member stops, or another network has taken the place of this one.
+    over: CancellationToken,
     /// Where the next heartbeat goes.
     pulse: Option<Pulse>,
 }
@@ -89,10 +103,21 @@ struct Pulse {
 }
 
 impl Pulse {
+    /// Opens the stream with its first heartbeat in it: that need not wait for the other member's first word.
+    async fn open(link: &dyn Link, request: peer::AppendRequest) -> LinkResult<(Self, peer::AppendReply)> {
+        let (requests, beats) = mpsc::channel(1);
+        let mut replies = link.append(futures::stream::iter([request]).chain(ReceiverStream::new(beats)).boxed()).await?;
+        let reply = replies.next().await.ok_or_else(Self::ended)??;
+        Ok((Self { requests, replies: Mutex::new(replies) }, reply))
+    }
+
     async fn beat(&mut self, request: peer::AppendRequest) -> LinkResult<peer::AppendReply> {
-        let ended = || LinkError { unsent: false, late: false, reason: "the stream of heartbeats has ended".to_owned() };
-        self.requests.send(request).await.map_err(|_| ended())?;
-        self.replies.get_mut().next().await.ok_or_else(ended)?
+        self.requests.send(request).await.map_err(|_| Self::ended())?;
+        self.replies.get_mut().next().await.ok_or_else(Self::ended)?
+    }
+
+    fn ended() -> LinkError {
+        LinkError { unsent: false, late: false, reason: "the stream of heartbeats has ended".to_owned() }
     }
 }
 
@@ -100,18 +125,36 @@ fn rpc_error(error: &LinkError) -> RPCError<Types> {
     if error.unsent { RPCError::Unreachable(Unreachable::new(error)) } else { RPCError::Network(NetworkError::new(error)) }
 }
 
-/// Ends with an error when its member is named: only that has openraft forget what was under way.
-fn unless_given_up<T>(
-    mut replies: BoxStream<'static, LinkResult<T>>,
-    mut named: watch::Receiver<Vec<u64>>,
-    member: u64,
-) -> impl Stream<Item = LinkResult<T>> {
-    let mut given_up = Box::pin(async move { while named.changed().await.is_ok() && !named.borrow().contains(&member) {} }.fuse());
-    let error = || LinkError { unsent: false, late: true, reason: "the member is too far behind".to_owned() };
-    futures::stream::poll_fn(move |context| match replies.poll_next_unpin(context) {
-        Poll::Pending => given_up.poll_unpin(context).map(|()| Some(Err(error()))),
-        reply => reply,
+/// Ends with an error when `end` comes: only that has openraft forget what was under way.
+fn unless<T>(mut replies: BoxStream<'static, LinkResult<T>>, end: impl Future<Output = ()>) -> impl Stream<Item = LinkResult<T>> {
+    let mut end = Some(Box::pin(end));
+    futures::stream::poll_fn(move |context| {
+        let Some(coming) = &mut end else { return Poll::Ready(None) };
+        if let reply @ Poll::Ready(_) = replies.poll_next_unpin(context) {
+            return reply;
+        }
+        ready!(coming.poll_unpin(context));
+        end = None;
+        Poll::Ready(Some(Err(given_up())))
     })
+}
+
+fn given_up() -> LinkError {
+    LinkError { unsent: false, late: true, reason: "the stream of entries was given up".to_owned() }
+}
+
+/// Has a task take `requests`. openraft holds a lock while it reads the log for one, and purges nothing without it: a connection that is full
+/// would stop asking just then, for as long as the other member's disk hangs.
+fn pumped<T: Send + 'static>(mut requests: impl Stream<Item = T> + Send + Unpin + 'static) -> (ReceiverStream<T>, AbortOnDropHandle<()>) {
+    let (taken, ready) = mpsc::channel(1);
+    let pump = host::spawn(async move {
+        while let Ok(room) = taken.reserve().await
+            && let Some(request) = requests.next().await
+        {
+            room.send(request);
+        }
+    });
+    (ReceiverStream::new(ready), AbortOnDropHandle::new(pump))
 }
 
 fn malformed(what: &str) -> RPCError<Types> {
@@ -147,20 +190,24 @@ fn compact(mut entry: peer::Entry) -> peer::Entry {
     entry
 }
 
-pub(crate) fn reply_to_wire(result: &StreamAppendResult<Types>) -> peer::AppendReply {
-    let result = match result {
-        Ok(matched) => Reply::Matched(peer::Matched { last: matched.map(to_wire) }),
-        Err(StreamAppendError::Conflict(id)) => Reply::Conflict(to_wire(*id)),
-        Err(StreamAppendError::HigherVote(vote)) => Reply::HigherVote(vote_to_wire(vote)),
+pub(crate) fn reply_to_wire(result: &AppendResult<Types>) -> peer::AppendReply {
+    let (result, hint) = match result {
+        Ok(matched) => (Reply::Matched(peer::Matched { last: matched.map(to_wire) }), None),
+        Err(AppendError::Conflict { log_id, hint }) => (Reply::Conflict(to_wire(*log_id)), hint.as_ref()),
+        Err(AppendError::HigherVote(vote)) => (Reply::HigherVote(vote_to_wire(vote)), None),
     };
-    peer::AppendReply { result: Some(result) }
+    let hint = hint.map(|hint| peer::ConflictHint { samples: hint.log_ids.iter().copied().map(to_wire).collect() });
+    peer::AppendReply { result: Some(result), hint }
 }
 
-fn reply_from_wire(reply: peer::AppendReply) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+fn reply_from_wire(reply: peer::AppendReply) -> Result<AppendResult<Types>, RPCError<Types>> {
     match reply.result {
         Some(Reply::Matched(matched)) => Ok(Ok(matched.last.map(from_wire))),
-        Some(Reply::Conflict(id)) => Ok(Err(StreamAppendError::Conflict(from_wire(id)))),
-        Some(Reply::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(vote_from_wire(vote)))),
+        Some(Reply::Conflict(id)) => {
+            let hint = reply.hint.map(|hint| ConflictHint::new(hint.samples.into_iter().map(from_wire).collect()));
+            Ok(Err(AppendError::Conflict { log_id: from_wire(id), hint }))
+        }
+        Some(Reply::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(vote_from_wire(vote)))),
         None => Err(malformed("answer to append")),
     }
 }
@@ -177,21 +224,14 @@ pub(crate) fn meta_to_wire(meta: &SnapshotMeta, vote: Option<&VoteOf>) -> peer::
 impl Network {
     /// One heartbeat. The stream is kept only when the answer has come: one that comes later would be taken for the next one's.
     async fn beat(&mut self, request: peer::AppendRequest) -> LinkResult<peer::AppendReply> {
-        let begun = Instant::now();
-        // One that is late is dropped, and cannot say so itself.
-        self.counters.heartbeat(self.target, std::mem::replace(&mut self.has_beaten, true) && self.pulse.is_none());
         // The member may have been started anew since.
         if let Some(mut kept) = self.pulse.take()
             && let Ok(reply) = kept.beat(request.clone()).await
         {
-            self.counters.round_trip(self.target, begun.elapsed());
             self.pulse = Some(kept);
             return Ok(reply);
         }
-        let (requests, beats) = mpsc::channel(1);
-        let link = self.links.get(self.target, self.lane)?;
-        let mut pulse = Pulse { requests, replies: Mutex::new(link.append(ReceiverStream::new(beats).boxed()).await?) };
-        let reply = pulse.beat(request).await?;
+        let (pulse, reply) = Pulse::open(self.links.get(self.target, self.lane)?.as_ref(), request).await?;
         self.pulse = Some(pulse);
         Ok(reply)
     }
@@ -200,7 +240,8 @@ impl Network {
         let request = peer::VoteRequest {
             vote: Some(vote_to_wire(&rpc.vote)),
             last: rpc.last_log_id.map(to_wire),
-            leadership_transfer: rpc.leadership_transfer,
+            leadership_transfer: rpc.leadership_transfer_from.is_some(),
+            transfer_from: rpc.leadership_transfer_from.as_ref().map(vote_to_wire),
             pre_vote,
         };
         let link = self.links.get(self.target, Lane::Control).map_err(|error| rpc_error(&error))?;
@@ -217,20 +258,17 @@ impl RaftNetworkV2<Types> for Network {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let input = Box::pin(futures::stream::once(async move { rpc }));
         let mut output = RaftNetworkV2::stream_append(self, input, option).await?;
-        match output.next().await {
-            Some(result) => Ok(result?.into()),
-            None => Err(malformed("answer to append")),
-        }
+        output.next().await.ok_or_else(|| malformed("answer to append"))?
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -243,24 +281,27 @@ impl RaftNetworkV2<Types> for Network {
         if self.lane == Lane::Control {
             return Box::pin(async move {
                 let request = input.next().await.ok_or_else(|| malformed("heartbeat"))?;
-                let reply = self.beat(written(request)).await.map_err(|error| rpc_error(&error))?;
+                // openraft sends no other while this one is under way.
+                let lease = self.lease;
+                let reply = tokio::time::timeout(lease, self.beat(written(request))).await.unwrap_or_else(|_| Err(LinkError::late(lease)));
+                self.links.peers.heartbeat(self.target, reply.is_ok());
+                let reply = reply.map_err(|error| rpc_error(&error))?;
                 let replies = futures::stream::once(std::future::ready(reply_from_wire(reply)));
                 Ok::<BoxStream<'s, _>, _>(Box::pin(replies))
             });
         }
-        let (requests, account) = answers::account(input);
-        let requests = requests.map(written);
         Box::pin(async move {
-            if self.refused {
-                tokio::time::sleep(REDIAL).await;
-            }
-            self.refused = true;
             let link = self.links.get(self.target, self.lane).map_err(|error| rpc_error(&error))?;
-            let replies = link.append(requests.boxed()).await.map_err(|error| rpc_error(&error))?;
-            self.refused = false;
-            let replies = unless_given_up(replies, self.links.given_up.subscribe(), self.target);
+            let (requests, pump) = pumped(Requests::new(input).map(written));
+            let opened = self.over.run_until_cancelled(link.append(requests.boxed())).await;
+            let replies = opened.unwrap_or_else(|| Err(given_up())).map_err(|error| rpc_error(&error))?;
+            let (mut named, member, over) = (self.links.given_up.subscribe(), self.target, &self.over);
+            let replies = unless(replies, async move {
+                let _pump = pump;
+                over.run_until_cancelled(async { while named.changed().await.is_ok() && !named.borrow().contains(&member) {} }).await;
+            });
             let replies = replies.map(|reply| reply_from_wire(reply.map_err(|error| rpc_error(&error))?));
-            Ok::<BoxStream<'s, _>, _>(Box::pin(account.settle(replies)))
+            Ok::<BoxStream<'s, _>, _>(Box::pin(replies))
         })
     }
 
@@ -275,7 +316,7 @@ impl RaftNetworkV2<Types> for Network {
     async fn full_snapshot(
         &mut self,
         vote: <Types as RaftTypeConfig>::Vote,
-        snapshot: SnapshotOut,
+        snapshot: SnapshotOf<SnapshotData>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
@@ -331,7 +372,156 @@ impl RaftNetworkV2<Types> for Network {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        // A member that comes back should not wait long to be heard of.
         Some(Backoff::new(std::iter::repeat(REDIAL)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::link::Transport;
+    use crate::{Bootstrap, InitialMember, MemoryDisk, Storage, Store, StoreConfig};
+    use openraft::ReadPolicy;
+    use tokio::sync::{Semaphore, watch};
+    use tricorn_proto::etcdserverpb::PutRequest;
+
+    #[derive(Clone, Copy, PartialEq)]
+    enum Act {
+        Well,
+        /// Nobody answers. Answers to entries are held up.
+        Cut,
+        /// Those come, and nothing else.
+        Arrives,
+    }
+
+    /// Members that agree to everything, as far as the act lets them.
+    #[derive(Clone)]
+    struct Played {
+        act: watch::Receiver<Act>,
+        /// Counts the answers that are held up.
+        held: Arc<Semaphore>,
+        /// Its answer comes only when it is told of a commit.
+        is_late: bool,
+    }
+
+    impl Transport for Played {
+        fn link(&self, _: Option<u64>, urls: &[String], _: Lane) -> Arc<dyn Link> {
+            Arc::new(Self { is_late: urls == ["http://c"], ..self.clone() })
+        }
+    }
+
+    fn silence<T>() -> LinkResult<T> {
+        Err(LinkError::late(Duration::ZERO))
+    }
+
+    #[async_trait::async_trait]
+    impl Link for Played {
+        async fn append(
+            &self,
+            requests: BoxStream<'static, peer::AppendRequest>,
+        ) -> LinkResult<BoxStream<'static, LinkResult<peer::AppendReply>>> {
+            let answer = |(mut me, mut requests): (Self, BoxStream<'static, peer::AppendRequest>)| async move {
+                let (request, act) = (requests.next().await?, *me.act.borrow());
+                if act == Act::Cut && !request.entries.is_empty() {
+                    me.held.add_permits(1);
+                    me.act.wait_for(|act| *act == Act::Arrives).await.ok()?;
+                    if me.is_late {
+                        assert!(requests.next().await?.entries.is_empty());
+                    }
+                } else if act != Act::Well {
+                    std::future::pending::<()>().await;
+                }
+                let last = request.entries.last().and_then(|entry| entry.id).or(request.previous);
+                Some((Ok(reply_to_wire(&Ok(last.map(from_wire)))), (me, requests)))
+            };
+            Ok(futures::stream::unfold((self.clone(), requests), answer).boxed())
+        }
+        async fn vote(&self, request: peer::VoteRequest, _: Duration) -> LinkResult<peer::VoteReply> {
+            Ok(peer::VoteReply { vote: request.vote, granted: true, last: None })
+        }
+        async fn transfer(&self, _: peer::TransferRequest, _: Duration) -> LinkResult<peer::TransferReply> {
+            silence()
+        }
+        async fn install(&self, _: BoxStream<'static, peer::SnapshotChunk>) -> LinkResult<peer::SnapshotReply> {
+            silence()
+        }
+        async fn state(&self, _: peer::StateRequest) -> LinkResult<BoxStream<'static, LinkResult<peer::SnapshotChunk>>> {
+            silence()
+        }
+        async fn forward(&self, _: peer::ForwardRequest, _: Duration) -> LinkResult<peer::Answer> {
+            silence()
+        }
+        async fn read_index(&self, _: peer::ReadIndexRequest, _: Duration) -> LinkResult<peer::ReadIndexReply> {
+            silence()
+        }
+        async fn keep_alive(&self, _: i64, _: Duration) -> LinkResult<peer::LeaseReply> {
+            silence()
+        }
+        async fn time_left(&self, _: i64, _: Duration) -> LinkResult<peer::LeaseReply> {
+            silence()
+        }
+        async fn change(&self, _: peer::ChangeRequest, _: Duration) -> LinkResult<peer::ChangeReply> {
+            silence()
+        }
+        async fn hash_kv(&self, _: peer::HashKvRequest, _: Duration) -> LinkResult<peer::HashKvReply> {
+            silence()
+        }
+        async fn group(&self, _: Duration) -> LinkResult<peer::GroupReply> {
+            silence()
+        }
+    }
+
+    /// A request without entries leads up to the same entry as the one before it. openraft 0.10.0-alpha.37 took the answer to the first for one to
+    /// both, and a leader that had long been replaced answered a reader from the past.
+    #[tokio::test]
+    async fn an_answer_that_was_held_up_does_not_vouch_for_a_reader_who_came_later() {
+        let members = ["a", "b", "c"].map(|name| InitialMember { name: name.into(), peer_urls: vec![format!("http://{name}")] });
+        let mut config = StoreConfig::new("a", "");
+        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+        config.peer_urls.clone_from(&members[0].peer_urls);
+        config.bootstrap = Bootstrap::Group { members: members.into(), token: "test".into() };
+        let ((acts, act), held) = (watch::channel(Act::Well), Arc::new(Semaphore::new(0)));
+        let play = async {
+            let store = Store::start_on(config, Arc::new(Played { act, held: held.clone(), is_late: false })).await.unwrap();
+            store.settled().await;
+            let node = store.node();
+            let all_have_all = |now: &crate::members::Metrics| {
+                now.replication.iter().flatten().all(|(_, has)| has.map(|id| id.index) == now.last_log_index)
+            };
+            node.raft.wait(None).metrics(all_have_all, "before").await.unwrap();
+            assert!(node.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.is_ok());
+            acts.send_replace(Act::Cut);
+            let writer = store.clone();
+            let write = tokio::spawn(async move { writer.put(PutRequest { key: "k".into(), ..PutRequest::default() }, None).await });
+            drop(held.acquire_many(2).await);
+            let mut read = Box::pin(node.raft.get_read_linearizer(ReadPolicy::ReadIndex));
+            assert!(futures::poll!(&mut read).is_pending());
+            // Raft has taken the reader once it has taken this.
+            node.raft.with_raft_state(|_| ()).await.unwrap();
+            acts.send_replace(Act::Arrives);
+            node.raft.wait(None).metrics(all_have_all, "the answer has come").await.unwrap();
+            assert!(write.await.unwrap().is_ok() && read.await.is_err());
+            store.shutdown().await.unwrap();
+        };
+        tokio::time::timeout(Duration::from_secs(30), play).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_request_that_is_begun_is_made_though_nobody_takes_it() {
+        let (made, mut seen) = watch::channel(0);
+        let make = move |number| {
+            let made = made.clone();
+            tokio::task::yield_now().map(move |()| made.send_replace(number))
+        };
+        let (mut requests, _pump) = pumped(futures::stream::iter(1..).then(make).boxed());
+        assert_eq!(requests.next().await, Some(0));
+        tokio::time::timeout(Duration::from_secs(30), seen.wait_for(|made| *made == 2)).await.unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn replies_that_are_given_up_end_with_one_error() {
+        let replies = unless(futures::stream::iter([Ok(())]).chain(futures::stream::pending()).boxed(), async {});
+        assert_eq!(replies.map(|reply| reply.is_ok()).collect::<Vec<_>>().now_or_never(), Some(vec![true, false]));
     }
 }

@@ -3,7 +3,7 @@
 use crate::counters::Counters;
 use crate::error::{Error, Result};
 use crate::failure::Failure;
-use crate::leadership::Leadership;
+use crate::leadership::{Leadership, Standing};
 use crate::link::{Lane, Link, Links};
 use crate::log::Log;
 use crate::machine::StateMachine;
@@ -48,6 +48,7 @@ pub(crate) struct Node {
     pub passwords: Passwords,
     pub links: Arc<Links>,
     pub counters: Arc<Counters>,
+    pub standing: watch::Receiver<Standing>,
     pub leadership: watch::Sender<Leadership>,
     pub failure: Failure,
     /// When the leader was last heard.

@@ -3,11 +3,14 @@
 //! One group is under way at a time, and what comes meanwhile becomes the next one. So a lone command waits for nobody, and under load
 //! the cost of an entry, of a message and of waking up is shared by many commands: with two groups under way, each would be half as large,
 //! and no command would be answered sooner. Those who have just been answered may be waited for: see [`Gathering`].
+//!
+//! That holds while a round is work. Where it is mostly the way between members, groups follow each other: see [`Stride`].
 
 use crate::error::{Error, Result};
 use crate::gathering::{Asks, GROUP, Gathering};
 use crate::leadership::Leadership;
 use crate::node::{Attempt, Node, answered, enqueue};
+use crate::stride::Stride;
 use crate::types::Proposal;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -15,6 +18,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use prost::Message;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -24,8 +28,6 @@ use tricorn_proto::peer::command::Op;
 
 /// Asks that may wait to be taken into a group.
 const QUEUE: usize = 16_384;
-/// Groups under way at once, with one leader.
-const AT_ONCE: usize = 1;
 /// Bytes of commands after which no more are taken into a group.
 const GROUP_BYTES: usize = 1 << 20;
 
@@ -106,10 +108,14 @@ impl Proposals {
 }
 
 impl Proposed {
-    /// Returns when so many are there.
-    async fn has(&self, asks: usize) {
+    /// Returns when so many are there, and not before `due`.
+    async fn has_by(&self, asks: usize, due: Instant) {
         // It is never closed, and the permits go back.
-        let _there = self.count.acquire_many(u32::try_from(asks).unwrap_or(u32::MAX)).await;
+        drop(self.count.acquire_many(u32::try_from(asks).unwrap_or(u32::MAX)).await);
+        // A timer may be a millisecond late even if its time has passed.
+        if Instant::now() < due {
+            sleep_until(due).await;
+        }
     }
 
     /// Fills up a group with those that are there; says when the last of them came.
@@ -126,27 +132,18 @@ struct Flight {
     groups: FuturesUnordered<BoxFuture<'static, u64>>,
     /// Whom the counted ones were sent to. Those to a leader that has been replaced hold nobody up.
     leader: u64,
-    count: usize,
+    stride: Stride,
 }
 
 impl Flight {
-    fn is_full(&self) -> bool {
-        self.count >= AT_ONCE
-    }
-
-    /// Whether that lets the next group go.
+    /// Whether that was the last one which counts.
     fn landed(&mut self, leader: u64) -> bool {
-        let counts = leader == self.leader && self.count > 0;
-        if counts {
-            self.count -= 1;
-        }
-        counts && !self.is_full()
+        leader == self.leader && self.stride.back(Instant::now())
     }
 
     fn towards(&mut self, leader: u64) {
         if leader != self.leader {
-            self.leader = leader;
-            self.count = 0;
+            (self.leader, self.stride) = (leader, Stride::default());
         }
     }
 }
@@ -154,30 +151,35 @@ impl Flight {
 /// Makes groups of what is asked, until the member stops.
 pub(crate) async fn serve(node: Arc<Node>, queue: Proposed) {
     let send = |leader, group| -> BoxFuture<'static, u64> { Box::pin(propose(node.clone(), leader, group)) };
-    drive(queue, node.leadership.subscribe(), &node.stop, send).await;
+    drive(queue, node.leadership.subscribe(), &node.stop, || node.distance(), send).await;
 }
 
-/// The same, whatever sending a group to a leader means.
+/// The same, whatever sending a group to a leader means, and how far that is.
 async fn drive(
     mut queue: Proposed,
     mut leadership: watch::Receiver<Leadership>,
     stop: &CancellationToken,
+    distance: impl Fn() -> Duration,
     send: impl Fn(u64, Vec<Ask>) -> BoxFuture<'static, u64>,
 ) {
     let mut flight = Flight::default();
     let mut gathering = Gathering::new(Instant::now());
-    // What the next group will have. There is nothing here while one is under way: that waits in the queue.
+    // What the next group will have. There is nothing here before it is due: that waits in the queue.
     let mut asks = Vec::<Ask>::new();
     let stopped = stop.cancelled();
     tokio::pin!(stopped);
     loop {
-        if !flight.is_full()
+        // The clock is looked at once: either the group leaves now, or a timer will wake it.
+        let (now, distance) = (Instant::now(), distance());
+        if flight.stride.due(now, distance) == Some(now)
             && let Some(came) = queue.take(&mut asks)
         {
             gathering.came(came);
         }
-        // The clock is looked at once: either the group leaves now, or a timer will wake it.
-        let now = Instant::now();
+        if flight.stride.is_far(distance) {
+            // Who comes back finds another group soon: nobody is waited for.
+            gathering = Gathering::new(now);
+        }
         let patience = if asks.is_empty() { None } else { gathering.holds(now, counted(&asks)) };
         if !asks.is_empty() && patience.is_none() {
             let leader = leadership.borrow_and_update().leader;
@@ -185,14 +187,14 @@ async fn drive(
                 match leader {
                     Some(leader) => {
                         flight.towards(leader);
-                        flight.count += 1;
+                        flight.stride.left(now);
                         flight.groups.push(send(leader, group));
                     }
                     None => group.into_iter().for_each(|ask| ask.settle(Ok(Attempt::Again))),
                 }
             }
         }
-        let (full, missing) = (flight.is_full(), if asks.is_empty() { 1 } else { gathering.misses(counted(&asks)) });
+        let (due, missing) = (flight.stride.due(now, distance), if asks.is_empty() { 1 } else { gathering.misses(counted(&asks)) });
         tokio::select! {
             biased;
             () = &mut stopped => return,
@@ -200,14 +202,14 @@ async fn drive(
                 queue.take(&mut asks);
                 gathering.answered(Instant::now(), counted(&asks));
             },
-            changed = leadership.changed(), if full => {
+            changed = leadership.changed(), if due != Some(now) => {
                 if changed.is_err() {
                     return;
                 }
                 let leader = leadership.borrow_and_update().leader;
                 leader.into_iter().for_each(|leader| flight.towards(leader));
             }
-            () = queue.has(missing), if !full => {}
+            () = queue.has_by(missing, due.unwrap_or(now)), if due.is_some() => {}
             () = sleep_until(patience.unwrap_or(now)), if patience.is_some() => {}
         }
     }
@@ -306,7 +308,6 @@ impl Node {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use std::time::Duration;
     use tokio::task::JoinHandle;
 
     type Waiter = oneshot::Receiver<Result<Attempt<Reply>>>;
@@ -329,6 +330,10 @@ mod tests {
 
     impl Yard {
         fn new() -> Self {
+            Self::at(Duration::ZERO)
+        }
+
+        fn at(distance: Duration) -> Self {
             let (asks, queue) = queue();
             let (leadership, known) = watch::channel(led_by(1));
             let (out, sent) = mpsc::unbounded_channel();
@@ -343,7 +348,7 @@ mod tests {
             };
             let stop = CancellationToken::new();
             let stopped = stop.clone();
-            let driving = tokio::spawn(async move { drive(queue, known, &stopped, send).await });
+            let driving = tokio::spawn(async move { drive(queue, known, &stopped, || distance, send).await });
             Self { asks, waiters: Vec::new(), leadership, sent, stop, driving }
         }
 
@@ -408,6 +413,19 @@ mod tests {
             }
             assert_eq!((yard.next().await.1, begun.elapsed()), (clients, Duration::ZERO));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn far_from_the_leader_groups_do_not_wait_for_each_other() {
+        let mut yard = Yard::at(Duration::from_millis(80));
+        yard.want(command("a"));
+        let (_first, begun) = (yard.next().await, Instant::now());
+        (0..3).for_each(|_| yard.want(command("b")));
+        let second = yard.next().await;
+        assert_eq!((second.1, begun.elapsed()), (3, Duration::from_millis(5)));
+        tokio::time::advance(Duration::from_millis(6)).await;
+        yard.want(command("c"));
+        assert_eq!((yard.next().await.1, begun.elapsed()), (1, Duration::from_millis(11)));
     }
 
     fn ask(load: Load) -> (Ask, Waiter) {

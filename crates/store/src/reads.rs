@@ -9,15 +9,20 @@ use crate::error::{Error, Result};
 use crate::link::Lane;
 use crate::mutation::{Mutation, active};
 use crate::node::{Attempt, Node, queued, replaced};
+use crate::stride::Stride;
 use crate::types::{Types, vote_from_wire, vote_to_wire};
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{RaftState, ReadPolicy};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 use tricorn_proto::peer::ReadIndexRequest;
 
 /// Readers that may wait for one question.
@@ -28,55 +33,72 @@ pub(crate) type Waiter<T> = oneshot::Sender<Result<T>>;
 
 /// Answers readers of this member, until it stops.
 pub(crate) async fn serve_barriers(node: Arc<Node>, queue: mpsc::Receiver<Waiter<()>>) {
-    rounds(&node, queue, || {
-        let node = node.clone();
-        async move {
-            let begun = Instant::now();
-            let passed = node.barrier().await;
-            node.counters.slow_read_indexes.add((begun.elapsed() > SLOW_READ_INDEX).into());
-            passed.inspect_err(|_| node.counters.failed_read_indexes.add(1))
-        }
-    })
+    rounds(
+        queue,
+        &node.stop,
+        || node.distance(),
+        || {
+            let node = node.clone();
+            async move {
+                let begun = Instant::now();
+                let passed = node.barrier().await;
+                node.counters.slow_read_indexes.add((begun.elapsed() > SLOW_READ_INDEX).into());
+                passed.inspect_err(|_| node.counters.failed_read_indexes.add(1))
+            }
+        },
+    )
     .await;
 }
 
 /// Answers members that ask this one for its read index, this one among them, until it stops.
 pub(crate) async fn serve_indices(node: Arc<Node>, queue: mpsc::Receiver<Waiter<Attempt<u64>>>) {
-    rounds(&node, queue, || {
-        let node = node.clone();
-        async move { node.confirm().await }
-    })
+    rounds(
+        queue,
+        &node.stop,
+        || node.distance(),
+        || {
+            let node = node.clone();
+            async move { node.confirm().await }
+        },
+    )
     .await;
 }
 
-/// Plays one round after the other, each for whoever has come before it began.
-async fn rounds<T, F, Fut>(node: &Node, mut queue: mpsc::Receiver<Waiter<T>>, round: F)
+/// Plays rounds, each for whoever has come before it began: one after the other, unless members are far apart.
+async fn rounds<T, F, Fut>(mut queue: mpsc::Receiver<Waiter<T>>, stop: &CancellationToken, distance: impl Fn() -> Duration, round: F)
 where
     T: Clone,
     F: Fn() -> Fut,
     Fut: Future<Output = Result<T>>,
 {
-    let mut waiters = Vec::new();
+    let (mut waiters, mut under_way, mut stride) = (Vec::new(), FuturesUnordered::new(), Stride::default());
     loop {
+        let now = Instant::now();
+        let due = if waiters.is_empty() { None } else { stride.due(now, distance()) };
+        if due == Some(now) {
+            // Who is about to ask is let do so first. Where nobody is, this takes no time.
+            tokio::task::yield_now().await;
+            waiters.extend(std::iter::from_fn(|| queue.try_recv().ok()));
+            let theirs = std::mem::take(&mut waiters);
+            under_way.push(round().map(|result| (result, theirs)));
+            stride.left(now);
+            continue;
+        }
         tokio::select! {
             biased;
-            () = node.stop.cancelled() => return,
-            taken = queue.recv_many(&mut waiters, QUEUE) => if taken == 0 { return },
-        }
-        // Who is about to ask is let do so first. Where nobody is, this takes no time.
-        tokio::task::yield_now().await;
-        while let Ok(waiter) = queue.try_recv() {
-            waiters.push(waiter);
-        }
-        let result = round().await;
-        if active(Mutation::ReadIndexTooEarly) {
-            while let Ok(late) = queue.try_recv() {
-                waiters.push(late);
+            () = stop.cancelled() => return,
+            Some((result, mut theirs)) = under_way.next() => {
+                stride.back(Instant::now());
+                if active(Mutation::ReadIndexTooEarly) {
+                    theirs.extend(waiters.drain(..).chain(std::iter::from_fn(|| queue.try_recv().ok())));
+                }
+                for waiter in theirs {
+                    // A reader that has gone does not mind.
+                    let _gone = waiter.send(result.clone());
+                }
             }
-        }
-        for waiter in waiters.drain(..) {
-            // A reader that has gone does not mind.
-            let _gone = waiter.send(result.clone());
+            taken = queue.recv_many(&mut waiters, QUEUE), if waiters.is_empty() => if taken == 0 { return },
+            () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
         }
     }
 }
@@ -159,7 +181,7 @@ impl Node {
 
     /// Finds out whether this member still leads, and up to where a reader must have applied.
     async fn confirm(&self) -> Result<Attempt<u64>> {
-        // A round would keep those with it who are cut off too: see `timers`.
+        // A round would keep those with it who are cut off too: see `heartbeats`.
         if self.leadership.borrow().leader.is_none() {
             return Ok(Attempt::Again);
         }
@@ -215,7 +237,30 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn who_comes_during_a_round_gets_a_later_one_which_waits_for_it_only_nearby() {
+        const MS: Duration = Duration::from_millis(1);
+        // Rounds take 80 ms, and answer with the time at which they began.
+        for (distance, expected) in [(0, [0, 80, 80]), (80, [0, 5, 30])] {
+            let ((readers, queue), stop, begun) = (mpsc::channel(QUEUE), CancellationToken::new(), Instant::now());
+            let round = async || {
+                let since = begun.elapsed().as_millis();
+                tokio::time::sleep(MS * 80).await;
+                Ok(since)
+            };
+            let read = async |at| {
+                tokio::time::sleep(MS * at).await;
+                queued(&readers, begun + MS * 1000, |waiter| waiter).await.unwrap()
+            };
+            tokio::select! {
+                () = rounds(queue, &stop, || MS * distance, round) => panic!("nobody has stopped it"),
+                found = futures::future::join_all([0, 1, 30].map(read)) => assert_eq!(found, expected),
+            }
+        }
+    }
 
     #[test]
     fn a_quorum_is_most_of_each_set() {

@@ -24,8 +24,10 @@ use crate::tokens::Tokens;
 use crate::types::{Member, member_of};
 use crate::worker::Worker;
 use crate::{
-    compactor, corruption, force, host, leases, members, proposer, reads, removal, scrub, succession, takeover, timers, trim, watchdog,
+    compactor, corruption, force, heartbeats, host, leases, members, peers, proposer, reads, removal, scrub, succession, takeover, trim,
+    watchdog,
 };
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
 use ring::digest::{Context, SHA256};
@@ -94,6 +96,8 @@ fn raft_config(config: &StoreConfig) -> Result<Config> {
     let raft = Config {
         cluster_name: "tricorn".into(),
         heartbeat_interval: millis(timing.heartbeat),
+        // See `heartbeats`.
+        enable_tick: false,
         // Who has just answered to entries needs none.
         heartbeat_min_interval: Some(millis(timing.heartbeat / 4)),
         election_timeout_min: millis(timing.election.0),
@@ -338,7 +342,8 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     let failure = damage.failure.clone();
     let (log, log_worker) = Log::open(log, counters.clone(), failure.clone()).await.map_err(unusable)?;
     let pristine = log.is_pristine();
-    let networks = Networks { links: links.clone(), counters: counters.clone() };
+    let stop = CancellationToken::new();
+    let networks = Networks::new(links.clone(), counters.clone(), config.timing.election.1, stop.clone());
     let mut workers = vec![log_worker];
     let run = async {
         if pristine && state.position()?.applied.is_some() {
@@ -367,7 +372,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     let (barriers, readers) = mpsc::channel(reads::QUEUE);
     let (indices, questions) = mpsc::channel(reads::QUEUE);
     let (proposals, proposed) = proposer::queue();
-    let stop = CancellationToken::new();
+    let (relayed, standing) = watch::channel(raft.server_metrics().borrow_watched().clone());
     let node = Arc::new(Node {
         id: identity.member_id,
         cluster_id: identity.cluster_id,
@@ -377,6 +382,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         quota_bytes: config.quota_bytes,
         lease_reads: config.lease_reads,
         raft,
+        standing,
         log,
         state,
         passwords: Passwords::new(config.auth.bcrypt_cost),
@@ -418,8 +424,10 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         }
     }
     let mut tasks: Vec<JoinHandle<()>> = served.tasks;
+    tasks.push(vital(&node, leadership::relay(node.clone(), relayed)));
     tasks.push(vital(&node, leadership::follow(node.clone())));
-    tasks.push(vital(&node, timers::drive(node.clone(), config.timing)));
+    tasks.push(vital(&node, heartbeats::drive(node.clone(), config.timing.heartbeat)));
+    tasks.push(vital(&node, peers::drive(node.clone())));
     tasks.push(vital(&node, succession::drive(node.clone())));
     tasks.push(vital(&node, reads::serve_barriers(node.clone(), readers)));
     tasks.push(vital(&node, reads::serve_indices(node.clone(), questions)));

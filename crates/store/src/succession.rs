@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep_until;
 
-/// Turns that are as long together as the leader's lease. One is long enough for an election.
+/// Turns that are as long together as the leader's lease. One is long enough for an election, but for the way between members.
 const TURNS: u32 = 10;
 
 /// Looks after every leader that this member follows, until it stops.
@@ -26,10 +26,11 @@ pub(crate) async fn drive(node: Arc<Node>) {
             let (last, lease) = (*heard.borrow_and_update(), node.election_timeout);
             // A vote for somebody else changes leadership, too.
             let is_silent = || matches!((heard.has_changed(), leadership.has_changed()), (Ok(false), Ok(false)));
+            let distance = || node.links.peers.farthest(node.raft.voter_ids().filter(|voter| *voter != leader));
             sleep_until(last + lease / 2).await;
             if is_silent()
                 && is_gone(&node, leader).await
-                && let Some(turn) = turn(node.raft.voter_ids(), leader, node.id, lease)
+                && let Some(turn) = turn(node.raft.voter_ids(), leader, node.id, lease, distance())
             {
                 sleep_until(last + turn).await;
                 if is_silent() {
@@ -58,10 +59,10 @@ async fn is_gone(node: &Node, leader: u64) -> bool {
 }
 
 /// How long after the leader's last word member `me` stands, if it may. The others have heard that word a little sooner or later.
-fn turn(voters: impl Iterator<Item = u64>, leader: u64, me: u64, lease: Duration) -> Option<Duration> {
+fn turn(voters: impl Iterator<Item = u64>, leader: u64, me: u64, lease: Duration, distance: Duration) -> Option<Duration> {
     let voters: Vec<u64> = voters.filter(|voter| *voter != leader).collect();
     let before = u32::try_from(voters.iter().filter(|voter| **voter < me).count()).ok()?;
-    voters.contains(&me).then(|| lease + lease / TURNS / 2 + lease / TURNS * before)
+    voters.contains(&me).then(|| lease + lease / TURNS / 2 + (lease / TURNS + distance * 2) * before)
 }
 
 #[cfg(test)]
@@ -70,9 +71,11 @@ mod tests {
 
     #[test]
     fn voters_stand_one_after_the_other_once_the_lease_is_over() {
+        let at =
+            |leader, me, distance| turn([9, 3, 5].into_iter(), leader, me, Duration::from_millis(500), Duration::from_millis(distance));
         for (leader, me, millis) in [(5, 3, Some(525)), (5, 9, Some(575)), (3, 5, Some(525)), (7, 9, Some(625)), (5, 4, None)] {
-            let found = turn([9, 3, 5].into_iter(), leader, me, Duration::from_millis(500));
-            assert_eq!(found, millis.map(Duration::from_millis), "{me} behind {leader}");
+            assert_eq!(at(leader, me, 0), millis.map(Duration::from_millis), "{me} behind {leader}");
         }
+        assert_eq!([at(5, 3, 100), at(5, 9, 100)], [525, 775].map(|millis| Some(Duration::from_millis(millis))));
     }
 }

@@ -26,10 +26,11 @@ openraft::declare_raft_types!(
 
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<Types>;
 pub(crate) type VoteOf = Vote<leader_id_std::LeaderId<u64, u64>>;
-pub(crate) type EntryOf = Entry<CommittedLeaderId<u64>, EntryPayload<Proposal, u64, Member>>;
+pub(crate) type EntryOf = Entry<CommittedLeaderId<u64>, EntryPayload<Proposal, Members>>;
 pub(crate) type Members = Membership<u64, Member>;
 pub(crate) type StoredMembers = openraft::type_config::alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
+pub(crate) type SnapshotOf<D> = openraft::type_config::alias::SnapshotOf<Types, D>;
 
 /// One member of the group, as every other member knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

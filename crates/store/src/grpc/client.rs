@@ -186,21 +186,20 @@ impl GrpcLink {
     }
 
     /// Takes the answer, or remembers to try the next URL.
-    fn settle<T>(&self, result: Result<tonic::Response<T>, Status>) -> LinkResult<T> {
-        result.map(tonic::Response::into_inner).map_err(|status| {
+    async fn settle<T>(&self, call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> LinkResult<T> {
+        let turn = self.turn.load(Ordering::Relaxed);
+        call.await.map(tonic::Response::into_inner).map_err(|status| {
             let error = failed(&status);
             if error.unsent {
-                self.turn.fetch_add(1, Ordering::Relaxed);
+                // Calls that fail together turn it once.
+                self.turn.fetch_max(turn + 1, Ordering::Relaxed);
             }
             error
         })
     }
 
     async fn within<T>(&self, within: Duration, call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> LinkResult<T> {
-        match tokio::time::timeout(within, call).await {
-            Ok(result) => self.settle(result),
-            Err(_) => Err(LinkError { unsent: false, late: true, reason: format!("no answer within {within:?}") }),
-        }
+        tokio::time::timeout(within, self.settle(call)).await.unwrap_or_else(|_| Err(LinkError::late(within)))
     }
 }
 
@@ -210,7 +209,7 @@ impl Link for GrpcLink {
         &self,
         requests: BoxStream<'static, peer::AppendRequest>,
     ) -> LinkResult<BoxStream<'static, LinkResult<peer::AppendReply>>> {
-        let replies = self.settle(self.client()?.append(Request::new(Outgoing(requests))).await)?;
+        let replies = self.settle(self.client()?.append(Request::new(Outgoing(requests)))).await?;
         Ok(replies.map(|reply| reply.map_err(|status| failed(&status))).boxed())
     }
 
@@ -223,11 +222,11 @@ impl Link for GrpcLink {
     }
 
     async fn install(&self, chunks: BoxStream<'static, peer::SnapshotChunk>) -> LinkResult<peer::SnapshotReply> {
-        self.settle(self.client()?.install_snapshot(Request::new(Outgoing(chunks))).await)
+        self.settle(self.client()?.install_snapshot(Request::new(Outgoing(chunks)))).await
     }
 
     async fn state(&self, request: peer::StateRequest) -> LinkResult<BoxStream<'static, LinkResult<peer::SnapshotChunk>>> {
-        let chunks = self.settle(self.client()?.state(request).await)?;
+        let chunks = self.settle(self.client()?.state(request)).await?;
         Ok(chunks.map(|chunk| chunk.map_err(|status| failed(&status))).boxed())
     }
 

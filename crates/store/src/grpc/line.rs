@@ -2,16 +2,15 @@
 //! either side, which is more than a short question and its answer do.
 
 use futures::FutureExt;
-use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, MutexGuard, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status, Streaming};
 
 /// A stream keeps the room of its largest message, on both sides: one that has carried more than this is closed.
 pub(super) const MOST_BYTES: usize = 256 << 10;
 
-/// The stream that nobody is using, if there is one.
+/// The stream, if there is one. It is locked for a turn.
 #[derive(Default)]
 pub(super) struct Line<Q, A>(Mutex<Option<Open<Q, A>>>);
 
@@ -22,26 +21,27 @@ struct Open<Q, A> {
 
 /// The line for one question. Who drops it closes the stream, so that a late answer is not taken for the next one's.
 pub(super) struct Turn<'a, Q, A> {
-    line: &'a Line<Q, A>,
+    place: MutexGuard<'a, Option<Open<Q, A>>>,
     open: Open<Q, A>,
 }
 
 impl<Q, A> Line<Q, A> {
-    /// The stream that is there, or one that `dial` opens. `None`: the other member is of a release without such streams.
+    /// The stream that is there, or one that `dial` opens. `None`: a call has to do, since another question is under way, or the other member is
+    /// of a release without such streams.
     pub async fn turn<F>(&self, dial: impl FnOnce(ReceiverStream<Q>) -> F) -> Result<Option<Turn<'_, Q, A>>, Status>
     where
         F: Future<Output = Result<Response<Streaming<A>>, Status>>,
     {
-        let kept = self.0.lock().take();
+        let Ok(mut place) = self.0.try_lock() else { return Ok(None) };
         // Nothing comes unasked but its end. Of a question into a stream that has ended, nobody could tell that it was never sent.
-        if let Some(mut open) = kept
+        if let Some(mut open) = place.take()
             && open.answers.message().now_or_never().is_none()
         {
-            return Ok(Some(Turn { line: self, open }));
+            return Ok(Some(Turn { place, open }));
         }
         let (questions, asked) = mpsc::channel(1);
         match dial(ReceiverStream::new(asked)).await {
-            Ok(answers) => Ok(Some(Turn { line: self, open: Open { questions, answers: answers.into_inner() } })),
+            Ok(answers) => Ok(Some(Turn { place, open: Open { questions, answers: answers.into_inner() } })),
             Err(status) if status.code() == Code::Unimplemented => Ok(None),
             Err(status) => Err(status),
         }
@@ -56,7 +56,7 @@ impl<Q: Message, A: Message> Turn<'_, Q, A> {
         self.open.questions.send(question).await.map_err(|_| ended())?;
         let answer = self.open.answers.message().await?.ok_or_else(ended)?;
         if bytes.max(answer.encoded_len()) <= MOST_BYTES {
-            *self.line.0.lock() = Some(self.open);
+            *self.place = Some(self.open);
         }
         Ok(Response::new(answer))
     }
@@ -99,15 +99,17 @@ mod tests {
             dials.get()
         };
         assert_eq!([dials_after(1).await, dials_after(MOST_BYTES).await, dials_after(1).await], [1, 1, 2]);
+        let under_way = line.turn(dial).await.unwrap().unwrap();
+        assert!(line.turn(dial).await.unwrap().is_none(), "a second question does not wait for the first");
         // Its answer would be a refusal.
         let nonsense = ForwardRequest { command: vec![0xff].into() };
-        assert!(line.turn(dial).await.unwrap().unwrap().ask(nonsense).now_or_never().is_none());
+        assert!(under_way.ask(nonsense).now_or_never().is_none());
         assert_eq!(dials_after(1).await, 3);
 
         store.shutdown().await.unwrap();
         let refused = async {
             while let Ok(turn) = line.turn(dial).await {
-                *line.0.lock() = turn.map(|turn| turn.open);
+                turn.into_iter().for_each(|mut turn| *turn.place = Some(turn.open));
                 tokio::task::yield_now().await;
             }
         };

@@ -66,7 +66,8 @@ mod tests {
         let transport = GrpcTransport::new(None);
         transport.belongs_to(store.cluster_id());
         let link = transport.link(Some(store.member_id()), &[elsewhere, url], Lane::Control);
-        assert!(link.time_left(7, SILENCE).await.is_err_and(|refused| refused.unsent));
+        let together = futures::future::join_all([(); 2].map(|()| link.time_left(7, SILENCE))).await;
+        assert!(together.into_iter().all(|answer| answer.is_err_and(|refused| refused.unsent)));
         assert!(link.time_left(7, SILENCE).await.is_ok());
         store.shutdown().await.unwrap();
         other.shutdown().await.unwrap();

@@ -5,6 +5,7 @@ mod auth;
 mod backup;
 mod damage;
 mod damaged_log;
+mod distance;
 mod engines;
 mod failing_disk;
 mod group;

@@ -59,10 +59,10 @@ async fn what_would_lose_the_quorum_is_refused_and_who_is_dead_can_be_replaced()
     let [dead_id, other_id] = [dead, other].map(|n| group.store(n).member_id());
     within(group.store(leader).put(put("k", "v"), None)).await.unwrap();
     group.kill(dead);
-    let answered = || group.store(leader).counters().round_trips().get(&other_id).map_or(0, |trips| trips.count);
+    let answered = || group.store(leader).peers().get(&other_id).map_or(0, |peer| peer.heartbeats);
     let before = answered();
     until("the leader misses the dead one", async || answered() >= before + NOTICED).await;
-    until("it counts that", async || group.store(leader).counters().unanswered().get(&dead_id) > Some(&0)).await;
+    until("it counts that", async || group.store(leader).peers()[&dead_id].missed_heartbeats > 0).await;
 
     // One of two that are left would wait for the dead one for ever. Whoever is asked says so.
     for asked in [leader, other] {

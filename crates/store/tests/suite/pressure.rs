@@ -203,7 +203,7 @@ async fn disks_that_stand_still_cost_nobody_the_leader() {
     let store = group.store(leader).clone();
     let writing = tokio::spawn(async move { store.put(put("last", "v"), None).await.map(drop) });
     let other_id = group.store(other).member_id();
-    let answered = || group.store(leader).counters().round_trips().get(&other_id).map_or(0, |trips| trips.count);
+    let answered = || group.store(leader).peers().get(&other_id).map_or(0, |peer| peer.heartbeats);
     let before = answered();
     until("much longer than an election takes", async || answered() >= before + LONG).await;
     for n in 0..3 {
@@ -249,7 +249,7 @@ async fn gets_that_wait_for_the_disk_hold_up_nobody_else() {
         gets.spawn(async move { store.range(RangeRequest { key: key.into(), ..RangeRequest::default() }).await.unwrap().count });
     }
     let follower = group.store((leader + 1) % 3).member_id();
-    let answered = || store.counters().round_trips().get(&follower).map_or(0, |trips| trips.count);
+    let answered = || store.peers().get(&follower).map_or(0, |peer| peer.heartbeats);
     let before = answered();
     until("heartbeats go on", async || answered() >= before + LONG).await;
     assert!(gets.try_join_next().is_none());
@@ -284,6 +284,21 @@ async fn a_leader_whose_disk_hangs_makes_way_for_a_member_whose_disk_does_not() 
     group.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_is_not_removed_if_the_quorum_would_need_one_whose_disk_hangs() {
+    let group = Group::of_three(false, calm()).await;
+    let leader = group.leader().await;
+    let (stuck, sound) = ((leader + 1) % 3, (leader + 2) % 3);
+    within(group.store(stuck).settled()).await;
+    group.seats[stuck].hands.log.set(Some(Trouble::Stuck));
+    within(group.store(leader).put(put("k", "v"), None)).await.unwrap();
+    let refused = within(group.store(leader).member_remove(group.store(sound).member_id())).await.unwrap_err().to_string();
+    assert!(refused.contains("only 1 of 2 voters would be reachable"), "{refused}");
+    within(group.store(leader).put(put("k", "w"), None)).await.unwrap();
+    group.seats[stuck].hands.let_go();
+    group.shutdown().await;
+}
+
 /// An entry may take long on all of them, and another leader would be no quicker.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_is_stalled_only_while_another_is_further() {
@@ -300,7 +315,7 @@ async fn a_member_is_stalled_only_while_another_is_further() {
     group.seats.iter().for_each(|seat| seat.hands.state.set(Some(Trouble::Stuck)));
     let seen = [0, 1, 2].map(|n| group.store(n).leadership());
     let writing = tokio::spawn(async move { store.put(put("k", "v"), None).await });
-    let answered = || group.store(leader).counters().round_trips().get(&group.store(late).member_id()).map_or(0, |trips| trips.count);
+    let answered = || group.store(leader).peers().get(&group.store(late).member_id()).map_or(0, |peer| peer.heartbeats);
     let before = answered();
     until("the watchdog has looked four times", async || answered() >= before + LONG * 3).await;
     assert!(seen.iter().all(|seen| !seen.has_changed().unwrap()));

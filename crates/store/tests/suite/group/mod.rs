@@ -12,7 +12,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use tricorn_bench::Port;
+use tricorn_bench::{Detour, Port};
 use tricorn_proto::etcdserverpb::{PutRequest, RangeRequest};
 use tricorn_store::{Bootstrap, Error, InitialMember, MemoryDisk, PeerListen, PeerTls, RocksOptions, Storage, Store, StoreConfig, Timing};
 
@@ -80,6 +80,8 @@ pub struct Seat {
     pub name: String,
     /// It stays the seat's while nobody sits there: who asks is told at once that nobody is at home.
     pub port: Port,
+    /// How the others get there, if they are far away.
+    detour: Option<Detour>,
     pub storage: Storage,
     pub memory: Option<MemoryDisk>,
     /// On its disk, when that is in memory.
@@ -95,6 +97,7 @@ pub struct Group {
     pub scrub_interval: Duration,
     /// So many began it; those behind them came later.
     founders: usize,
+    round_trip: Option<Duration>,
     dir: Option<tempfile::TempDir>,
 }
 
@@ -106,8 +109,13 @@ impl Group {
 
     /// The same with as many members as are wanted.
     pub async fn of(founders: usize, real: bool, timing: Timing) -> Self {
+        Self::apart(None, founders, real, timing).await
+    }
+
+    /// The same with a `round_trip` between any two.
+    pub async fn apart(round_trip: Option<Duration>, founders: usize, real: bool, timing: Timing) -> Self {
         let dir = real.then(|| tempfile::tempdir().unwrap());
-        let mut group = Self { seats: Vec::new(), tls: tls(), timing, scrub_interval: Duration::ZERO, founders, dir };
+        let mut group = Self { seats: Vec::new(), tls: tls(), timing, scrub_interval: Duration::ZERO, founders, round_trip, dir };
         (0..founders).for_each(|_| group.seat());
         for n in 0..founders {
             group.start(n).await;
@@ -142,7 +150,8 @@ impl Group {
             (None, Some(memory)) => hands.on(memory),
             (None, None) => unreachable!(),
         };
-        self.seats.push(Seat { name, port, storage, memory, hands, store: None });
+        let detour = self.round_trip.map(|round_trip| Detour::to(port.address(), round_trip).unwrap());
+        self.seats.push(Seat { name, port, detour, storage, memory, hands, store: None });
     }
 
     async fn start(&mut self, n: usize) {
@@ -152,7 +161,8 @@ impl Group {
     }
 
     pub fn url(&self, n: usize) -> String {
-        format!("https://{}", self.seats[n].port.address())
+        let Seat { port, detour, .. } = &self.seats[n];
+        format!("https://{}", detour.as_ref().map_or(port.address(), Detour::address))
     }
 
     pub fn config(&self, n: usize, listen: PeerListen) -> StoreConfig {

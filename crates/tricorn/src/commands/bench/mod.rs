@@ -3,6 +3,7 @@
 mod apis;
 mod calm;
 mod crowds;
+mod distance;
 mod report;
 mod stores;
 
@@ -39,6 +40,8 @@ enum Verb {
     Calm(calm::Args),
     /// The memory of a member with thousands of clients that rest or stall, beside etcd's
     Crowds(crowds::Args),
+    /// Writes and reads of members that are far from each other, beside etcd's
+    Distance(distance::Args),
     /// The Kubernetes API beside kube-apiserver over etcd: all loads, in turns
     Apis(report::Args),
     /// Every figure of docs/performance.md, in one run: needs root and Debian's etcd
@@ -63,6 +66,9 @@ impl Args {
             Verb::Stores(args) => forms(&Box::pin(stores::run(&args, scratch()?.path(), &progress)).await?, stores::Stores::to_text),
             Verb::Calm(args) => forms(&Box::pin(calm::run(&args, scratch()?.path(), &progress)).await?, calm::Runs::to_text),
             Verb::Crowds(args) => forms(&Box::pin(crowds::run(&args, scratch()?.path(), &progress)).await?, crowds::Crowds::to_text),
+            Verb::Distance(args) => {
+                forms(&Box::pin(distance::run(&args, scratch()?.path(), &progress)).await?, distance::Distances::to_text)
+            }
             Verb::Apis(args) => forms(&Box::pin(apis::run(&args, scratch()?.path(), &progress)).await?, apis::Apis::to_text),
             Verb::Report(args) => forms(&Box::pin(report::run(&args, scratch()?.path(), &progress)).await?, report::Report::to_text),
         }?;

@@ -13,6 +13,7 @@ use tricorn_bench::{EtcdCluster, Steps, Workload, at_share};
 
 use super::calm::EVEN;
 use super::crowds::{self, Crowds};
+use super::distance::{self, Distances};
 use super::report::Args;
 
 /// Members of each store.
@@ -35,6 +36,8 @@ pub struct Stores {
     calm: [Calm; 2],
     /// Memory with many clients.
     crowds: Crowds,
+    /// Members that are far apart.
+    distances: Distances,
 }
 
 /// Measures both.
@@ -57,18 +60,20 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Stores>
         }
     }
     let crowds = crowds::run(&crowds::Args { etcd: args.etcd.clone(), percent: 100 }, dir, progress).await?;
+    let apart = distance::Args { etcd: args.etcd.clone(), round_trips: distance::USUAL_MS.to_vec(), duration: args.duration };
+    let distances = distance::run(&apart, dir, progress).await?;
     let (ours, etcd) = (start(sides[0], "loads").await?, start(sides[1], "loads").await?);
     let mut compared = Vec::new();
     for load in loads(args.duration).into_iter().filter(|_| args.rounds > 0) {
         compared.push(compare::between(&load, &ours.target(), &etcd.target(), args.rounds, progress).await?);
     }
     let calm = calms.try_into().ok().context("both stores were measured")?;
-    Ok(Stores { loads: compared, first_write_ms, first_write_after_silence_ms, calm, crowds })
+    Ok(Stores { loads: compared, first_write_ms, first_write_after_silence_ms, calm, crowds, distances })
 }
 
-/// Every load, then other numbers of clients and sizes of values.
-fn loads(duration: u64) -> Vec<Load> {
-    let usual = Load {
+/// Every load, as `tricorn bench kv` has it without flags.
+pub fn usual_load(duration: u64) -> Load {
+    Load {
         workloads: Workload::ALL.to_vec(),
         clients: 64,
         connections: 16,
@@ -78,7 +83,12 @@ fn loads(duration: u64) -> Vec<Load> {
         duration,
         total: None,
         rate: None,
-    };
+    }
+}
+
+/// Every load, then other numbers of clients and sizes of values.
+fn loads(duration: u64) -> Vec<Load> {
+    let usual = usual_load(duration);
     let some = Load { workloads: vec![Workload::Put, Workload::Range], duration: duration.div_ceil(2), ..usual.clone() };
     let timed = vec![Workload::Put, Workload::Range, Workload::Watch];
     // Large values come last: what they leave to be cleared up would be measured with whatever comes next.
@@ -110,7 +120,12 @@ impl Stores {
                 let _ = writeln!(text, "{:<42} {side:>5} {median:>10.0} {p99:>10.0} {worst:>10.0}   of {}", "", times.len());
             }
         }
-        text + "\n" + &super::calm::table(["ours", "etcd"].into_iter().zip(&self.calm)) + "\n" + &self.crowds.to_text()
+        text + "\n"
+            + &super::calm::table(["ours", "etcd"].into_iter().zip(&self.calm))
+            + "\n"
+            + &self.crowds.to_text()
+            + "\n"
+            + &self.distances.to_text()
     }
 }
 

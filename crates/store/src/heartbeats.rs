@@ -1,0 +1,74 @@
+//! When a leader sends heartbeats.
+//!
+//! openraft's leader does not step down when it has lost its quorum. Those who still hear it would take it for their leader, and refuse the majority
+//! their votes, for as long as that lasts. So it falls silent, as etcd's does, and only now and then tries whether the others are back. openraft
+//! can do the like (`quorum_loss_probe_interval`), but does it also where nobody hears the leader: each hiccup of a network would cost an election.
+
+use crate::node::Node;
+use openraft::ServerState;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Election timeouts between two heartbeats of a leader that too few hear. They miss it after two, and their clients are told so after six more.
+const HUSH: u32 = 10;
+
+/// Has this member send a heartbeat in each `interval` while it leads, until it stops.
+pub(crate) async fn drive(node: Arc<Node>, interval: Duration) {
+    let (mut role, mut leadership) = (node.standing.clone(), node.leadership.subscribe());
+    let keep = async {
+        loop {
+            if role.borrow_and_update().state != ServerState::Leader {
+                role.changed().await.ok()?;
+                continue;
+            }
+            // Where nobody answers, heartbeats mislead nobody.
+            let misleads =
+                leadership.borrow_and_update().leader.is_none() && node.followers().iter().any(|one| one.silent < node.election_timeout);
+            node.raft.trigger().heartbeat().await.ok()?;
+            tokio::select! {
+                biased;
+                changed = role.changed() => changed.ok()?,
+                changed = leadership.changed(), if misleads => changed.ok()?,
+                () = sleep(if misleads { node.election_timeout * HUSH } else { interval }) => {}
+            }
+        }
+    };
+    let _ended: Option<Option<()>> = node.stop.run_until_cancelled(keep).await;
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::fixtures::group;
+    use crate::{CorruptionChecks, Timing};
+    use openraft::async_runtime::WatchReceiver;
+    use tokio::time::Instant;
+
+    #[tokio::test]
+    async fn raft_of_an_idle_member_wakes_for_heartbeats_only() {
+        let group = group(CorruptionChecks::default()).await;
+        for (store, ..) in &group {
+            store.read_index().await.unwrap();
+        }
+        // Each turn of Raft's loop is told here. The leader has a heartbeat and two answers in each interval.
+        let turns = async |node: &Node| {
+            let mut told = node.raft.metrics();
+            loop {
+                let begun = Instant::now();
+                for _ in 0..24 {
+                    told.changed().await.unwrap();
+                }
+                if begun.elapsed() > Timing::default().heartbeat * 6 {
+                    return;
+                }
+            }
+        };
+        let all = futures::future::join_all(group.iter().map(|(store, ..)| turns(store.node())));
+        tokio::time::timeout(Duration::from_secs(30), all).await.unwrap();
+        for (store, ..) in group {
+            store.shutdown().await.unwrap();
+        }
+    }
+}
