@@ -389,7 +389,7 @@ mod tests {
     #[derive(Clone, Copy, PartialEq)]
     enum Act {
         Well,
-        /// Nobody answers. Answers to entries are held up.
+        /// Nobody answers heartbeats, and answers to entries are held up.
         Cut,
         /// Those come, and nothing else.
         Arrives,
@@ -403,11 +403,12 @@ mod tests {
         held: Arc<Semaphore>,
         /// Its answer comes only when it is told of a commit.
         is_late: bool,
+        lane: Lane,
     }
 
     impl Transport for Played {
-        fn link(&self, _: Option<u64>, urls: &[String], _: Lane) -> Arc<dyn Link> {
-            Arc::new(Self { is_late: urls == ["http://c"], ..self.clone() })
+        fn link(&self, _: Option<u64>, urls: &[String], lane: Lane) -> Arc<dyn Link> {
+            Arc::new(Self { is_late: urls == ["http://c:2380"], lane, ..self.clone() })
         }
     }
 
@@ -429,7 +430,7 @@ mod tests {
                     if me.is_late {
                         assert!(requests.next().await?.entries.is_empty());
                     }
-                } else if act != Act::Well {
+                } else if act == Act::Arrives || (act == Act::Cut && me.lane == Lane::Control) {
                     std::future::pending::<()>().await;
                 }
                 let last = request.entries.last().and_then(|entry| entry.id).or(request.previous);
@@ -476,14 +477,15 @@ mod tests {
     /// both, and a leader that had long been replaced answered a reader from the past.
     #[tokio::test]
     async fn an_answer_that_was_held_up_does_not_vouch_for_a_reader_who_came_later() {
-        let members = ["a", "b", "c"].map(|name| InitialMember { name: name.into(), peer_urls: vec![format!("http://{name}")] });
+        let members = ["a", "b", "c"].map(|name| InitialMember { name: name.into(), peer_urls: vec![format!("http://{name}:2380")] });
         let mut config = StoreConfig::new("a", "");
         config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
         config.peer_urls.clone_from(&members[0].peer_urls);
         config.bootstrap = Bootstrap::Group { members: members.into(), token: "test".into() };
         let ((acts, act), held) = (watch::channel(Act::Well), Arc::new(Semaphore::new(0)));
         let play = async {
-            let store = Store::start_on(config, Arc::new(Played { act, held: held.clone(), is_late: false })).await.unwrap();
+            let store =
+                Store::start_on(config, Arc::new(Played { act, held: held.clone(), is_late: false, lane: Lane::Log })).await.unwrap();
             store.settled().await;
             let node = store.node();
             let all_have_all = |now: &crate::members::Metrics| {
@@ -501,7 +503,8 @@ mod tests {
             node.raft.with_raft_state(|_| ()).await.unwrap();
             acts.send_replace(Act::Arrives);
             node.raft.wait(None).metrics(all_have_all, "the answer has come").await.unwrap();
-            assert!(write.await.unwrap().is_ok() && read.await.is_err());
+            write.await.unwrap().unwrap();
+            assert!(read.await.is_err());
             store.shutdown().await.unwrap();
         };
         tokio::time::timeout(Duration::from_secs(30), play).await.unwrap();
