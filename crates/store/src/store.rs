@@ -193,7 +193,7 @@ impl Store {
         Self { meter: Some(Arc::new(meter)), ..self.clone() }
     }
 
-    /// Reads keys: the newest committed state, or, when the request is serializable, what this member has.
+    /// Reads keys: the newest committed state, or, when the request is serializable, what this member has once it has its own writes.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
         self.before_range(&request).await?;
         let mut response = if request.range_end.is_empty() {
@@ -223,10 +223,21 @@ impl Store {
     /// Refuses a range that makes no sense, and waits until this member knows what it must not miss.
     async fn before_range(&self, request: &RangeRequest) -> Result<()> {
         tricorn_mvcc::check_range(request)?;
-        if !request.serializable && !active(Mutation::StaleRead) {
-            self.node().read_barrier().await?;
-        }
+        self.before_read(request.serializable || active(Mutation::StaleRead)).await?;
         self.node().counters.ranges.add(1);
+        Ok(())
+    }
+
+    /// As with etcd, a serializable read shows at least what this member has acknowledged. It is not kept waiting by one that is out of touch.
+    async fn before_read(&self, is_serializable: bool) -> Result<()> {
+        let node = self.node();
+        if !is_serializable {
+            return node.read_barrier().await;
+        }
+        let lacks_own = node.told.load(Ordering::Relaxed) > node.state.applied.borrow().revision;
+        if lacks_own && node.leadership.borrow().is_in_touch() {
+            self.await_own_writes().await;
+        }
         Ok(())
     }
 
@@ -317,9 +328,7 @@ impl Store {
     pub async fn txn(&self, request: TxnRequest, fence: Option<u64>) -> Result<TxnResponse> {
         if is_read_only(&request) {
             tricorn_mvcc::check_command(&command(Op::Txn(request.clone()), None), self.node().limits)?;
-            if !is_serializable(&request) {
-                self.node().read_barrier().await?;
-            }
+            self.before_read(is_serializable(&request)).await?;
             let is_long = has_ranges(&request);
             let read = move |reader: &Reader<'_>, access: &Access| {
                 access.txn(reader, &request)?;

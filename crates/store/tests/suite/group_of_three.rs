@@ -3,6 +3,7 @@
 use crate::group::{Group, calm, get, put, until, value, within};
 use std::time::Duration;
 use tokio::time::Instant;
+use tricorn_proto::etcdserverpb::RangeRequest;
 use tricorn_proto::peer::{ReadIndexRequest, Vote};
 use tricorn_store::{Bootstrap, Error, PeerListen, RocksOptions, Storage, Store, Timing, WatchMessage, WatchOptions};
 
@@ -29,6 +30,19 @@ async fn every_member_takes_every_request() {
         members.len() == 3 && members.iter().all(|member| !member.member.client_urls.is_empty() && !member.is_learner)
     })
     .await;
+    group.shutdown().await;
+}
+
+/// A follower has the leader's answer before it hears of the commit.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_serializable_read_shows_what_its_member_has_acknowledged() {
+    let group = Group::of_three(false, calm()).await;
+    let follower = group.store((group.leader().await + 1) % 3);
+    for _ in 0..200 {
+        let written = within(follower.put(put("k", "v"), None)).await.unwrap().header.unwrap().revision;
+        let read = within(follower.range(RangeRequest { serializable: true, ..get("k") })).await.unwrap();
+        assert_eq!(read.kvs.first().map(|kv| kv.mod_revision), Some(written));
+    }
     group.shutdown().await;
 }
 
@@ -148,7 +162,7 @@ async fn a_member_left_far_behind_is_sent_a_snapshot() {
     group.revive(away).await;
     let store = group.store(away);
     assert_eq!(value(store, "k2999").await.unwrap(), "v");
-    let count = tricorn_proto::etcdserverpb::RangeRequest { range_end: "l".into(), count_only: true, ..get("k") };
+    let count = RangeRequest { range_end: "l".into(), count_only: true, ..get("k") };
     assert_eq!(within(store.range(count)).await.unwrap().count, 3000);
     let hash = group.store(leader).hash_kv(0).await.unwrap();
     assert_eq!(store.hash_kv(0).await.unwrap(), hash);
