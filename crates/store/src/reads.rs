@@ -33,35 +33,18 @@ pub(crate) type Waiter<T> = oneshot::Sender<Result<T>>;
 
 /// Answers readers of this member, until it stops.
 pub(crate) async fn serve_barriers(node: Arc<Node>, queue: mpsc::Receiver<Waiter<()>>) {
-    rounds(
-        queue,
-        &node.stop,
-        || node.distance(),
-        || {
-            let node = node.clone();
-            async move {
-                let begun = Instant::now();
-                let passed = node.barrier().await;
-                node.counters.slow_read_indexes.add((begun.elapsed() > SLOW_READ_INDEX).into());
-                passed.inspect_err(|_| node.counters.failed_read_indexes.add(1))
-            }
-        },
-    )
-    .await;
+    let round = || async {
+        let begun = Instant::now();
+        let passed = node.barrier().await;
+        node.counters.slow_read_indexes.add((begun.elapsed() > SLOW_READ_INDEX).into());
+        passed.inspect_err(|_| node.counters.failed_read_indexes.add(1))
+    };
+    rounds(queue, &node.stop, || node.distance(), round).await;
 }
 
 /// Answers members that ask this one for its read index, this one among them, until it stops.
 pub(crate) async fn serve_indices(node: Arc<Node>, queue: mpsc::Receiver<Waiter<Attempt<u64>>>) {
-    rounds(
-        queue,
-        &node.stop,
-        || node.distance(),
-        || {
-            let node = node.clone();
-            async move { node.confirm().await }
-        },
-    )
-    .await;
+    rounds(queue, &node.stop, || node.distance(), || node.confirm()).await;
 }
 
 /// Plays rounds, each for whoever has come before it began: one after the other, unless members are far apart.
