@@ -52,6 +52,11 @@ impl RequestError {
         self.status().is_some_and(Status::is_conflict)
     }
 
+    /// The server has said that the trouble is its own.
+    pub fn is_of_server(&self) -> bool {
+        self.status().is_some_and(|status| status.code >= 500)
+    }
+
     /// The object is not there any more, though another one may have its name by now: see [`is_gone`].
     pub fn is_gone(&self) -> bool {
         self.status().is_some_and(is_gone)

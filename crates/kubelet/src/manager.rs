@@ -110,7 +110,7 @@ impl Manager {
             watcher::Event::InitDone => {
                 let gone: Vec<Arc<Handle>> =
                     self.pods.lock().iter().filter(|(uid, _)| !self.listed.contains(*uid)).map(|(_, handle)| handle.clone()).collect();
-                gone.iter().for_each(|handle| handle.forget());
+                gone.iter().for_each(|handle| handle.miss());
                 if !std::mem::replace(&mut self.synced, true) {
                     self.compare().await;
                     self.adopt_directories();

@@ -30,9 +30,9 @@ impl Applier {
         Ok(!text.is_empty())
     }
 
-    /// Looks whether the kernel still has chains, jumps and as many rules; if not, the next [`Applier::apply`] writes everything.
-    pub async fn verify(&mut self) -> Result<()> {
-        let Some(applied) = &self.applied else { return Ok(()) };
+    /// Looks whether the kernel still has chains, jumps and as many rules; if not, it says so, and the next [`Applier::apply`] writes everything.
+    pub async fn verify(&mut self) -> Result<bool> {
+        let Some(applied) = &self.applied else { return Ok(true) };
         let mut intact = true;
         for (name, table) in [("nat", &applied.nat), ("filter", &applied.filter)] {
             let saved = save(name).await?;
@@ -47,7 +47,7 @@ impl Applier {
             tracing::warn!("rules of the proxy were taken away: they are written again");
             self.applied = None;
         }
-        Ok(())
+        Ok(intact)
     }
 
     /// Everything anew: chains of an earlier run that are no longer wanted go.

@@ -62,7 +62,7 @@ pub fn run(config: ProxyConfig, client: kube::Client, shutdown: CancellationToke
 }
 
 async fn keep(config: ProxyConfig, client: kube::Client, shutdown: CancellationToken) {
-    sysctl::prepare();
+    sysctl::prepare().await;
     // The watches end with the proxy even if only the proxy ends.
     let stop = shutdown.child_token();
     let _ending = stop.clone().drop_guard();
@@ -160,8 +160,11 @@ impl Worker {
             }
             if Instant::now() >= next_verify {
                 next_verify = Instant::now() + VERIFY;
-                if let Err(error) = self.applier.verify().await {
-                    tracing::warn!(%error, "look at the kernel's rules");
+                match self.applier.verify().await {
+                    Ok(true) => {}
+                    // UDP flows that have begun without the rules lead nowhere: they are forgotten as those of new Services are.
+                    Ok(false) => self.known.clear(),
+                    Err(error) => tracing::warn!(%error, "look at the kernel's rules"),
                 }
             }
         }

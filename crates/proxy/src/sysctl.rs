@@ -2,13 +2,16 @@
 
 use std::path::Path;
 
+use crate::error::run;
+
 /// Sets what is needed; what cannot be set is said once and does without.
-pub(crate) fn prepare() {
+pub(crate) async fn prepare() {
     set("net/ipv4/ip_forward", "1");
     // Node ports on loopback addresses are rewritten to leave over another interface.
     set("net/ipv4/conf/all/route_localnet", "1");
     let bridge = "net/bridge/bridge-nf-call-iptables";
-    if Path::new("/proc/sys").join(bridge).exists() {
+    // Few systems load it by themselves.
+    if read(bridge).is_some() || run("load the module for bridges", "modprobe", &["br_netfilter"], None).await.is_ok() {
         set(bridge, "1");
     } else {
         tracing::warn!(

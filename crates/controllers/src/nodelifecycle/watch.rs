@@ -109,7 +109,7 @@ impl Controller {
         let is_silent = silence >= self.grace;
         if is_silent && let Some(conditions) = silenced(&node, now()) {
             node.status.get_or_insert_with(Default::default).conditions = Some(conditions);
-            node = self.objects.update_status(&node).await?;
+            node = self.objects.update_status(&node).await.inspect_err(|error| self.forgive_silence(error))?;
             let text = format!("Node {} status is now: NodeNotReady", key.name);
             self.recorder.event(&node, EventKind::Normal, "NodeNotReady", text);
         }
@@ -127,6 +127,13 @@ impl Controller {
         }
         let left = if is_silent || (is_lost && !evict) { self.period } else { self.grace.saturating_sub(silence) };
         Ok(Next::After(left.max(Duration::from_millis(50))))
+    }
+
+    /// While the store takes no writes, as when it is full, no kubelet can give a sign either.
+    fn forgive_silence(&self, error: &RequestError) {
+        if error.is_of_server() {
+            self.seen.lock().values_mut().for_each(|seen| *seen = Instant::now());
+        }
     }
 
     /// Whether the pods of a node that is not ready may be told to leave, or stay so. A yes takes its turn from the next node.

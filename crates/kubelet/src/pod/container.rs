@@ -2,6 +2,7 @@
 //! pod's own directory, in which the hosts file and termination messages lie and parts of volumes are mounted.
 
 use std::collections::{BTreeMap, HashMap};
+use std::io::Read;
 use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
@@ -282,8 +283,10 @@ fn mounts(parts: &Ingredients<'_>, known: &BTreeMap<String, String>) -> Result<V
     if !taken("/etc/hosts", &mounts) && parts.member.role != Role::Ephemeral {
         let file = pod_dir.join("etc-hosts");
         let text = hosts(parts.config, parts.pod, parts.addresses);
-        // Containers that run have this very file, and would see it empty.
-        if std::fs::read_to_string(&file).ok().as_ref() != Some(&text) {
+        // Containers that run have this very file, and would see it empty. They can write to it, too, and make it of any size.
+        let mut there = Vec::new();
+        let read = std::fs::File::open(&file).and_then(|file| file.take(text.len() as u64 + 1).read_to_end(&mut there));
+        if read.is_err() || there != text.as_bytes() {
             std::fs::write(&file, text).map_err(Error::io("write", &file))?;
         }
         mounts.push(plain_mount("/etc/hosts", &file));

@@ -184,6 +184,8 @@ pub struct Memory {
     pub terminating_since: Option<Timestamp>,
     /// Containers whose postStart hook has passed, by id.
     pub hooked: std::collections::BTreeSet<String>,
+    /// Containers that have been told to end, by id.
+    pub killed: std::collections::BTreeSet<String>,
     /// The pod is to end although nobody deletes it: reason and message for its status.
     pub ending: Option<Waiting>,
     /// Everything of the pod is gone from the runtime and the disk.

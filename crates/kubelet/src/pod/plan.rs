@@ -111,6 +111,7 @@ pub struct Input<'a> {
 pub fn plan(input: Input<'_>) -> Plan {
     let mut planner = Planner { input, plan: Plan::default() };
     planner.make();
+    planner.hide_interruptions();
     planner.plan
 }
 
@@ -120,11 +121,24 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
+    /// The API lets no container run again that it has once been told has ended well.
+    fn hide_interruptions(&mut self) {
+        for member in self.input.members {
+            let name = &member.container.name;
+            let is_shown = self.plan.waiting.iter().any(|(waiting, _)| waiting == name);
+            if !self.plan.terminating
+                && !is_shown
+                && self.input.observed.latest(name).is_some_and(|last| self.was_interrupted(member, last))
+            {
+                self.plan.waiting.push((name.clone(), Waiting { reason: "ContainerCreating".into(), message: String::new() }));
+            }
+        }
+    }
+
     fn make(&mut self) {
         let pod = self.input.pod;
         if pod.metadata.deletion_timestamp.is_some() || self.input.memory.forgotten {
-            let grace = if self.input.memory.forgotten { GRACE_LEAST_SECONDS } else { spec::deletion_grace_seconds(pod) };
-            return self.terminate(grace, true);
+            return self.terminate(spec::deletion_grace_seconds(pod), true);
         }
         if self.input.memory.ending.is_some() {
             return self.terminate(self.own_grace(), false);
@@ -176,8 +190,14 @@ impl<'a> Planner<'a> {
 
     /// The exit code of a container that has ended for good, whichever sandbox it was in.
     fn last_code(&self, member: &Member) -> Option<i32> {
-        let code = self.over(self.input.observed.latest(&member.container.name)?)?;
-        (!spec::restarts(self.input.pod, member, code)).then_some(code)
+        let instance = self.input.observed.latest(&member.container.name)?;
+        self.over(instance).filter(|code| !spec::restarts(self.input.pod, member, *code) && !self.was_interrupted(member, instance))
+    }
+
+    /// Whether a container has ended well only because it was told to, as after a failed probe. Its work is not done, and a Job must not count it.
+    fn was_interrupted(&self, member: &Member, instance: &Instance) -> bool {
+        let policy = spec::container_restart_policy(self.input.pod, member);
+        policy == RestartPolicy::OnFailure && instance.exit_code() == Some(0) && self.input.memory.killed.contains(&instance.id)
     }
 
     fn with_role(&self, role: Role) -> impl Iterator<Item = &'a Member> {
@@ -283,7 +303,7 @@ impl<'a> Planner<'a> {
     fn run(&mut self, sandbox: &str) {
         let observed = self.input.observed;
         let initialized = self.with_role(Role::Main).any(|member| observed.latest_in(&member.container.name, sandbox).is_some());
-        let mut blocked = false;
+        let (mut blocked, mut is_hooking) = (false, false);
         for member in self.input.members {
             match member.role {
                 Role::Init if !initialized && !blocked => blocked = !self.init(member, sandbox),
@@ -291,10 +311,23 @@ impl<'a> Planner<'a> {
                     self.keep(member, sandbox);
                     blocked = !initialized && !self.started(member, sandbox);
                 }
-                Role::Main | Role::Ephemeral if !blocked => self.keep(member, sandbox),
+                // Charts count on it: a proxy's hook returns when it serves, and only then the application begins.
+                Role::Main if is_hooking && observed.latest_in(&member.container.name, sandbox).is_none() => {}
+                Role::Main | Role::Ephemeral if !blocked => {
+                    self.keep(member, sandbox);
+                    is_hooking |= self.is_hooking(member);
+                }
                 _ => {}
             }
         }
+    }
+
+    /// Whether a container's postStart hook is under way, or about to be.
+    fn is_hooking(&self, member: &Member) -> bool {
+        let own = &member.container.name;
+        let begins = self.plan.actions.iter().any(|action| matches!(action, Action::Start { name, .. } if name == own));
+        let latest = self.input.observed.latest(own);
+        member.post_start().is_some() && (begins || latest.is_some_and(|instance| self.input.memory.hooking.contains(&instance.id)))
     }
 
     fn started(&self, member: &Member, sandbox: &str) -> bool {
@@ -360,6 +393,11 @@ impl<'a> Planner<'a> {
         let now = self.input.now;
         // In whichever sandbox: a container can take its own down with it.
         let last = self.input.observed.latest(name);
+        // It may still run, on the same volumes.
+        if let Some(lost) = last.filter(|instance| instance.state == State::Unknown) {
+            let message = format!("Container {name} is in an unknown state, will be restarted");
+            return self.plan.actions.push(self.kill(lost, Duration::from_secs(GRACE_LEAST_SECONDS as u64), message));
+        }
         if let Some(instance) = last
             && let Some(backoff) = self.input.memory.restarts.get(name)
         {
@@ -587,5 +625,42 @@ mod tests {
         (observed.containers[0].created, observed.containers[1].attempt) = (Timestamp::MAX, 1);
         observed.sort();
         assert_eq!(observed.latest("one").map(|instance| instance.attempt), Some(1));
+    }
+
+    #[test]
+    fn a_container_that_was_told_to_end_has_not_succeeded() {
+        let pod: Pod = serde_json::from_value(json!({"spec": {"restartPolicy": "OnFailure", "containers": [{"name": "one"}]}})).unwrap();
+        let (observed, memory) = (running(&pod, &[]), Memory { killed: ["id-one".to_owned()].into(), ..Memory::default() });
+        assert_eq!(actions(&pod, &observed, &Memory::default()), ["stop sandbox"]);
+        assert_eq!(actions(&pod, &observed, &memory), ["start one (1)"]);
+        let input = Input { pod: &pod, members: &spec::members(&pod), observed: &observed, memory: &memory, now: Timestamp::UNIX_EPOCH };
+        assert_eq!(plan(input).waiting.len(), 1, "it would be reported as completed");
+    }
+
+    #[test]
+    fn a_container_that_the_runtime_has_lost_is_stopped_before_there_is_another() {
+        let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [{"name": "one"}]}})).unwrap();
+        let mut observed = running(&pod, &[]);
+        observed.containers[0].state = State::Unknown;
+        assert_eq!(actions(&pod, &observed, &Memory::default()), ["kill one within 2s"]);
+    }
+
+    #[test]
+    fn a_container_begins_when_the_hook_of_the_one_before_has_returned() {
+        let hooked = json!({"name": "one", "lifecycle": {"postStart": {"sleep": {"seconds": 1}}}});
+        let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [hooked, {"name": "plain"}]}})).unwrap();
+        let (mut observed, one) = (running(&pod, &["one"]), || ["id-one".to_owned()].into());
+        observed.containers.truncate(1);
+        assert_eq!(actions(&pod, &observed, &Memory { hooking: one(), ..Memory::default() }), [""; 0]);
+        assert_eq!(actions(&pod, &observed, &Memory { hooked: one(), ..Memory::default() }), ["start plain (0)"]);
+        observed.containers.clear();
+        assert_eq!(actions(&pod, &observed, &Memory::default()), ["start one (0)"]);
+    }
+
+    #[test]
+    fn a_pod_that_is_no_longer_listed_has_its_grace() {
+        let pod = json!({"spec": {"terminationGracePeriodSeconds": 300, "containers": [{"name": "one"}]}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        assert_eq!(actions(&pod, &running(&pod, &["one"]), &Memory { forgotten: true, ..Memory::default() }), ["kill one within 5m0s"]);
     }
 }

@@ -82,8 +82,14 @@ impl Handle {
         self.pods.borrow().clone()
     }
 
-    /// The pod is gone from the API.
+    /// The pod is gone from the API, and whoever removed it has not waited.
     pub fn forget(&self) {
+        self.pods.send_modify(|pod| Arc::make_mut(pod).metadata.deletion_grace_period_seconds = Some(0));
+        self.miss();
+    }
+
+    /// The pod is no longer listed, as after a restore: it has its usual time to end.
+    pub fn miss(&self) {
         self.forgotten.cancel();
     }
 
@@ -132,6 +138,8 @@ struct Worker {
     /// By the name of the container that waits for it.
     pulls: HashMap<String, Pull>,
     posted: Option<PodStatus>,
+    /// The version of the pod that was known then.
+    posted_over: Option<String>,
     /// What was last told of each container.
     told: HashMap<String, String>,
     refreshed: Option<Instant>,
@@ -177,6 +185,7 @@ impl Worker {
             hooks: JoinSet::new(),
             pulls: HashMap::new(),
             posted: None,
+            posted_over: None,
             told: HashMap::new(),
             refreshed: None,
         }
@@ -185,8 +194,9 @@ impl Worker {
     async fn run(mut self) {
         let mut steps = 0;
         loop {
-            let pod = self.pods.borrow_and_update().clone();
+            // First: the pod is told its grace before that.
             self.memory.forgotten = self.forgotten.is_cancelled();
+            let pod = self.pods.borrow_and_update().clone();
             let until = match Box::pin(self.step(&pod)).await {
                 Ok(Next::Done) => return,
                 Ok(Next::Again) if steps < STEPS_AT_ONCE => {
@@ -390,6 +400,7 @@ impl Worker {
         let there = |id: &String| self.observed.containers.iter().any(|instance| instance.id == *id);
         self.memory.probes.retain(|id, _| there(id));
         self.memory.hooked.retain(there);
+        self.memory.killed.retain(there);
         self.memory.stopped.retain(|id| self.observed.sandboxes.iter().any(|sandbox| sandbox.id == *id));
     }
 
@@ -425,7 +436,10 @@ impl Worker {
             over: plan.over,
             now: Timestamp::now(),
         });
-        if self.posted.as_ref().is_some_and(|posted| same(posted, &made)) {
+        // The node controller writes `Ready` too. Times are in seconds, so they may not tell of it.
+        let is_overruled =
+            pod.metadata.resource_version != self.posted_over && is_ready(&made) && !pod.status.as_ref().is_some_and(is_ready);
+        if !is_overruled && self.posted.as_ref().is_some_and(|posted| same(posted, &made)) {
             return Ok(());
         }
         let object = format!("status of pod {}", spec::display(pod));
@@ -435,7 +449,7 @@ impl Worker {
         let api: Api<Pod> = Api::namespaced(self.context.client.clone(), spec::namespace(pod));
         match api.patch_status(spec::name(pod), &PatchParams::default(), &Patch::Strategic(patch)).await {
             Ok(_) => {
-                self.posted = Some(made);
+                (self.posted, self.posted_over) = (Some(made), pod.metadata.resource_version.clone());
                 Ok(())
             }
             // Gone, or another pod of that name: the watch will say so.
@@ -566,6 +580,7 @@ impl Worker {
             self.context.recorder.normal(reference, "Killing", message);
         }
         self.graces.insert(id.to_owned(), grace);
+        self.memory.killed.insert(id.to_owned());
         // When the grace period was cut short, the hook is under way already.
         let member = spec::members(pod).into_iter().find(|member| member.container.name == name && !again);
         let (context, pod, id, address) = (self.context.clone(), pod.clone(), id.to_owned(), self.address(pod));
@@ -621,6 +636,10 @@ impl Worker {
         }
         self.refreshed = Some(Instant::now());
     }
+}
+
+fn is_ready(status: &PodStatus) -> bool {
+    status.conditions.iter().flatten().any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 /// Whether two statuses say the same, whatever the order of their conditions.

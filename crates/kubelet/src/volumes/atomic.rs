@@ -35,19 +35,23 @@ pub fn write(directory: &Path, files: &Files, group: Option<i64>) -> std::io::Re
     let fresh = format!("{stamp}.{:09}", rand::random::<u32>() % 1_000_000_000);
     let target = directory.join(&fresh);
     std::fs::create_dir(&target)?;
-    // It is tried again and again, and each time would leave a copy.
-    fill(&target, files, group).inspect_err(|_| drop(std::fs::remove_dir_all(&target)))?;
     let old = std::fs::read_link(directory.join(DATA)).ok();
-    let next = directory.join("..data_tmp");
-    let _ = std::fs::remove_file(&next);
-    symlink(&fresh, &next)?;
-    std::fs::rename(&next, directory.join(DATA))?;
+    // It is tried again and again, and each time would leave a copy.
+    fill(&target, files, group).and_then(|()| show(directory, &fresh)).inspect_err(|_| drop(std::fs::remove_dir_all(&target)))?;
     link_names(directory, files)?;
     // A link that is not from here may name any directory of the host.
     if let Some(old) = old.filter(|old| is_dated(old)) {
         std::fs::remove_dir_all(directory.join(old))?;
     }
     Ok(())
+}
+
+/// Has [`DATA`] lead to another directory, at once.
+fn show(directory: &Path, dated: &str) -> std::io::Result<()> {
+    let next = directory.join("..data_tmp");
+    let _ = std::fs::remove_file(&next);
+    symlink(dated, &next)?;
+    std::fs::rename(&next, directory.join(DATA))
 }
 
 fn fill(target: &Path, files: &Files, group: Option<i64>) -> std::io::Result<()> {
@@ -179,5 +183,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         write(directory.path(), &files(&[("z", "1"), ("z/b", "2")]), None).unwrap_err();
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
+        // A subPath of this name makes it.
+        std::fs::create_dir(directory.path().join("..data_tmp")).unwrap();
+        write(directory.path(), &files(&[("z", "1")]), None).unwrap_err();
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 }

@@ -75,7 +75,8 @@ struct Filling<'a> {
 impl Filling<'_> {
     fn add(&mut self, path: String, file: File) -> Result<(), String> {
         self.room.take(file.bytes.len().max(PAGE_BYTES))?;
-        self.files.insert(path, file);
+        // The API takes `./name`, too.
+        self.files.insert(path.split('/').filter(|part| !["", "."].contains(part)).collect::<Vec<_>>().join("/"), file);
         Ok(())
     }
 }

@@ -139,10 +139,10 @@ async fn inside_the_node() {
         let rules = compile(&[Arc::new(service)], &[Arc::new(slice)], &config);
         applier.apply(&rules).await.unwrap();
         assert!(!applier.apply(&rules).await.unwrap(), "the same rules are written once");
-        applier.verify().await.unwrap();
+        assert!(applier.verify().await.unwrap());
         assert!(!applier.apply(&rules).await.unwrap(), "what is there is found to be there");
         sh("iptables -t nat -F KUBE-SERVICES");
-        applier.verify().await.unwrap();
+        assert!(!applier.verify().await.unwrap());
         assert!(applier.apply(&rules).await.unwrap(), "what somebody has flushed is written again");
     }
 }
