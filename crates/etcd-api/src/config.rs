@@ -59,8 +59,10 @@ pub struct EtcdApiConfig {
     pub ping_interval: Option<Duration>,
     /// How long the client may take to answer that.
     pub ping_timeout: Duration,
-    /// Connections of clients open at once, and as many for metrics; further ones wait to be accepted.
+    /// Connections of clients open at once; further ones wait to be accepted.
     pub max_connections: usize,
+    /// The same at the addresses for metrics.
+    pub max_metrics_connections: usize,
     /// How often a watch that asked for it is told how far it has come.
     pub progress_interval: Duration,
     /// How long a stream that requires a leader goes on without one.
@@ -99,6 +101,7 @@ impl Default for EtcdApiConfig {
             ping_interval: Some(Duration::from_secs(30)),
             ping_timeout: Duration::from_secs(20),
             max_connections: 20_000,
+            max_metrics_connections: 20_000,
             progress_interval: Duration::from_secs(600),
             no_leader_grace: Duration::from_secs(3),
             drain: Duration::from_secs(5),

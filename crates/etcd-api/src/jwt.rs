@@ -45,6 +45,9 @@ struct Claims {
     username: String,
     revision: u64,
     exp: u64,
+    /// Not before; others who issue tokens may say it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    nbf: Option<f64>,
 }
 
 struct Keys {
@@ -62,7 +65,7 @@ impl SignedTokens {
             }
         }
         let method = option("sign-method").ok_or("signed tokens need a sign-method")?;
-        let read = |name: &str| option(name).map(|file| fs::read_to_string(file).map_err(|error| format!("{name} {file}: {error}")));
+        let read = |name: &str| option(name).map(|file| fs::read(file).map_err(|error| format!("{name} {file}: {error}")));
         let (private, public) = (read("priv-key").transpose()?, read("pub-key").transpose()?);
         let ttl = option("ttl").map_or(Ok(TTL), |text| duration(text).ok_or_else(|| format!("ttl {text}: want a time as 5m or 90s")))?;
         Ok(Self { method: Method::read(method, private.as_deref(), public.as_deref())?, ttl })
@@ -71,7 +74,7 @@ impl SignedTokens {
     /// A token that says who the caller is; none when only a public key was given.
     pub(crate) fn sign(&self, caller: &Caller) -> Option<Result<String, String>> {
         let until = now() + self.ttl;
-        self.method.sign(&Claims { username: caller.user.clone(), revision: caller.revision, exp: until.as_secs() })
+        self.method.sign(&Claims { username: caller.user.clone(), revision: caller.revision, exp: until.as_secs(), nbf: None })
     }
 
     /// What a token says, and up to which second, if it is ours and its time is not up.
@@ -87,6 +90,7 @@ impl SignedTokens {
             },
             Method::Es512(keys) => keys.verify::<Claims>(token).filter(|claims| claims.exp >= now().as_secs()),
         };
+        let claims = claims.filter(|claims| claims.nbf.is_none_or(|from| from <= now().as_secs_f64()));
         claims.map(|claims| (Caller { user: claims.username, revision: claims.revision }, claims.exp))
     }
 }
@@ -97,7 +101,7 @@ fn now() -> Duration {
 }
 
 impl Method {
-    fn read(name: &str, private: Option<&str>, public: Option<&str>) -> Result<Self, String> {
+    fn read(name: &str, private: Option<&[u8]>, public: Option<&[u8]>) -> Result<Self, String> {
         if name == "ES512" {
             return read_keys(name, private, public, Es512::read, Es512::fits).map(Self::Es512);
         }
@@ -120,11 +124,11 @@ impl Method {
 }
 
 impl Keys {
-    fn read(algorithm: Algorithm, private: Option<&str>, public: Option<&str>) -> Result<Self, String> {
+    fn read(algorithm: Algorithm, private: Option<&[u8]>, public: Option<&[u8]>) -> Result<Self, String> {
         let read = match algorithm {
             Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 => {
                 // The bytes of the file are the secret.
-                let secret = private.ok_or("a sign-method with a shared secret needs it as priv-key")?.as_bytes();
+                let secret = private.ok_or("a sign-method with a shared secret needs it as priv-key")?;
                 return Ok(Self { signer: Some(EncodingKey::from_secret(secret)), checker: DecodingKey::from_secret(secret) });
             }
             Algorithm::ES256 => Self::p256,
@@ -184,12 +188,13 @@ impl Keys {
 /// The keys of a method: the private one, or a public one to check with. Where both are given they must belong together.
 fn read_keys<K>(
     method: &str,
-    private: Option<&str>,
-    public: Option<&str>,
+    private: Option<&[u8]>,
+    public: Option<&[u8]>,
     read: fn(&str, bool) -> Option<K>,
     fit: fn(&K, &K) -> bool,
 ) -> Result<K, String> {
-    let read = |pem: &str, is_private| read(pem, is_private).ok_or_else(|| format!("the key is not one for {method}, or not in PEM"));
+    let unfit = || format!("the key is not one for {method}, or not in PEM");
+    let read = |pem: &[u8], is_private| read(&String::from_utf8_lossy(pem), is_private).ok_or_else(unfit);
     let given = private.or(public).ok_or("signed tokens need a priv-key, or a pub-key to check them only")?;
     let keys = read(given, private.is_some())?;
     if let (Some(_), Some(public)) = (private, public)
@@ -228,7 +233,7 @@ mod tests {
     use p256::pkcs8::{EncodePublicKey, LineEnding};
     use std::path::Path;
 
-    fn file(dir: &Path, name: &str, text: &str) -> String {
+    fn file(dir: &Path, name: &str, text: impl AsRef<[u8]>) -> String {
         let path = dir.join(name);
         fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
@@ -294,15 +299,16 @@ mod tests {
     }
 
     #[test]
-    fn a_token_ends() {
+    fn a_token_begins_and_ends() {
         let dir = tempfile::tempdir().unwrap();
         let key = p521::SecretKey::from_slice(&[1; 66]).unwrap().to_sec1_pem(LineEnding::LF).unwrap();
-        for (method, key) in [("HS256", "secret"), ("ES512", key.as_str())] {
+        for (method, key) in [("HS256", &b"\xffno text"[..]), ("ES512", key.as_bytes())] {
             let file = file(dir.path(), method, key);
             let tokens = SignedTokens::new(&[("sign-method", method), ("priv-key", &file)]).unwrap();
-            let past = Claims { username: "alice".into(), revision: 7, exp: 1_000_000_000 };
-            let token = tokens.method.sign(&past).unwrap().unwrap();
-            assert_eq!(tokens.verify(&token), None, "{method}");
+            for (nbf, exp, holds) in [(None, 1_000_000_000, false), (Some(1e9), 9_000_000_000, true), (Some(8e9), 9_000_000_000, false)] {
+                let token = tokens.method.sign(&Claims { username: "alice".into(), revision: 7, exp, nbf }).unwrap().unwrap();
+                assert_eq!(tokens.verify(&token).is_some(), holds, "{method} {nbf:?} {exp}");
+            }
         }
     }
 

@@ -12,8 +12,9 @@ use tricorn_proto::etcdserverpb::{
     RangeStreamResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
 use tricorn_store::Store;
-use tricorn_store::mvcc::is_read_only;
+use tricorn_store::mvcc::{check_txn, is_read_only};
 
+use crate::error::status_of;
 use crate::leaving::{Exits, Keeper};
 use crate::shared::{Shared, answer};
 
@@ -50,6 +51,8 @@ impl Kv for Shared {
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let store = self.admit(&request)?;
         if is_read_only(request.get_ref()) {
+            // Before it is copied: a million empty comparisons take far more room than they came in.
+            check_txn(request.get_ref(), store.limits().txn_ops).map_err(|error| status_of(&error.into()))?;
             return self.exits.ranges.read(&store, request.into_inner(), async |store, request| store.txn(request, None).await).await;
         }
         self.exits.writes.written(store.txn(request.into_inner(), None).await)

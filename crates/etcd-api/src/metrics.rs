@@ -90,6 +90,9 @@ const CODES: [&str; 17] = [
 /// Upper bounds of the buckets for handling times, in seconds: Prometheus' usual ones.
 const HANDLING: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
+/// Calls whose times are not told: etcd's alert for slow requests would fire whenever a lock is waited for. etcd tells none by default.
+const SLOW_BY_DESIGN: [&str; 3] = ["Lock", "Campaign", "Authenticate"];
+
 /// Calls of Maintenance whose times etcd has under names of their own, too.
 const TIMED: [(&str, &str); 4] = [
     ("Defragment", "etcd_disk_backend_defrag_duration_seconds"),
@@ -238,11 +241,9 @@ impl Metrics {
         }
         text.head("grpc_server_handled_total", "counter", "Calls answered, by code.");
         for (names, method) in called() {
+            // Zeros too: nothing can be subtracted from a series that is missing, and its first rise would not show.
             for (code, counter) in CODES.iter().zip(&method.handled) {
-                let count = counter.get();
-                if count > 0 {
-                    text.sample("grpc_server_handled_total", &format!("grpc_code=\"{code}\",{}", labels(names)), count);
-                }
+                text.sample("grpc_server_handled_total", &format!("grpc_code=\"{code}\",{}", labels(names)), counter.get());
             }
         }
         text.head("grpc_server_msg_received_total", "counter", "Messages from clients.");
@@ -256,7 +257,7 @@ impl Metrics {
             text.sample("grpc_server_msg_sent_total", &labels(names), count.get());
         }
         text.head("grpc_server_handling_seconds", "histogram", "Time until a call was answered, or its stream ended.");
-        for (names, method) in called() {
+        for (names, method) in called().filter(|((_, name, _), _)| !SLOW_BY_DESIGN.contains(name)) {
             method.times(text, "grpc_server_handling_seconds", &labels(names));
         }
         for ((_, call, _), method) in METHODS.iter().zip(&self.methods) {
@@ -287,7 +288,7 @@ fn store_metrics(text: &mut Text, store: &Store) {
     text.head("etcd_server_version", "gauge", "The API version that is served.");
     text.sample("etcd_server_version", &format!("server_version=\"{ETCD_VERSION}\""), 1);
     text.head("etcd_cluster_version", "gauge", "The version all members speak.");
-    text.sample("etcd_cluster_version", &format!("cluster_version=\"{ETCD_CLUSTER_VERSION}\""), 1);
+    text.sample("etcd_cluster_version", &format!("cluster_version=\"{}\"", ETCD_CLUSTER_VERSION.trim_end_matches(".0")), 1);
     text.head("etcd_disk_wal_fsync_duration_seconds", "histogram", "Synced writes of the log.");
     text.timing("etcd_disk_wal_fsync_duration_seconds", "", &counters.fsync.snapshot());
     text.head("etcd_disk_backend_commit_duration_seconds", "histogram", "Batches written to the state.");
@@ -404,9 +405,12 @@ mod tests {
         let put = metrics.started("/etcdserverpb.KV/Put").unwrap_or_default();
         metrics.handled(put, 0, Duration::from_millis(7));
         metrics.handled(put, 3, Duration::from_secs(60));
+        metrics.started("/v3lockpb.Lock/Lock");
         let mut text = Text(String::new());
         metrics.call_metrics(&mut text);
+        assert!(!text.0.contains("grpc_server_handling_seconds_count{grpc_method=\"Lock\""));
         for line in [
+            "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Lock\",grpc_service=\"v3lockpb.Lock\",grpc_type=\"unary\"} 0",
             "grpc_server_started_total{grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 1",
             "grpc_server_handled_total{grpc_code=\"InvalidArgument\",grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 1",
             "grpc_type=\"unary\",le=\"0.005\"} 0",

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -123,7 +124,7 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
 
     let tls = config.tls.as_ref().map(|tls| acceptor(tls));
     // Who reaches the port for metrics, which anybody may, takes no client's place.
-    let [of_clients, of_metrics] = [(); 2].map(|()| Arc::new(Semaphore::new(config.max_connections)));
+    let [of_clients, of_metrics] = [config.max_connections, config.max_metrics_connections].map(|most| Arc::new(Semaphore::new(most)));
     let (mut addresses, mut metrics_addresses) = (Vec::new(), Vec::new());
     for (service, app, all) in [
         (Service::Clients, clients, &config.listen),
@@ -201,14 +202,23 @@ async fn report_health(shared: Shared, reporter: tonic_health::server::HealthRep
 }
 
 /// A call that is being answered. It has been when its answer ends, or nobody wants the rest of it.
-struct Answering {
-    metrics: Arc<Metrics>,
+struct Answering<M: Deref<Target = Metrics>> {
+    metrics: M,
     method: usize,
     begun: Instant,
     code: usize,
 }
 
-impl Drop for Answering {
+impl<M: Deref<Target = Metrics>> Answering<M> {
+    /// Counts a call, if it is a known one. Until it is answered it has the code of one that its client has given up.
+    fn begin(metrics: M, path: &str, headers: &HeaderMap) -> Option<Self> {
+        let method = metrics.started(path)?;
+        let code = if headers.contains_key("grpc-timeout") { Code::DeadlineExceeded } else { Code::Cancelled };
+        Some(Self { metrics, method, begun: Instant::now(), code: code as usize })
+    }
+}
+
+impl<M: Deref<Target = Metrics>> Drop for Answering<M> {
     fn drop(&mut self) {
         self.metrics.handled(self.method, self.code, self.begun.elapsed());
     }
@@ -219,8 +229,10 @@ fn counting(app: Router, metrics: Arc<Metrics>) -> Router {
     app.layer(axum::middleware::from_fn(move |request: Request<Body>, next: axum::middleware::Next| {
         let metrics = metrics.clone();
         async move {
-            let Some(method) = metrics.started(request.uri().path()) else { return next.run(request).await };
-            let begun = Instant::now();
+            let Some(mut answering) = Answering::begin(metrics.clone(), gateway::as_called(&request), request.headers()) else {
+                return next.run(request).await;
+            };
+            let method = answering.method;
             let request = if is_endless(request.uri().path()) {
                 let (metrics, mut messages) = (metrics.clone(), Messages::default());
                 request.map(|body| {
@@ -236,7 +248,7 @@ fn counting(app: Router, metrics: Arc<Metrics>) -> Router {
             // An error before the first message is in the headers; a stream that is left by its client has none.
             let (code, is_stream) = (grpc_code(response.headers()), metrics.is_stream(method));
             let otherwise = if is_stream { Code::Cancelled } else { Code::Ok };
-            let mut answering = Answering { metrics, method, begun, code: code.unwrap_or(otherwise as usize) };
+            answering.code = code.unwrap_or(otherwise as usize);
             if code.is_some() || !is_stream {
                 return response;
             }
@@ -401,11 +413,10 @@ impl Door {
         }
         let arriving = |body| Arriving::new(body, &self.room);
         if let (Some(shared), Some(call)) = (&self.short, Call::of(&request)) {
-            let method = self.metrics.started(request.uri().path());
-            let begun = Instant::now();
+            let answering = Answering::begin(&*self.metrics, request.uri().path(), request.headers());
             let (response, code) = call.answer(shared, request.map(arriving), self.config.largest_message()).await;
-            if let Some(method) = method {
-                self.metrics.handled(method, code as usize, begun.elapsed());
+            if let Some(mut answering) = answering {
+                answering.code = code as usize;
             }
             return Ok(response.map(Either::Short));
         }

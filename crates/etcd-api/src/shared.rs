@@ -91,7 +91,8 @@ impl Shared {
         let metadata = request.metadata();
         if let Some(token) = TOKENS.iter().find_map(|name| metadata.get(*name)) {
             // What is not text is no token that anybody was given.
-            return self.tokens.read(&self.store, token.to_str().unwrap_or_default());
+            let token = token.to_str().unwrap_or_default();
+            return self.tokens.read(&self.store, token.strip_prefix("Bearer ").unwrap_or(token));
         }
         let certified = request.extensions().get::<ClientName>().filter(|_| metadata.get(GATEWAY).is_none());
         Ok(certified.map_or(Credential::Nobody, |ClientName(name)| Credential::Name(name.to_string())))

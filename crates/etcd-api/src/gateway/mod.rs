@@ -155,6 +155,12 @@ impl Call {
     }
 }
 
+/// The path of a call as its client has made it, who knows nothing of the parts of a range.
+pub(crate) fn as_called(request: &Request<Body>) -> &str {
+    let path = request.uri().path();
+    if path == RANGE_IN_PARTS && request.extensions().get::<raw::OfGateway>().is_some() { RANGE } else { path }
+}
+
 fn too_large() -> Status {
     Status::invalid_argument("etcdserver: request is too large")
 }

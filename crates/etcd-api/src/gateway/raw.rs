@@ -14,6 +14,10 @@ use tower::ServiceExt;
 
 use crate::unary::{GRPC, append, prefix, take_message};
 
+/// Marks the calls that are made here.
+#[derive(Clone)]
+pub(super) struct OfGateway;
+
 /// Calls one of `services`.
 pub(crate) async fn call(
     services: Router,
@@ -25,6 +29,7 @@ pub(crate) async fn call(
     let mut request = Request::new(Body::from_stream(framed));
     metadata.insert(CONTENT_TYPE, GRPC);
     (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (Method::POST, path.into(), metadata);
+    request.extensions_mut().insert(OfGateway);
     let Ok(response) = services.oneshot(request).await;
     outcome(response.headers())?;
     Ok(Raw { body: response.into_body(), came: Bytes::new(), has_ended: false })
