@@ -1,9 +1,13 @@
 //! A backup brings a cluster back that has lost all of its servers.
 
+use std::pin::pin;
 use std::time::Duration;
 
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::{WatchEvent, WatchParams};
 use tricorn_e2e::lone::arguments;
-use tricorn_e2e::{Lab, run, until};
+use tricorn_e2e::{Lab, LoneServer, run, until, within};
 use tricorn_testbed::{kill, start};
 
 const SOON: Duration = Duration::from_secs(120);
@@ -71,6 +75,16 @@ async fn a_snapshot_brings_a_lost_cluster_back() {
     lab.kubectl("wait --for=condition=Available deployment/again --timeout=120s").await.ok();
     drop(watch);
     lab.down().await;
+}
+
+/// Workers may have seen more than the server that is left, and list anew only when their revision is too old.
+#[tokio::test(flavor = "multi_thread")]
+async fn who_has_watched_a_cluster_that_is_forced_begins_anew() {
+    let server = LoneServer::with(&["--force-new-cluster"]).await;
+    let maps = kube::Api::<ConfigMap>::default_namespaced(server.client().await);
+    let told = maps.watch(&WatchParams::default(), "1000000").await.unwrap();
+    let first = within("the watch is answered", SOON, pin!(told).next()).await;
+    assert!(matches!(&first, Some(Ok(WatchEvent::Error(status))) if status.code == 410), "{first:?}");
 }
 
 async fn version(lab: &Lab, name: &str) -> i64 {

@@ -2,6 +2,7 @@
 
 mod discovery;
 mod members;
+mod scarcity;
 mod takeover;
 
 use std::path::Path;
@@ -101,6 +102,7 @@ async fn restored(group: &Members) {
     );
     let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     // What etcd has left from before the move does no harm; what its tools restore afterwards must not be passed over.
+    std::fs::remove_file(format!("{data}/member")).unwrap();
     std::fs::create_dir_all(format!("{data}/member/snap")).unwrap();
     let foreign = std::fs::File::create(format!("{data}/member/snap/db")).unwrap();
     foreign.set_modified(std::time::SystemTime::now()).unwrap();
@@ -492,6 +494,7 @@ async fn wrong_flags_get_an_answer_that_helps() {
     assert!(!data.exists(), "a directory was made before the flags were understood");
     std::fs::create_dir_all(data.join("member/snap")).unwrap();
     std::fs::write(data.join("member/snap/db"), "").unwrap();
+    run(binary(), &["snapshot", "restore", "any", "--data-dir", data.to_str().unwrap()], &[]).await.fails(1, &["has the data of an etcd"]);
     run(binary(), &etcd[..5], &[]).await.fails(1, &["the data of an etcd", "tricorn snapshot restore"]);
     let said = run(binary(), &["etcd", "--version"], &[]).await.ok();
     assert!(said.starts_with("etcd Version: 3."), "{said}");

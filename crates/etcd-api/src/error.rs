@@ -41,6 +41,7 @@ pub fn status_of(error: &Error) -> Status {
             tracing::debug!(%detail, "member URLs were refused");
             return Status::invalid_argument("etcdserver: given member URLs are invalid");
         }
+        Error::LastVoter => return Status::unknown("etcdserver: re-configuration failed due to not enough started members"),
         Error::TooManyRequests => Code::Unknown,
         Error::MemberNotFound => Code::NotFound,
         Error::DataDir { .. } | Error::Disk { .. } | Error::Snapshot(_) | Error::Config(_) | Error::Raft(_) => Code::Internal,

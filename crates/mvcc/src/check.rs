@@ -52,7 +52,12 @@ pub fn check_command(command: &Command, limits: Limits) -> Result<()> {
         Some(Op::Txn(txn)) => check_txn(txn, limits.txn_ops)?,
         _ => {}
     }
-    if command.encoded_len() > limits.request_bytes + 4096 {
+    // What is put must fit into an etcd with the same limit, which counts a few bytes more.
+    let (bytes, beside) = match &command.op {
+        Some(op @ (Op::Put(_) | Op::Txn(_))) => (op.encoded_len(), 0),
+        _ => (command.encoded_len(), 4096),
+    };
+    if bytes > limits.request_bytes + beside {
         return Err(Error::RequestTooLarge);
     }
     Ok(())

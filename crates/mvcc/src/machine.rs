@@ -131,7 +131,8 @@ impl Machine {
             Some(fence) if fence != place.term => Err(Error::Fenced { fence, term: place.term }),
             _ => self.admit(&writer, command).and_then(|()| self.run(&mut writer, command, place, &mut effects)),
         };
-        let revision = writer.revision();
+        // A bump moves it without the writer.
+        let revision = writer.revision().max(self.revision);
         let events = std::mem::take(&mut writer.events);
         let too_large = writer.too_large.take();
         let Effects { leases, tokens } = effects;
@@ -163,6 +164,11 @@ impl Machine {
             Some(Op::DeleteRange(delete)) => writer.delete_range(delete).map(Reply::DeleteRange),
             Some(Op::Txn(txn)) => room_for_txn(writer.pending, place, txn).and_then(|()| writer.txn(txn)).map(Reply::Txn),
             Some(Op::Compact(compact)) => self.compact(writer.pending, compact.revision),
+            Some(Op::Bump(bump)) => {
+                self.revision = crate::bump(writer.pending, bump.by, true)?;
+                self.compacted = self.revision;
+                Ok(Reply::Compact(CompactionResponse { header: header(self.revision) }))
+            }
             Some(Op::LeaseGrant(request)) => {
                 let (response, lease) = lease::grant(writer.pending, self.revision, place.index, request)?;
                 effects.leases.push(LeaseChange::Granted(lease));

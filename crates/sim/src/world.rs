@@ -292,6 +292,9 @@ impl World {
                         bring_up(&self, member).await;
                     });
                 }
+                End::Disowned(why) => {
+                    self.tower.check(false, "nobody is disowned whose disk has kept its word", || format!("s{member}: {why}"))
+                }
                 End::Broken(_) | End::Panicked => {}
             }
         })

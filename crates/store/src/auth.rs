@@ -159,7 +159,12 @@ impl Store {
         }
     }
 
+    /// For `root`: whoever else could ask would keep all logins waiting, and his request here for as long.
     async fn hashed(&self, password: String) -> Result<String> {
+        // The role may have been given a moment ago, at another member.
+        if self.require_root().await.is_err() {
+            self.require_root_of_group().await?;
+        }
         let hash = self.node().passwords.hash(password, Instant::now() + PATIENCE).await?;
         Ok(STANDARD.encode(hash))
     }

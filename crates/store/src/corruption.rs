@@ -26,19 +26,22 @@ pub(crate) const LAG: Duration = Duration::from_secs(1);
 struct Comparison {
     /// How many members there are.
     members: usize,
+    /// Those of them who vote. The others are compared, and have no say.
+    voters: Vec<u64>,
     /// The checksum of each; none where a member has applied as much as the others and has not come to the revision.
     held: Vec<(u64, Option<u32>)>,
 }
 
 impl Comparison {
-    /// The members that do not hold what a majority of all does. Where no majority agrees nobody can tell who is right, and it is member 0,
+    /// The members that do not hold what a majority of the voters does. Where no majority agrees nobody can tell who is right, and it is member 0,
     /// which with etcd stands for the whole group.
     fn strays(&self) -> Vec<u64> {
         if self.held.first().is_none_or(|(_, first)| self.apart_from(*first).is_empty()) {
             return Vec::new();
         }
         let mut by_each = self.held.iter().map(|(_, held)| self.apart_from(*held));
-        by_each.find(|strays| (self.held.len() - strays.len()) * 2 > self.members).unwrap_or_else(|| vec![0])
+        let agreeing = |strays: &[u64]| self.held.iter().filter(|(id, _)| self.voters.contains(id) && !strays.contains(id)).count();
+        by_each.find(|strays| agreeing(strays) * 2 > self.voters.len()).unwrap_or_else(|| vec![0])
     }
 
     fn apart_from(&self, checksum: Option<u32>) -> Vec<u64> {
@@ -114,7 +117,7 @@ async fn compare(
     let answers = futures::future::join_all(others.iter().copied().map(|member| ask(links, member, request, state.engine().size())));
     let (mine, answers) = futures::future::join(mine, answers).await;
     let mine = mine?;
-    let mut found = Comparison { members: others.len() + 1, held: vec![(me, Some(mine.hash))] };
+    let mut found = Comparison { members: others.len() + 1, voters: members.voter_ids().collect(), held: vec![(me, Some(mine.hash))] };
     for (member, answer) in others.into_iter().zip(answers) {
         match held(mine.compacted, answer) {
             Ok(theirs) => found.held.push((member, theirs)),
@@ -200,7 +203,7 @@ mod tests {
     #[test]
     fn who_differs_from_a_majority_is_named() {
         let (a, b) = (Some(1), Some(2));
-        for (members, held, expected) in [
+        for (voters, held, expected) in [
             (3, vec![a, a, a], vec![]),
             (3, vec![a, a, b], vec![3]),
             // This member is not right because it asks.
@@ -215,9 +218,12 @@ mod tests {
             (2, vec![a, b], vec![0]),
             (4, vec![a, a, b, b], vec![0]),
             (0, vec![], vec![]),
+            // With learners.
+            (3, vec![a, a, b, b, b], vec![3, 4, 5]),
+            (1, vec![a, b], vec![2]),
         ] {
-            let what = format!("{held:?} of {members}");
-            let comparison = Comparison { members, held: (1..).zip(held).collect() };
+            let what = format!("{held:?} of {voters} voters");
+            let comparison = Comparison { members: 5, voters: (1..=voters).collect(), held: (1..).zip(held).collect() };
             assert_eq!(comparison.strays(), expected, "{what}");
         }
     }
@@ -239,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_compaction_is_compared_once_and_the_newest_revision_always() {
-        let at = AppliedAt { index: 9, term: 1, revision: 20 };
+        let at = AppliedAt { index: 9, term: 1, revision: 20, ..AppliedAt::default() };
         for (moment, compacted, checked, expected) in [
             (Moment::Newest, -1, 0, Some(20)),
             (Moment::Newest, 10, 20, Some(20)),

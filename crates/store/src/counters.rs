@@ -27,6 +27,26 @@ impl Counter {
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
+
+    /// Adds one when what is returned is dropped.
+    pub(crate) fn one_more(&self) -> OneMore<'_> {
+        OneMore(Some(self))
+    }
+}
+
+/// See [`Counter::one_more`].
+pub(crate) struct OneMore<'a>(Option<&'a Counter>);
+
+impl OneMore<'_> {
+    pub fn take_back(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for OneMore<'_> {
+    fn drop(&mut self) {
+        self.0.inspect(|counter| counter.add(1));
+    }
 }
 
 /// How long something took: totals and etcd's exponential buckets.

@@ -63,6 +63,9 @@ pub enum Error {
     /// One change of membership at a time, and none that would stop the group.
     #[error("etcdserver: unhealthy cluster: {0}")]
     Unhealthy(String),
+    /// The group would have nobody left.
+    #[error("the last voter cannot be removed")]
+    LastVoter,
     /// A URL that cannot be reached as written.
     #[error("etcdserver: given member URLs are invalid: {0}")]
     InvalidUrl(String),
@@ -125,6 +128,7 @@ impl Error {
             Self::LearnerNotReady => kind(112),
             Self::Unhealthy(detail) => text(113, detail),
             Self::InvalidUrl(detail) => text(114, detail),
+            Self::LastVoter => text(115, &self.to_string()),
             other => text(199, &other.to_string()),
         }
     }
@@ -152,6 +156,7 @@ impl Error {
             112 => Self::LearnerNotReady,
             113 => Self::Unhealthy(detail()),
             114 => Self::InvalidUrl(detail()),
+            115 => Self::LastVoter,
             kind if kind < 99 => refused_from_failure(failure),
             _ => Self::Raft(detail()),
         }

@@ -17,6 +17,9 @@ pub enum End {
     /// Its state is not what was written, as this says. Started again, it has another member send it anew.
     #[error("{0}")]
     Damaged(String),
+    /// Its history is not that of its group, as this says. Its directory is not started again.
+    #[error("{0}")]
+    Disowned(&'static str),
     /// A task that it cannot do without has met a bug. It may be started again.
     #[error("a task of the store has panicked")]
     Panicked,

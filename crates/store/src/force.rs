@@ -8,7 +8,7 @@ use crate::engine::{Disk, Purpose};
 use crate::error::{Error, Result};
 use crate::identity::Identity;
 use crate::log;
-use crate::start::hashed;
+use crate::start::random_id;
 use crate::state::Position;
 use crate::types::{Member, Members, log_id};
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,9 +44,9 @@ fn forget_others(disk: &dyn Disk, mine: &Member) -> Result<()> {
     tracing::warn!(forgotten = ?names, "beginning a new cluster with this member alone");
     let mine = members.get_node(&me).map_or_else(|| mine.clone(), |known| Member { peer_urls: mine.peer_urls.clone(), ..known.clone() });
     let alone = Members::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, mine)])).map_err(|error| Error::Config(error.to_string()))?;
-    // First: from here on nobody of the old group is listened to, whatever becomes of the rest.
-    let old = format!("{:x}", identity.cluster_id);
-    let fresh = Identity { cluster_id: hashed(&["forced", &old, &format!("{me:x}")]), restored: true, ..identity };
+    // First: from here on nobody of the old group is listened to, whatever becomes of the rest. By chance: a copy of this directory may
+    // have been forced before.
+    let fresh = Identity { cluster_id: random_id(), restored: true, ..identity };
     fresh.write(disk)?;
     let last = tail.last.max(position.applied);
     let term = last.map_or(0, |last| last.leader_id.term).max(tail.term);
@@ -76,7 +76,7 @@ mod tests {
     fn member_at(applied: LogId) -> MemoryDisk {
         let disk = MemoryDisk::default();
         Identity { format: FORMAT, cluster_id: 7, member_id: 1, name: "a".into(), restored: false }.write(&disk).unwrap();
-        let position = Position { applied: Some(applied), members: StoredMembers::new(Some(applied), group(&[1, 2, 3])) };
+        let position = Position { applied: Some(applied), members: StoredMembers::new(Some(applied), group(&[1, 2, 3])), digest: None };
         let row = Change { table: Table::META, key: Bytes::from_static(RAFT), value: Some(position.to_wire().encode_to_vec().into()) };
         disk.open(current::FIRST, Purpose::State).unwrap().write(vec![row], true).unwrap();
         disk

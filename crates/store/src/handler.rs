@@ -19,10 +19,14 @@ use openraft::raft::VoteRequest;
 use prost::Message;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tricorn_proto::peer;
 use tricorn_proto::peer::answer::Reply;
+
+const BEGUN_ANEW: &str =
+    "this member has lost its data and begun a group anew that is still there; remove it, empty the directory and add it anew";
 
 /// The answering half of a member.
 pub struct Handler {
@@ -79,7 +83,7 @@ impl Handler {
             match &request {
                 // Its entries are not the group's, and Raft would take them for the same.
                 Ok(request) if is_another_leader(&node, &request.vote) => {
-                    node.fail(&identity::disown(node.state.disk.as_ref()));
+                    identity::disown(&node, BEGUN_ANEW);
                     return std::future::ready(None);
                 }
                 // One with an older vote is no leader. The answer tells it too late: it waits for the disk.
@@ -211,13 +215,16 @@ impl Handler {
 
     /// Who is in the group, and how far this member has come.
     pub fn group(&self) -> peer::GroupReply {
-        let membership = self.node.membership();
+        let (membership, at) = (self.node.membership(), *self.node.state.applied.borrow());
         peer::GroupReply {
             cluster_id: self.node.cluster_id,
             membership: Some(members_to_wire(membership.membership())),
             leader: self.node.leadership.borrow().leader.unwrap_or(0),
             committed: self.node.has_applied(&membership),
-            applied: self.node.state.applied.borrow().index,
+            applied: at.index,
+            revision: at.revision,
+            digests: at.digests.into_iter().flatten().collect(),
+            lacks_room: self.node.lacks_room.load(Ordering::Relaxed),
             damaged: mend::is_unfit(&self.node),
         }
     }

@@ -2,12 +2,14 @@
 
 use crate::engine::Disk;
 use crate::error::{Error, Result};
-use crate::log;
+use crate::node::Node;
+use crate::{End, host, log};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 pub(crate) const FILE: &str = "store.json";
 /// Where this is there, the directory is of no use, and it says why.
-const DISOWNED: &str = "disowned";
+pub(crate) const DISOWNED: &str = "disowned";
 /// The format this version writes. Before 3 every value was in its record's row.
 pub(crate) const FORMAT: u32 = 3;
 /// The oldest that it reads, and goes on from as it is. Before 2 the log was kept in RocksDB.
@@ -20,7 +22,7 @@ pub(crate) struct Identity {
     pub cluster_id: u64,
     pub member_id: u64,
     pub name: String,
-    /// The group had been founded, or joined, when this was written.
+    /// The group had been founded, or joined, when this was written: there is a log. The name is that in the file.
     #[serde(default)]
     pub restored: bool,
 }
@@ -33,13 +35,26 @@ struct Written {
     checksum: u32,
 }
 
-/// Keeps a member from being started again whose group has turned out to be there already, and says why it must end.
-pub(crate) fn disown(disk: &dyn Disk) -> &'static str {
-    let why = "this member has lost its data and begun a group anew that is still there; remove it, empty the directory and add it anew";
-    if let Err(error) = disk.replace(DISOWNED, why.as_bytes()) {
+/// Ends a member whose history is not that of its group, and keeps it from being started again.
+pub(crate) fn disown(node: &Node, why: &'static str) {
+    if let Err(error) = node.state.disk.replace(DISOWNED, why.as_bytes()) {
         tracing::warn!(%error, "nothing keeps this member from being started again");
     }
-    why
+    node.failure.end(End::Disowned(why));
+}
+
+/// Writes down that a member has a log, once it has. One that loses that and its state would else found its group anew, under the same id: and
+/// the others, whom it no longer lists, would believe that they have been removed.
+pub(crate) async fn note_taking_part(node: Arc<Node>, identity: Identity) {
+    let mut applied = node.state.applied.subscribe();
+    let has_begun = async { applied.wait_for(|at| at.index > 0).await.is_ok() };
+    if identity.restored || node.stop.run_until_cancelled(has_begun).await != Some(true) {
+        return;
+    }
+    let (disk, identity) = (node.state.disk.clone(), Identity { format: FORMAT, restored: true, ..identity });
+    if let Ok(Err(error)) = host::blocking(move || identity.write(disk.as_ref())).await {
+        tracing::warn!(%error, "that this member has taken part could not be written down");
+    }
 }
 
 impl Identity {
@@ -98,7 +113,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::{MemoryDisk, Storage, Store, StoreConfig};
-    use std::sync::Arc;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_directory_of_an_earlier_format_is_taken_over_so_that_earlier_builds_refuse_it() {
@@ -107,6 +121,7 @@ mod tests {
         earlier.write(&disk).unwrap();
         let config = StoreConfig { storage: Storage::Disk(Arc::new(disk.clone())), ..StoreConfig::new("a", "") };
         Store::start(config).await.unwrap().shutdown().await.unwrap();
-        assert_eq!(Identity::read(&disk).unwrap(), Some(Identity { format: FORMAT, ..earlier }));
+        let now = Identity::read(&disk).unwrap().unwrap();
+        assert_eq!(now, Identity { format: FORMAT, restored: now.restored, ..earlier });
     }
 }

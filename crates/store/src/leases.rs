@@ -37,6 +37,11 @@ pub(crate) fn command(op: Op, fence: Option<u64>) -> peer::Command {
     peer::Command { time_ms: host::wall_ms(), fence, op: Some(op), ..peer::Command::default() }
 }
 
+/// An encoded command that changes nothing, and that every release knows.
+pub(crate) fn nothing() -> bytes::Bytes {
+    prost::Message::encode_to_vec(&command(Op::LeaseCheckpoint(LeaseCheckpointRequest::default()), None)).into()
+}
+
 /// Ends leases while this member leads.
 pub(crate) async fn drive(node: Arc<Node>) {
     let mut ticks = Ticks::every(PERIOD, &node.stop);

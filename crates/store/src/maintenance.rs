@@ -157,6 +157,12 @@ impl Store {
         }
     }
 
+    /// Has revisions go on `by` later, and compacts all before: whoever has seen writes that are lost is told to begin anew. For a group
+    /// that has been forced, before it serves anybody: a member of an earlier release would stop at it.
+    pub async fn bump_revision(&self, by: i64) -> Result<()> {
+        self.node().propose(&self.command(Op::Bump(peer::BumpRevision { by }), None).await?).await.map(drop)
+    }
+
     /// The members of the group; with `linearizable`, none older than the call.
     pub async fn members(&self, linearizable: bool) -> Result<Vec<MemberInfo>> {
         self.require_user().await?;
@@ -191,8 +197,8 @@ impl Store {
 
     /// Tells the group where a member is reached now.
     pub async fn member_update(&self, id: u64, peer_urls: Vec<String>) -> Result<()> {
-        self.require_root_of_group().await?;
         check_urls(&peer_urls)?;
+        self.require_root_of_group().await?;
         let member = Member { peer_urls, ..Member::default() };
         self.node().change(Change::Update(member_to_wire(id, &member))).await
     }

@@ -1,11 +1,12 @@
 //! Changes of the group: one at a time, decided by the leader, refused when they would leave it without a quorum.
 
 use crate::error::{Error, Result};
+use crate::leases::nothing;
 use crate::link::Lane;
 use crate::node::Node;
 use crate::store::Store;
 use crate::ticks::Ticks;
-use crate::types::{LogId, Member, StoredMembers, Types, member_from_wire, member_to_wire};
+use crate::types::{LogId, Member, Proposal, StoredMembers, Types, member_from_wire, member_to_wire};
 use crate::watchdog::{make_way, other_voters};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -22,6 +23,8 @@ use tricorn_proto::peer::change_request::Change;
 
 /// Log entries a learner may lack and still be called caught up.
 const IN_SYNC: u64 = 1000;
+/// Most peer URLs of one member.
+const URLS: usize = 64;
 /// Between two looks whether somebody has caught up, or this member has something to tell.
 const PERIOD: Duration = Duration::from_millis(300);
 /// How long a member that is about to stop waits for another to lead. Supervisors kill after ten seconds.
@@ -60,10 +63,15 @@ pub(crate) fn check_urls(urls: &[String]) -> Result<()> {
     if urls.is_empty() {
         return Err(Error::InvalidUrl("none given".into()));
     }
+    if urls.len() > URLS {
+        return Err(Error::InvalidUrl(format!("more than {URLS} given")));
+    }
     for url in urls {
         let parsed: http::Uri = url.parse().map_err(|error| Error::InvalidUrl(format!("{url}: {error}")))?;
-        if !matches!(parsed.scheme_str(), Some("http" | "https")) || parsed.port_u16().is_none() {
-            return Err(Error::InvalidUrl(format!("{url}: want http:// or https:// with host and port")));
+        // The parser takes no path for `/`.
+        let has_path = url.matches('/').count() > 2;
+        if !matches!(parsed.scheme_str(), Some("http" | "https")) || parsed.port_u16().is_none() || has_path {
+            return Err(Error::InvalidUrl(format!("{url}: want http:// or https:// with host and port, and no path")));
         }
     }
     Ok(())
@@ -206,6 +214,9 @@ impl Node {
         // half way.
         let turn = tokio::time::timeout(self.request_timeout, self.changing.lock()).await;
         let _turn = turn.map_err(|_| Error::Timeout)?;
+        if matches!(change, Change::Remove(_) | Change::Promote(_) | Change::Lead(_)) {
+            self.try_disks().await;
+        }
         let members = self.membership();
         match change {
             Change::Add(member) => self.add(&members, member).await,
@@ -219,6 +230,11 @@ impl Node {
             }
             Change::Lead(id) => self.hand_over(&members, id).await,
         }
+    }
+
+    /// Appends an entry: where nothing is written, a member whose disk hangs is as level as any. This one's may hang too.
+    async fn try_disks(&self) {
+        let _or_late = self.propose_here(Proposal { bytes: nothing(), commands: 0 }, Instant::now() + self.election_timeout).await;
     }
 
     fn check_unused(&self, members: &StoredMembers, id: u64, urls: &[String]) -> Result<()> {
@@ -241,16 +257,18 @@ impl Node {
         if members.get_node(&id).is_none() {
             return Err(Error::MemberNotFound);
         }
-        let mut voters: BTreeSet<u64> = members.voter_ids().collect();
-        if !voters.remove(&id) {
+        if !members.voter_ids().any(|voter| voter == id) {
             return self.submit(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await;
         }
+        // Of a change that was left half done, only those stay whom it was to leave.
+        let mut voters = members.membership().get_joint_config().last().cloned().unwrap_or_default();
+        voters.remove(&id);
         if voters.is_empty() {
-            return Err(Error::Unhealthy("the last voter cannot be removed".into()));
+            return Err(Error::LastVoter);
         }
         // One whose disk hangs still answers, and would hold up every write.
         let mut others: FuturesUnordered<_> = voters.iter().filter(|voter| **voter != self.id).map(|voter| self.is_level(*voter)).collect();
-        let (mut left, quorum) = (usize::from(id != self.id), voters.len() / 2 + 1);
+        let (mut left, quorum) = (usize::from(voters.contains(&self.id)), voters.len() / 2 + 1);
         while left < quorum
             && let Some(is_level) = others.next().await
         {
@@ -397,10 +415,10 @@ impl Node {
         }
     }
 
-    /// The first learner that wants to vote and has caught up.
-    fn ready_learner(&self, members: &StoredMembers) -> Option<u64> {
+    /// The learners that want to vote and have caught up.
+    fn ready_learners(&self, members: &StoredMembers) -> Vec<u64> {
         let voters: BTreeSet<u64> = members.voter_ids().collect();
-        members.nodes().find(|(id, member)| member.promote && !voters.contains(id) && self.in_sync(**id)).map(|(id, _)| *id)
+        members.nodes().filter(|(id, member)| member.promote && !voters.contains(id) && self.in_sync(**id)).map(|(id, _)| *id).collect()
     }
 }
 
@@ -420,9 +438,8 @@ pub(crate) async fn drive(node: Arc<Node>) {
             tracing::debug!(%error, "a change of voters that was left half done could not be finished yet");
         }
         let members = node.membership();
-        if leadership.is_leader
-            && let Some(id) = node.ready_learner(&members)
-        {
+        // Only a leader knows of any.
+        for id in node.ready_learners(&members) {
             match node.change_here(Change::Promote(id)).await {
                 Ok(()) => tracing::info!(member = id, "a learner has caught up and votes now"),
                 Err(error) => tracing::debug!(member = id, %error, "a learner could not be promoted yet"),
@@ -457,5 +474,12 @@ mod tests {
         ] {
             assert_eq!(amended(&known, &news), then);
         }
+    }
+
+    #[test]
+    fn a_peer_url_has_a_port_and_no_path() {
+        let is_good = |url: &str| check_urls(&[url.to_owned()]).is_ok();
+        assert_eq!(["https://a:1", "http://a", "http://a:1/", "http://a:1/b"].map(is_good), [true, false, false, false]);
+        assert!(check_urls(&vec!["http://a:1".to_owned(); URLS + 1]).is_err());
     }
 }

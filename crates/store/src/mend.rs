@@ -12,6 +12,7 @@ use crate::engine::{Disk, Engine};
 use crate::error::Error;
 use crate::host::blocking_io;
 use crate::identity::Identity;
+use crate::leases::nothing;
 use crate::link::{Lane, Link, Transport};
 use crate::log;
 use crate::mutation::{Mutation, active};
@@ -23,17 +24,15 @@ use crate::types::member_of;
 use futures::future::join_all;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use prost::Message;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tricorn_proto::etcdserverpb::{AlarmMember, AlarmType, LeaseCheckpointRequest};
+use tricorn_proto::etcdserverpb::AlarmType;
 use tricorn_proto::peer;
 use tricorn_proto::peer::answer::Reply;
-use tricorn_proto::peer::command::Op;
 
 /// The other members, a line each: the id in hexadecimal, then the peer URLs. The state knows them too, but cannot be asked when it matters.
 pub(crate) const PEERS: &str = "peers";
@@ -170,8 +169,7 @@ impl Starting<'_> {
         let leader = member_of(group, group.leader).filter(|leader| leader.id != self.identity.member_id);
         let leader = leader.ok_or_else(|| io::Error::other("it has no leader"))?;
         let (link, _) = self.ask(leader.id, &leader.peer_urls).await?;
-        let command = peer::Command { op: Some(Op::LeaseCheckpoint(LeaseCheckpointRequest::default())), ..peer::Command::default() };
-        let answer = link.forward(peer::ForwardRequest { command: command.encode_to_vec().into() }, self.patience).await;
+        let answer = link.forward(peer::ForwardRequest { command: nothing() }, self.patience).await;
         match answer.map_err(io::Error::other)?.reply {
             Some(Reply::LeaseCheckpoint(_)) => {}
             Some(Reply::Failure(failure)) => return Err(io::Error::other(Error::from_failure(&failure))),
@@ -260,9 +258,11 @@ fn reaches(state: State, purged: Option<u64>) -> io::Result<State> {
 }
 
 /// Whether a member keeps its state to itself. One that knows of damage may have lost rows; one that holds
-/// something else than the others would make a majority of that.
+/// something else than the others would make a majority of that. While the alarm names nobody, that may be anybody.
 pub(crate) fn is_unfit(node: &Node) -> bool {
-    node.state.damage.is_noted() || node.state.room().alarms.contains(&AlarmMember { member_id: node.id, alarm: AlarmType::Corrupt.into() })
+    let room = node.state.room();
+    let named: Vec<u64> = room.alarms.iter().filter(|one| one.alarm() == AlarmType::Corrupt).map(|one| one.member_id).collect();
+    node.state.damage.is_noted() || named.contains(&node.id) || named == [0]
 }
 
 /// A member's state, for one whose own is damaged.

@@ -57,6 +57,8 @@ pub(crate) struct Node {
     pub told: AtomicI64,
     /// A read barrier has been passed since this member was started: until then its state may be of any age, or empty.
     pub has_caught_up: AtomicBool,
+    /// Its disk was nearly full at the last look.
+    pub lacks_room: AtomicBool,
     /// The last term that this member has handed over; 0 for none.
     pub handed_over: AtomicU64,
     /// Up to this index the log is to go as soon as it can: it lies in damaged files.
@@ -172,12 +174,14 @@ impl Node {
         let _permit = self.permits.try_acquire().map_err(|_| Error::TooManyRequests)?;
         let bytes = Bytes::from(command.encode_to_vec());
         let deadline = self.deadline();
+        // Clients mostly give up before the member does.
+        let failed = self.counters.failed_proposals.one_more();
         let result = self.route(&bytes, deadline).await;
-        if matches!(result, Err(Error::Timeout | Error::LeaderChanged | Error::NoLeader)) {
-            self.counters.failed_proposals.add(1);
+        if !matches!(result, Err(Error::Timeout | Error::LeaderChanged | Error::NoLeader)) {
+            failed.take_back();
         }
         // These change how the next request is judged here, and are rare.
-        let rules = matches!(command.op, Some(Op::Auth(_) | Op::Quota(_) | Op::Alarm(_) | Op::Compact(_)));
+        let rules = matches!(command.op, Some(Op::Auth(_) | Op::Quota(_) | Op::Alarm(_) | Op::Bump(_) | Op::Compact(_)));
         if rules && result.is_ok() && !self.leadership.borrow().is_leader {
             self.catch_up().await;
         }

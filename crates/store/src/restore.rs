@@ -5,7 +5,7 @@ use crate::current;
 use crate::engine::{Engine, Purpose, RocksOptions};
 use crate::error::{Error, Result};
 use crate::foreign::Foreign;
-use crate::identity::{FORMAT, Identity};
+use crate::identity::{self, FORMAT, Identity};
 use crate::log;
 use crate::snapshot::{Decoder, Loader};
 use crate::start::{disk_of, founded_cluster, founder_id};
@@ -43,7 +43,7 @@ pub struct RestoreConfig {
     pub name: String,
     /// Where its data will live; must be empty.
     pub storage: Storage,
-    /// All members of the group that begins anew, this one too. Each restores the same snapshot with the same list.
+    /// All members of the group that begins anew, this one too. Each restores the same snapshot with the same list, and all that follows alike.
     pub members: Vec<InitialMember>,
     /// As in [`crate::Bootstrap::Group`].
     pub token: String,
@@ -137,7 +137,7 @@ pub fn set_aside(dir: &Path, aside: &Path) -> std::io::Result<()> {
     let engines = disk_of(&Storage::Dir { path: dir.to_owned(), options: RocksOptions::default() }).engines()?;
     std::fs::create_dir_all(aside)?;
     // The identity goes first: with it and without its log, a member that is alone would begin anew.
-    for name in [crate::identity::FILE, current::FILE, crate::damage::FILE, crate::mend::PEERS]
+    for name in [identity::FILE, identity::DISOWNED, current::FILE, crate::damage::FILE, log::LOST, crate::mend::PEERS]
         .into_iter()
         .chain(engines.iter().map(String::as_str))
     {
@@ -164,7 +164,12 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
     let engine = disk.open(current::FIRST, Purpose::State).map_err(written)?;
     let (info, applied) = content(&engine)?;
     // Never the id of the group that the snapshot is of, whatever the token: its members would take this log for theirs.
-    let token = format!("{} {:x} {} {}", config.token, info.cluster_id, info.applied_index, info.revision);
+    let mut token = format!("{} {:x} {} {}", config.token, info.cluster_id, info.applied_index, info.revision);
+    let is_bumped = config.bump_revision > 0 || config.mark_compacted;
+    if is_bumped {
+        // Members that begin with different revisions would make different things of the same log.
+        token = format!("{token} {} {}", config.bump_revision, config.mark_compacted);
+    }
     let identity = Identity {
         format: FORMAT,
         cluster_id: founded_cluster(members.keys().copied(), &token),
@@ -173,7 +178,7 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
         restored: true,
     };
     let mut info = SnapshotInfo { members: config.members.iter().map(|member| member.name.clone()).collect(), ..info };
-    if config.bump_revision > 0 || config.mark_compacted {
+    if is_bumped {
         let view = engine.view().map_err(written)?;
         let mut pending = Pending::new(view.as_ref());
         info.revision =
@@ -182,6 +187,7 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
     }
     let position = Position::behind(applied, members.keys().copied().collect(), members).map_err(written)?;
     position.store(engine.as_ref()).map_err(written)?;
+    disk.replace(log::LOST, &[]).map_err(written)?;
     let log = disk.open(log::ENGINE, Purpose::Log).map_err(written)?;
     if let Some(applied) = position.applied {
         log::seed(log.as_ref(), applied, identity.member_id).map_err(written)?;

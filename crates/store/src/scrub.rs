@@ -99,8 +99,11 @@ async fn found(node: &Node, reason: String, may_leave: bool) {
     if let Err(error) = host::blocking_io(move || damage.note(&noted)).await {
         return tracing::error!(%reason, %error, "the state is damaged, and that cannot be written down: see to the disk");
     }
+    // One that is being sent a state, or whose disk hangs, has a leader too, and acknowledges nothing.
+    let applied = node.state.applied.borrow().index;
+    tokio::time::sleep(node.election_timeout).await;
     let members = node.membership();
-    let ask = async |id: u64| Some((id, node.group_of(id, node.election_timeout * 2).await?));
+    let ask = async |id: u64| Some((id, node.group_of(id, node.election_timeout * 2).await.filter(|group| group.applied >= applied)?));
     let others = members.voter_ids().filter(|id| *id != node.id);
     let answers: Vec<(u64, GroupReply)> = join_all(others.map(ask)).await.into_iter().flatten().collect();
     if !may_leave || !can_be_spared(node.id, members.membership().get_joint_config(), &answers) {

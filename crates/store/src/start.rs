@@ -8,7 +8,7 @@ use crate::engine::{Disk, RocksDisk};
 use crate::error::{Error, Result};
 use crate::grpc::{self, GrpcTransport, Spares};
 use crate::handler::Handler;
-use crate::identity::{FORMAT, Identity};
+use crate::identity::{self, FORMAT, Identity};
 use crate::leadership::{self, Leadership};
 use crate::link::{Lane, Links, Transport};
 use crate::log::Log;
@@ -24,8 +24,8 @@ use crate::tokens::Tokens;
 use crate::types::{Member, member_of};
 use crate::worker::Worker;
 use crate::{
-    compactor, corruption, force, heartbeats, host, leases, members, peers, proposer, reads, removal, scrub, succession, takeover, trim,
-    watchdog,
+    compactor, corruption, divergence, force, heartbeats, host, leases, members, peers, proposer, reads, removal, scrub, space, succession,
+    takeover, trim, watchdog,
 };
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
@@ -50,7 +50,7 @@ const ASK: Duration = Duration::from_secs(2);
 /// The group as this member founds it, when it does.
 type Founders = Option<BTreeMap<u64, Member>>;
 
-pub(crate) fn hashed(parts: &[&str]) -> u64 {
+fn hashed(parts: &[&str]) -> u64 {
     let mut digest = Context::new(&SHA256);
     for part in parts {
         digest.update(&(part.len() as u64).to_be_bytes());
@@ -234,7 +234,7 @@ fn refuse_again(me: &peer::Member, or_else: &str) -> Result<()> {
         return Ok(());
     }
     Err(Error::Config(format!(
-        "member {:x} has already been bootstrapped, and its data is not here: restore the data directory, or remove the member and add it anew{or_else}",
+        "member {:x} has already been bootstrapped, and its data is not here: bring back its data directory (never an older copy), or remove the member and add it anew{or_else}",
         me.id
     )))
 }
@@ -348,7 +348,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     let networks = Networks::new(links.clone(), counters.clone(), config.timing.election.1, stop.clone());
     let mut workers = vec![log_worker];
     let run = async {
-        if pristine && state.position()?.applied.is_some() {
+        if pristine && (identity.restored || state.position()?.applied.is_some()) {
             let what = "the log is gone, and with it what this member has promised to the others: bring the directory raft back, or, if \
                         it is gone for good, make a file raft.lost beside it to have all sent anew; where it is all that is left, force a new cluster of what its state holds";
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, what));
@@ -395,6 +395,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         heard: watch::Sender::new(tokio::time::Instant::now()),
         told: AtomicI64::new(0),
         has_caught_up: AtomicBool::new(false),
+        lacks_room: AtomicBool::new(false),
         handed_over: AtomicU64::new(0),
         doomed: AtomicU64::new(0),
         own: Member { name: config.name, client_urls: config.client_urls, ..Member::default() },
@@ -427,6 +428,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         }
     }
     let mut tasks: Vec<JoinHandle<()>> = served.tasks;
+    tasks.push(vital(&node, identity::note_taking_part(node.clone(), identity)));
     tasks.push(vital(&node, leadership::relay(node.clone(), relayed)));
     tasks.push(vital(&node, leadership::follow(node.clone())));
     tasks.push(vital(&node, heartbeats::drive(node.clone(), config.timing.heartbeat)));
@@ -437,6 +439,8 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     tasks.push(vital(&node, proposer::serve(node.clone(), proposed)));
     tasks.push(vital(&node, node.log.clone().keep_committed(stop.clone())));
     tasks.push(vital(&node, leases::drive(node.clone())));
+    tasks.push(vital(&node, space::watch_disk(node.clone())));
+    tasks.push(vital(&node, space::reclaim_in_need(node.clone())));
     tasks.push(vital(&node, trim::drive(node.clone(), config.timing)));
     if config.auto_compaction != AutoCompaction::Off {
         tasks.push(vital(&node, compactor::drive(node.clone(), config.auto_compaction)));
@@ -450,6 +454,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     if !config.scrub_interval.is_zero() {
         tasks.push(vital(&node, scrub::drive(node.clone(), config.scrub_interval)));
     }
+    tasks.push(vital(&node, divergence::drive(node.clone())));
     tasks.push(vital(&node, mend::remember_peers(node.clone())));
     tasks.push(vital(&node, members::drive(node.clone())));
     tasks.push(vital(&node, removal::drive(node.clone())));

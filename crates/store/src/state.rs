@@ -17,6 +17,7 @@ use crate::types::{
 };
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use crc32c::crc32c_append;
 use openraft::EntryPayload;
 use openraft::storage::ApplyResponder;
 use parking_lot::Mutex;
@@ -48,12 +49,17 @@ const BATCH_BYTES: usize = 4 << 20;
 pub(crate) const ANSWERS_BYTES: usize = 256 << 20;
 const SHORT_ANSWER: usize = 1 << 10;
 
+/// The digest at every so many entries is kept until the next such: under load no two members are at the same entry.
+const MILESTONE: u64 = 256;
+
 /// How far apply has come.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct AppliedAt {
     pub index: u64,
     pub term: u64,
     pub revision: i64,
+    /// At that entry, and at the last [`MILESTONE`].
+    pub digests: [Option<peer::Digest>; 2],
 }
 
 struct Current {
@@ -104,10 +110,18 @@ impl Room {
 }
 
 /// What the META row holds.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Position {
     pub applied: Option<LogId>,
     pub members: StoredMembers,
+    /// Of the commands that have been applied: see [`peer::Digest`]. None for good once one has been applied without it.
+    pub digest: Option<u32>,
+}
+
+impl Default for Position {
+    fn default() -> Self {
+        Self { applied: None, members: StoredMembers::default(), digest: Some(0) }
+    }
 }
 
 impl Position {
@@ -129,7 +143,7 @@ impl Position {
     pub fn behind(applied: Option<LogId>, voters: BTreeSet<u64>, members: BTreeMap<u64, Member>) -> io::Result<Self> {
         let begin = applied.map_or(log_id(1, 1), |id| log_id(id.leader_id.term.saturating_add(1), id.index.saturating_add(1)));
         let members = Members::new(vec![voters], members).map_err(io::Error::other)?;
-        Ok(Self { applied: Some(begin), members: StoredMembers::new(Some(begin), members) })
+        Ok(Self { applied: Some(begin), members: StoredMembers::new(Some(begin), members), ..Self::default() })
     }
 
     /// Makes it that of a state which nobody applies to yet, and all of that survive a crash. Blocks.
@@ -139,8 +153,8 @@ impl Position {
     }
 
     pub fn from_wire(meta: peer::SnapshotMeta) -> io::Result<Self> {
-        let members = members_from_wire(meta.membership.unwrap_or_default())?;
-        Ok(Self { applied: meta.last.map(from_wire), members: StoredMembers::new(meta.membership_id.map(from_wire), members) })
+        let members = StoredMembers::new(meta.membership_id.map(from_wire), members_from_wire(meta.membership.unwrap_or_default())?);
+        Ok(Self { applied: meta.last.map(from_wire), members, digest: meta.digest })
     }
 
     pub fn to_wire(&self) -> peer::SnapshotMeta {
@@ -149,7 +163,18 @@ impl Position {
             last: self.applied.map(to_wire),
             membership_id: self.members.log_id().map(to_wire),
             membership: Some(members_to_wire(self.members.membership())),
+            digest: self.digest,
         }
+    }
+
+    fn digest(&self) -> Option<peer::Digest> {
+        Some(peer::Digest { index: self.applied?.index, crc: self.digest? })
+    }
+
+    /// With the revision that it has led to, and the digest at the last [`MILESTONE`] if that is known.
+    fn at(&self, revision: i64, milestone: Option<peer::Digest>) -> AppliedAt {
+        let (index, term) = self.applied.map_or((0, 0), |id| (id.index, id.leader_id.term));
+        AppliedAt { index, term, revision, digests: [self.digest(), milestone] }
     }
 
     pub fn meta(&self) -> SnapshotMeta {
@@ -184,7 +209,7 @@ impl State {
         let revision = machine.revision();
         Ok(Self {
             hub: Arc::new(Hub::new(revision, counters.clone())),
-            applied: watch::Sender::new(at(position.applied, revision)),
+            applied: watch::Sender::new(position.at(revision, None)),
             swept: watch::Sender::new(i64::MIN),
             compacted: AtomicI64::new(machine.compacted()),
             current: ArcSwap::from_pointee(Current { name, engine }),
@@ -326,10 +351,6 @@ fn packed(auth: AuthState) -> u64 {
     (auth.revision << 1) | u64::from(auth.enabled)
 }
 
-fn at(applied: Option<LogId>, revision: i64) -> AppliedAt {
-    applied.map_or(AppliedAt { revision, ..AppliedAt::default() }, |id| AppliedAt { index: id.index, term: id.leader_id.term, revision })
-}
-
 /// A snapshot that has arrived and is not in use yet; dropping it has it removed.
 pub(crate) struct Staged {
     unless_kept: Option<Retired>,
@@ -369,6 +390,7 @@ pub(crate) struct Applier {
     pub state: Arc<State>,
     machine: Machine,
     position: Position,
+    milestone: Option<peer::Digest>,
     /// Where the log ended when the member started. Tokens from up to there may have ended long ago, and are not handed out again.
     pub logged_before: Option<LogId>,
     sweeping: bool,
@@ -396,6 +418,7 @@ impl Applier {
         Ok(Self {
             machine,
             position,
+            milestone: None,
             logged_before: None,
             sweeping: true,
             lag: 0,
@@ -462,6 +485,9 @@ impl Applier {
                 EntryPayload::Normal(proposal) => Outcome(Some(self.run(&mut pending, proposal, entry.log_id, &mut effects)?)),
             };
             self.position.applied = Some(entry.log_id);
+            if entry.log_id.index % MILESTONE == 0 {
+                self.milestone = self.position.digest();
+            }
             answers.extend(responder.map(|responder| (responder, outcome)));
         }
         if !active(Mutation::PositionForgotten) {
@@ -494,7 +520,7 @@ impl Applier {
         self.state.set_auth(self.machine.auth());
         self.state.set_room(&self.machine);
         self.state.hub.publish(&effects.published);
-        self.state.applied.send_replace(at(self.position.applied, self.machine.revision()));
+        self.state.applied.send_replace(self.position.at(self.machine.revision(), self.milestone));
         for (responder, outcome) in answers {
             responder.send(outcome);
         }
@@ -510,6 +536,7 @@ impl Applier {
         effects: &mut Effects,
     ) -> io::Result<tricorn_mvcc::Result<Reply>> {
         self.state.counters.applied_bytes.add(proposal.bytes.len() as u64);
+        self.position.digest = self.position.digest.map(|crc| crc32c_append(crc32c_append(crc, &at.index.to_be_bytes()), &proposal.bytes));
         let command = decode_command(proposal.bytes)?;
         let group = match command.op {
             Some(Op::Group(group)) => group,
@@ -533,12 +560,13 @@ impl Applier {
         at: LogId,
         effects: &mut Effects,
     ) -> io::Result<tricorn_mvcc::Result<Reply>> {
+        let before = self.machine.revision();
         let applied = self.machine.apply(pending, command, Place { term: at.leader_id.term, index: at.index });
         if let Some(error) = applied.answer.as_ref().err().filter(|error| error.is_local()) {
             return Err(io::Error::new(io::Error::from(error.clone()).kind(), format!("apply entry {at}: {error}")));
         }
         self.state.counters.applied(&applied);
-        if !applied.events.is_empty() {
+        if applied.revision != before {
             effects.published.push(Published { revision: applied.revision, events: applied.events.into() });
         }
         effects.leases.extend(applied.leases);
@@ -588,9 +616,9 @@ impl Applier {
         state.set_auth(machine.auth());
         state.set_room(&machine);
         state.hub.replaced(machine.revision());
-        state.applied.send_replace(at(position.applied, machine.revision()));
+        state.applied.send_replace(position.at(machine.revision(), None));
         self.machine = machine;
-        self.position = position;
+        (self.position, self.milestone) = (position, None);
         self.recent.borrow_mut().clear();
         self.sweeping = true;
         self.replaced.push(Retired { name: old.name.clone(), engine: Some(old.engine.clone()), disk: state.disk.clone(), _place: None });
@@ -744,6 +772,29 @@ mod tests {
             assert_eq!(applier.apply(given.iter().map(blank).collect()).is_ok(), is_next, "{given:?}");
             assert_eq!(state.applied.borrow().index, applied, "{given:?}");
         }
+    }
+
+    #[test]
+    fn the_digest_is_of_the_commands_whatever_restarts_lie_between_them() {
+        let put = |key: &'static str| Op::Put(tricorn_proto::etcdserverpb::PutRequest { key: key.into(), ..Default::default() });
+        let digests = |first, is_restarted, is_from_before_digests| {
+            let disk = Doubtful::default();
+            let mut applier = Applier::new(open(&disk)).unwrap();
+            applier.apply(batch_of(0, put(first))).unwrap();
+            if is_from_before_digests {
+                Position { digest: None, ..applier.position.clone() }.store(applier.state.engine().as_ref()).unwrap();
+            }
+            if is_restarted {
+                applier = Applier::new(open(&disk)).unwrap();
+            }
+            (1..MILESTONE + 2).for_each(|index| applier.apply(batch_of(index, put("k"))).unwrap());
+            applier.state.applied.borrow().digests
+        };
+        let usual = digests("a", false, false);
+        assert_eq!(usual.map(|digest| digest.unwrap().index), [MILESTONE + 1, MILESTONE]);
+        assert_eq!(digests("a", true, false), usual);
+        assert!(digests("b", false, false).iter().all(|other| !usual.contains(other)));
+        assert_eq!(digests("a", true, true), [None; 2]);
     }
 
     #[test]

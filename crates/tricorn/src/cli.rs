@@ -56,6 +56,9 @@ enum Verb {
 /// tokio's own variable for the number of its threads.
 const THREADS: &str = "TOKIO_WORKER_THREADS";
 
+/// More would only wait for the one thread that applies, and meet a container's limit of processes.
+const STORE_THREADS: usize = 32;
+
 /// How long a process that has done its work waits for threads that have not.
 const LEFT_OVER: Duration = Duration::from_secs(3);
 
@@ -66,7 +69,7 @@ impl Verb {
         // The store's own threads, which write the log and the state, need processors too; and to hand a request from thread to thread
         // costs more than to answer it.
         let is_store = matches!(self, Self::Etcd(_)) && std::env::var_os(THREADS).is_none();
-        is_store.then(|| (all / 2).max(1))
+        is_store.then(|| (all / 2).clamp(1, STORE_THREADS))
     }
 
     /// Gives up huge pages where nobody else would lose them: a system may give them unasked, and most of each would stay unused. Children

@@ -2,7 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
@@ -32,6 +32,16 @@ pub fn take(dir: &Path) -> Result<Held> {
         }
         Err((_, error)) => Err(error).with_context(|| format!("lock {}", path.display())),
     }
+}
+
+/// The same, but a directory that is made is closed to others, as etcd's is: audits of a cluster look at it.
+pub fn take_closed(dir: &Path) -> Result<Held> {
+    let is_new = !dir.exists();
+    let held = take(dir)?;
+    if is_new {
+        std::fs::set_permissions(dir, PermissionsExt::from_mode(0o700)).with_context(|| format!("close {} to others", dir.display()))?;
+    }
+    Ok(held)
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ mod configuration;
 mod https;
 mod lock;
 mod logging;
+mod memory;
 mod open_files;
 mod progress;
 mod protocol;

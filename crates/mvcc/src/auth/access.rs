@@ -174,7 +174,7 @@ impl Access {
             Some(Op::Alarm(request)) if request.action() == AlarmAction::Get => self.named(),
             // Who logs in is not known before; the password has been looked at.
             Some(Op::Auth(AuthCommand { op: Some(auth_command::Op::IssueToken(_)) })) => Ok(()),
-            Some(Op::Alarm(_) | Op::Auth(_) | Op::Compact(_) | Op::LeaseCheckpoint(_) | Op::Quota(_)) => self.root(),
+            Some(Op::Alarm(_) | Op::Auth(_) | Op::Bump(_) | Op::Compact(_) | Op::LeaseCheckpoint(_) | Op::Quota(_)) => self.root(),
         }
     }
 }

@@ -389,7 +389,7 @@ fn requests_are_checked_before_they_are_proposed() {
     assert_eq!(check(Op::Put(PutRequest { ignore_value: true, ..put("a", "x") })), Err(Error::ValueProvided));
     assert_eq!(check(Op::Put(PutRequest { ignore_lease: true, lease: 1, ..put("a", "x") })), Err(Error::LeaseProvided));
     assert_eq!(check(Op::DeleteRange(delete("", ""))), Err(Error::EmptyKey));
-    assert_eq!(check(Op::Put(put("a", &"x".repeat(5000)))), Err(Error::RequestTooLarge));
+    assert_eq!(check(Op::Put(put("a", &"x".repeat(100)))), Err(Error::RequestTooLarge));
     assert_eq!(check_range(&range("", "")), Err(Error::EmptyKey));
     assert_eq!(check_range(&RangeRequest { sort_order: 7, ..range("a", "") }), Err(Error::InvalidSortOption));
     let puts = |keys: &[&str]| keys.iter().map(|key| op(Request::RequestPut(put(key, "")))).collect::<Vec<_>>();

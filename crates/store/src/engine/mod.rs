@@ -66,6 +66,11 @@ pub trait Engine: Send + Sync + 'static {
     /// Bytes on disk and in memory, about.
     fn size(&self) -> u64;
 
+    /// Whether its disk has too little free for it to grow any more, and still merge and shrink afterwards.
+    fn lacks_room(&self) -> bool {
+        false
+    }
+
     /// Gives space back that deleted rows still take. A state's checks what [`Engine::scrub`] does; a log's goes on in a new file.
     fn reclaim(&self) -> io::Result<()>;
 

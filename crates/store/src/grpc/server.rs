@@ -5,7 +5,9 @@ use super::{ANSWER_BYTES, CLUSTER, CONNECTION_WINDOW, FRAME_BYTES, MESSAGE_BYTES
 use crate::handler::Handler;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
+use std::cmp::Reverse;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,10 +16,11 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Routes;
 use tonic::transport::server::Connected;
@@ -29,6 +32,8 @@ use tricorn_proto::takeover::{Standing, StandingRequest};
 
 /// How long a TLS handshake may take, and then the first word.
 const HANDSHAKE: Duration = Duration::from_secs(5);
+/// So many may be at that at once, or strangers would leave the process no files to open. See [`gives_way`].
+const HANDSHAKES: usize = 64;
 
 /// What a peer has asked and given up again before it was looked at: whoever was paused or cut off finds heartbeats of seconds in its
 /// socket. HTTP/2 takes 20 of them for an attack, and would end the connection just when the member comes back.
@@ -124,13 +129,12 @@ struct Door {
 }
 
 async fn accept(listener: TcpListener, door: Door, stop: CancellationToken) {
-    let mut handshakes = JoinSet::new();
+    let mut handshakes = Vec::<(IpAddr, AbortOnDropHandle<()>)>::new();
     loop {
-        let stream = tokio::select! {
+        let (stream, from) = tokio::select! {
             () = stop.cancelled() => return,
-            Some(_) = handshakes.join_next() => continue,
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => stream,
+                Ok((stream, from)) => (stream, from.ip()),
                 Err(error) => {
                     tracing::warn!(%error, "a peer connection could not be accepted");
                     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -138,8 +142,20 @@ async fn accept(listener: TcpListener, door: Door, stop: CancellationToken) {
                 }
             },
         };
-        handshakes.spawn(greet(stream, door.clone()));
+        handshakes.retain(|(_, handshake)| !handshake.is_finished());
+        if handshakes.len() == HANDSHAKES {
+            let (_, handshake) = handshakes.remove(gives_way(&handshakes));
+            handshake.abort();
+            let _closed = handshake.await;
+        }
+        handshakes.push((from, AbortOnDropHandle::new(tokio::spawn(greet(stream, door.clone())))));
     }
+}
+
+/// Which handshake ends for a new one: the oldest of whoever has most.
+fn gives_way<T>(handshakes: &[(IpAddr, T)]) -> usize {
+    let of = |caller: &IpAddr| handshakes.iter().filter(|(from, _)| from == caller).count();
+    handshakes.iter().enumerate().min_by_key(|(_, (from, _))| Reverse(of(from))).map_or(0, |(at, _)| at)
 }
 
 async fn greet(stream: TcpStream, Door { acceptor, spares, ready }: Door) {

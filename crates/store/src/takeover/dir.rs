@@ -20,6 +20,18 @@ const TEXT: &str = "Tricorn has taken over this data directory, or is doing so. 
     As long as no member has member.etcd, stop all, remove this file and rename member.takeover to member to go back to etcd.\n\
     Afterwards etcd's files lack what has been written since: remove them, and go back by a snapshot into an empty directory.\n";
 
+/// That file, where no etcd has been.
+const OURS: &str = "This is a data directory of Tricorn's. This file keeps etcd from starting in it, which would begin empty.\n\n\
+    To go to etcd, restore a snapshot into an empty directory. To remove this file wipes nothing.\n";
+
+/// Keeps etcd from starting in `root`, unless something has the name of its directory already.
+pub fn shut_out_etcd(root: &Path) -> io::Result<()> {
+    match fs::File::create_new(root.join(THEIRS)) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        file => io::Write::write_all(&mut file?, OURS.as_bytes()),
+    }
+}
+
 /// Whether a member that starts in `root` has an etcd to take over, or has not finished that.
 pub(crate) fn is_due(root: &Path) -> bool {
     root.join(SHUT).exists() || (!Store::has_begun(root) && ["snap/db", "wal"].iter().any(|part| root.join(THEIRS).join(part).exists()))

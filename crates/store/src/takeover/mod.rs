@@ -12,6 +12,7 @@ mod step;
 mod wal;
 
 pub(crate) use dir::is_due;
+pub use dir::shut_out_etcd;
 pub use wal::inspect_etcd_log;
 
 use crate::config::{Storage, StoreConfig};

@@ -163,3 +163,21 @@ async fn a_group_that_is_restored_with_the_flags_that_made_it_is_another() {
     }
     within(store.shutdown()).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_that_are_restored_with_different_revisions_are_not_of_one_group() {
+    let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
+    let bytes = collect(store.snapshot().await.unwrap()).await;
+    within(store.shutdown()).await.unwrap();
+    let mut ids = Vec::new();
+    for bump_revision in [7, 7, 8] {
+        let disk = MemoryDisk::default();
+        // Left by a mending that failed.
+        tricorn_store::Disk::replace(&disk, "raft.lost", b"lost").unwrap();
+        restore(bytes.as_slice(), RestoreConfig { bump_revision, mark_compacted: true, ..plan(&disk) }).unwrap();
+        let store = within(Store::start(config(&disk))).await.unwrap();
+        ids.push(store.cluster_id());
+        within(store.shutdown()).await.unwrap();
+    }
+    assert!(ids[0] == ids[1] && ids[1] != ids[2], "{ids:?}");
+}

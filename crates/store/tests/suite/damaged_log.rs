@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
 use tricorn_proto::etcdserverpb::{PutRequest, RangeRequest};
-use tricorn_store::{Error, Store, StoreConfig};
+use tricorn_store::{Disk, Error, RocksDisk, RocksOptions, Store, StoreConfig};
 
 async fn fill(dir: &Path, puts: usize) {
     let store = Store::start(StoreConfig::new("a", dir)).await.unwrap();
@@ -63,4 +63,19 @@ async fn a_write_that_was_cut_off_by_a_power_cut_is_not_damage() {
     let found = store.range(RangeRequest { key: "k0".into(), ..RangeRequest::default() }).await.unwrap();
     assert_eq!(found.kvs.len(), 1);
     store.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founder_that_has_lost_log_and_state_does_not_found_its_group_again() {
+    let dir = tempfile::tempdir().unwrap();
+    fill(dir.path(), 3).await;
+    // To clear away what looks like a stale lock harms nothing.
+    std::fs::rename(dir.path().join("state-1"), dir.path().join("state-2")).unwrap();
+    std::fs::remove_file(dir.path().join("state-2/LOCK")).unwrap();
+    assert!(RocksDisk::new(dir.path(), RocksOptions::default()).engines().unwrap().contains(&"state-2".to_owned()));
+    for lost in ["raft", "state-2"] {
+        std::fs::remove_dir_all(dir.path().join(lost)).unwrap();
+    }
+    let refused = Store::start(StoreConfig::new("a", dir.path())).await.err().expect("it would be empty").to_string();
+    assert!(refused.contains("the log is gone"), "{refused}");
 }

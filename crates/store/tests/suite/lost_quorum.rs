@@ -65,6 +65,13 @@ async fn the_last_member_goes_on_alone_with_all_it_has() {
     assert_eq!(group.store(0).cluster_id(), forced_id);
     assert_eq!(value(group.store(0), "alone").await.unwrap(), "1");
 
+    // Whoever has seen more than it had is told to begin anew.
+    let before = within(group.store(0).read_index()).await.unwrap();
+    within(group.store(0).bump_revision(1000)).await.unwrap();
+    let past = within(group.store(0).range(RangeRequest { revision: before + 999, ..get("alone") })).await;
+    assert!(matches!(past, Err(Error::Refused(tricorn_store::mvcc::Error::Compacted))), "{past:?}");
+    assert_eq!(within(group.store(0).put(put("later", "1"), None)).await.unwrap().header.unwrap().revision, before + 1001);
+
     // A fresh member joins it, and has everything.
     group.stop(2).await;
     let fresh = group.join(0).await;
@@ -114,5 +121,57 @@ async fn who_is_left_with_the_leader_among_too_few_has_no_leader() {
     }
     group.revive(next).await;
     until("three go on", async || mate.put(put("k", "w"), None).await.is_ok()).await;
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_is_forced_again_begins_another_cluster() {
+    let mut group = Group::of_three(false, calm()).await;
+    group.leader().await;
+    within(group.store(0).put(put("k", "v"), None)).await.unwrap();
+    group.stop(0).await;
+    let disk = group.seats[0].memory.clone().unwrap();
+    let mut ids = Vec::new();
+    for copy in [disk.crash(), disk.crash()] {
+        group.set_disk(0, &copy);
+        forced(&mut group, 0).await;
+        ids.push(group.store(0).cluster_id());
+        group.stop(0).await;
+    }
+    assert_ne!(ids[0], ids[1]);
+    group.shutdown().await;
+}
+
+/// Two members acknowledge writes; one of them is put back from a copy, and goes on with the third.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_holds_other_data_than_the_majority_ends_for_good() {
+    let mut group = Group::of_three(false, Timing::default()).await;
+    let writes = async |store: &Store, value: &str, count| {
+        for _ in 0..count {
+            until("it is written", async || store.put(put("k", value), None).await.is_ok()).await;
+        }
+    };
+    writes(group.store(2), "shared", 1).await;
+    group.stop(2).await;
+    group.stop(1).await;
+    let copy = group.seats[1].memory.as_ref().unwrap().crash();
+    group.set_disk(1, &copy.crash());
+    group.revive(1).await;
+    writes(group.store(0), "forgotten", 260).await;
+    within(group.store(0).read_index()).await.unwrap();
+    group.stop(0).await;
+    group.stop(1).await;
+    group.set_disk(1, &copy);
+    group.revive(1).await;
+    group.revive(2).await;
+    // As many, so that the revisions do not tell.
+    writes(group.store(1), "kept", 260).await;
+    group.revive(0).await;
+    let end = within(group.store(0).failure()).await.to_string();
+    assert!(end.contains("other data than the majority"), "{end}");
+    group.kill(0);
+    let refused = Store::start(group.config(0, PeerListen::Nowhere)).await.err().unwrap().to_string();
+    assert!(refused.contains("other data than the majority"), "{refused}");
+    writes(group.store(2), "kept", 1).await;
     group.shutdown().await;
 }

@@ -319,7 +319,7 @@ async fn who_began_alone_and_does_so_again_ends_when_its_group_finds_it() {
     for n in others {
         group.revive(n).await;
     }
-    assert!(matches!(within(group.store(0).failure()).await, End::Broken(why) if why.contains("has lost its data")));
+    assert!(matches!(within(group.store(0).failure()).await, End::Disowned(why) if why.contains("has lost its data")));
     group.kill(0);
     assert!(matches!(Store::start(group.config(0, PeerListen::Nowhere)).await, Err(Error::DataDir { .. })));
     until("the others go on", async || group.store(1).range(get("k")).await.is_ok_and(|found| found.kvs[0].value == "v")).await;

@@ -290,8 +290,10 @@ async fn a_member_is_not_removed_if_the_quorum_would_need_one_whose_disk_hangs()
     let leader = group.leader().await;
     let (stuck, sound) = ((leader + 1) % 3, (leader + 2) % 3);
     within(group.store(stuck).settled()).await;
-    group.seats[stuck].hands.log.set(Some(Trouble::Stuck));
+    // With all that has been written, and nothing is after it.
     within(group.store(leader).put(put("k", "v"), None)).await.unwrap();
+    within(group.store(stuck).read_index()).await.unwrap();
+    group.seats[stuck].hands.log.set(Some(Trouble::Stuck));
     let refused = within(group.store(leader).member_remove(group.store(sound).member_id())).await.unwrap_err().to_string();
     assert!(refused.contains("only 1 of 2 voters would be reachable"), "{refused}");
     within(group.store(leader).put(put("k", "w"), None)).await.unwrap();

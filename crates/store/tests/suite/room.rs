@@ -4,6 +4,7 @@ use crate::group::disk::Trouble;
 use crate::group::{Group, calm, get, put, until, value, within};
 use bytes::Bytes;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
@@ -263,5 +264,48 @@ async fn what_was_replayed_after_a_crash_is_durable_before_the_log_lets_it_go() 
     group.kill(twice);
     group.revive(twice).await;
     assert_eq!(value(group.store(twice), "k").await.unwrap(), "early");
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_grows_while_a_quorum_needs_a_disk_that_is_nearly_full() {
+    let mut group = Group::of_three(false, calm()).await;
+    group.leader().await;
+    let (hands, store) = ([0, 1, 2].map(|n| group.seats[n].hands.clone()), group.store(2).clone());
+    let lacks = |n: usize, lacks: bool| hands[n].state.lacks_room.store(lacks, Ordering::Relaxed);
+    let is_refused = async || is_full(&within(store.put(put("k", "v"), None)).await);
+    lacks(0, true);
+    lacks(1, true);
+    until("both have raised the alarm", async || group.store(2).alarms().len() == 2).await;
+    assert!(is_refused().await);
+    within(group.store(2).delete_range(DeleteRangeRequest { key: "k".into(), ..DeleteRangeRequest::default() }, None)).await.unwrap();
+    // One is given a larger disk; the other alone stops nobody.
+    let disk = group.seats[1].memory.clone().unwrap();
+    until("it has noted its alarm", async || disk.read("nospace").unwrap().is_some()).await;
+    group.stop(1).await;
+    lacks(1, false);
+    group.revive(1).await;
+    until("both have taken it back", async || store.put(put("k", "v"), None).await.is_ok()).await;
+    lacks(2, true);
+    until("it is raised again", async || group.store(2).alarms().len() == 2).await;
+    within(group.store(2).set_quota(QUOTA)).await.unwrap();
+    assert!(!is_refused().await, "who sets a quota says how much there may be");
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn near_its_quota_a_member_gives_back_by_itself_what_was_compacted() {
+    let group = Group::of(1, true, calm()).await;
+    let store = group.store(group.leader().await);
+    let mut revision = 0;
+    while store.status().db_size < 24 << 20 {
+        let puts = (0..200)
+            .map(|n| store.put(PutRequest { value: (0..2000).map(|_| rand::random::<u8>()).collect(), ..put(&format!("k{n}"), "") }, None));
+        revision = within(futures::future::try_join_all(puts)).await.unwrap()[0].header.unwrap().revision;
+    }
+    within(store.set_quota(QUOTA)).await.unwrap();
+    within(store.compact(CompactionRequest { revision, physical: true })).await.unwrap();
+    until("the room is back", async || store.status().db_size < 4 << 20).await;
+    within(store.defragment()).await.unwrap();
     group.shutdown().await;
 }

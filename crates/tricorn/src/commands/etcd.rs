@@ -9,7 +9,6 @@ mod logs;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,7 +18,9 @@ use k8s_openapi::jiff::SignedDuration;
 use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
 use tricorn_etcd_api::{EtcdApiConfig, TokenMode};
-use tricorn_store::{AuthConfig, AutoCompaction, Bootstrap, InitialMember, PeerListen, Store, StoreConfig, Timing};
+use tricorn_store::{
+    AuthConfig, AutoCompaction, Bootstrap, InitialMember, PeerListen, RocksOptions, Storage, Store, StoreConfig, Timing, shut_out_etcd,
+};
 
 use checks::CheckArgs;
 use clients::ClientArgs;
@@ -28,7 +29,7 @@ use logs::LogArgs;
 
 use super::etcd_tls::{Named, TlsArgs};
 use crate::server::close_store;
-use crate::{lock, open_files, signals};
+use crate::{lock, memory, open_files, signals};
 
 const PEERS: &str = "--listen-peer-urls";
 
@@ -78,6 +79,9 @@ pub struct Args {
     /// /v3/maintenance/quota
     #[arg(long, env = "ETCD_QUOTA_BACKEND_BYTES", default_value_t = 0, allow_negative_numbers = true)]
     quota_backend_bytes: i64,
+    /// Mebibytes of the store's rows kept in memory, at most; not a flag of etcd's [default: 256, or an eighth of its control group's limit]
+    #[arg(long, env = "TRICORN_STORE_CACHE_MIB", value_parser = clap::value_parser!(u64).range(1..=65536))]
+    store_cache_mib: Option<u64>,
     /// How --auto-compaction-retention counts
     #[arg(long, env = "ETCD_AUTO_COMPACTION_MODE", default_value = "periodic", value_parser = ["periodic", "revision"])]
     auto_compaction_mode: String,
@@ -153,16 +157,8 @@ impl Args {
         let mut doors = self.tls.doors(&self.clients.urls(), &peers, &dir)?;
         (door.tls, config.peer_tls) = (doors.clients.take(), doors.peers.take());
         // Nothing is made before all flags are understood.
-        let is_new = !dir.exists();
-        let _held = lock::take(&dir)?;
-        if is_new {
-            // As etcd's is: audits of a cluster look at it.
-            std::fs::set_permissions(&dir, PermissionsExt::from_mode(0o700))
-                .with_context(|| format!("close {} to others", dir.display()))?;
-        }
-        if let Some(elsewhere) = self.wal_dir(&dir)? {
-            log_dir::lead(&dir, &elsewhere)?;
-        }
+        let _held = lock::take_closed(&dir)?;
+        log_dir::place(&dir, self.wal_dir(&dir)?.as_deref())?;
         let Some(found) = stop.run_until_cancelled(self.discovery.complete(&mut config, &dir)).await else { return Ok(()) };
         found?;
         let takes_over = matches!(config.bootstrap, Bootstrap::Takeover { .. });
@@ -172,12 +168,16 @@ impl Args {
         };
         // Not sooner: nothing is added to the directory of an etcd until it has been taken over.
         doors.keep()?;
+        if let Err(error) = shut_out_etcd(&dir) {
+            tracing::warn!(%error, "nothing keeps etcd from starting in this data directory");
+        }
         serve(&store, door, self.wait_cluster_ready_timeout, &stop).await?;
         close_store(&store, &dir, &stop).await
     }
 
     async fn store_config(&self, dir: &Path) -> Result<StoreConfig> {
         let mut config = StoreConfig::new(&self.name, dir);
+        config.storage = Storage::Dir { path: dir.to_owned(), options: self.rocks_options()? };
         config.bootstrap = self.bootstrap(dir)?;
         config.peer_urls = self.peer_urls(&config.bootstrap)?;
         config.client_urls.clone_from(&self.advertise_client_urls);
@@ -196,6 +196,13 @@ impl Args {
         Ok(config)
     }
 
+    /// What etcd keeps of its database in memory the kernel takes back when a limit is near. This cache it cannot.
+    fn rocks_options(&self) -> Result<RocksOptions> {
+        let usual = RocksOptions::default();
+        let fitting = || memory::limit().map_or(u64::MAX, |limit| limit / 8).min(usual.cache_bytes as u64);
+        Ok(RocksOptions { cache_bytes: self.store_cache_mib.map_or_else(fitting, |mib| mib << 20).try_into()?, ..usual })
+    }
+
     /// As with etcd, who joins is known by what stands beside its name: RKE2 says it nowhere else.
     fn peer_urls(&self, bootstrap: &Bootstrap) -> Result<Vec<String>> {
         let joins = matches!(bootstrap, Bootstrap::Join { .. });
@@ -209,7 +216,9 @@ impl Args {
     }
 
     fn bootstrap(&self, dir: &Path) -> Result<Bootstrap> {
-        let members = initial_members(&self.initial_cluster)?;
+        // etcd cannot tell its default from the same spelled out, and makes either fit the name.
+        let is_usual = self.initial_cluster == ["default=http://localhost:2380"] && self.name != "default";
+        let members = if is_usual { Vec::new() } else { initial_members(&self.initial_cluster)? };
         if Store::takes_over(dir) {
             let wal_dir = self.wal_dir(dir)?;
             if let Some(inside) = wal_dir.as_ref().filter(|wal_dir| wal_dir.starts_with(dir.join("member"))) {
@@ -360,11 +369,11 @@ pub fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction> {
 pub fn initial_members(entries: &[String]) -> Result<Vec<InitialMember>> {
     let mut members: Vec<InitialMember> = Vec::new();
     // Templates leave a comma behind the last one.
-    for entry in entries.iter().filter(|entry| !entry.is_empty()) {
+    for entry in entries.iter().filter(|entry| !entry.trim().is_empty()) {
         let Some((name, url)) = entry.split_once('=') else { bail!("--initial-cluster {entry}: want NAME=URL") };
         match members.iter_mut().find(|member| member.name == name) {
-            Some(member) => member.peer_urls.push(url.to_owned()),
-            None => members.push(InitialMember { name: name.to_owned(), peer_urls: vec![url.to_owned()] }),
+            Some(member) => member.peer_urls.push(url.trim().to_owned()),
+            None => members.push(InitialMember { name: name.to_owned(), peer_urls: vec![url.trim().to_owned()] }),
         }
     }
     Ok(members)

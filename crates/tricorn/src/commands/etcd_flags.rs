@@ -93,9 +93,15 @@ fn word(flag: &str, value: &str, is_talkative: bool) -> Option<String> {
 /// etcd takes an empty variable for none, and 1 for true. None counts beside a configuration file.
 pub fn as_etcd_reads(flag: Arg, line: &Line) -> Arg {
     let flag = if matches!(flag.get_action(), ArgAction::SetTrue) { flag.value_parser(BoolishValueParser::new()) } else { flag };
-    let empty = flag.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+    let value = flag.get_env().and_then(std::env::var_os);
+    let empty = value.is_some_and(|value| value.is_empty() || is_usual(flag.get_long().unwrap_or_default(), &value.to_string_lossy()));
     let is_unset = line.unset.iter().any(|name| flag.get_long() == Some(name));
     if line.from_file || empty || is_unset { flag.env(Resettable::Reset) } else { flag }
+}
+
+/// Whether a value is a 0 that stands for the usual one.
+fn is_usual(flag: &str, value: &str) -> bool {
+    USUAL_AT_ZERO.contains(&flag) && value.trim_end_matches(char::is_alphabetic) == "0"
 }
 
 #[allow(clippy::print_stdout)]
@@ -144,10 +150,12 @@ fn configured(path: &Path) -> Result<Vec<OsString>> {
 
 /// The flags that a configuration file stands for.
 fn read(text: &str) -> Result<Vec<String>> {
-    let file: Mapping =
-        if text.trim().is_empty() { Mapping::new() } else { serde_yaml_ng::from_str(text).context("it is no YAML mapping")? };
+    let mut file: Value = serde_yaml_ng::from_str(text).context("it is no YAML mapping")?;
+    file.apply_merge().context("merge what `<<` names")?;
+    let none = Mapping::new();
+    let file = if file.is_null() { &none } else { file.as_mapping().context("it is no YAML mapping")? };
     let mut flags = Vec::new();
-    for (key, value) in &file {
+    for (key, value) in file {
         let key = key.as_str().context("a key is no word")?;
         match SECTIONS.iter().find(|(section, _)| *section == key) {
             Some(_) if value.is_null() => {}
@@ -157,6 +165,8 @@ fn read(text: &str) -> Result<Vec<String>> {
                     flags.extend(flag(&inner_flag(before, inner), value).with_context(|| format!("key {key}.{inner}"))?);
                 }
             }
+            // It holds anchors, by the custom of Compose.
+            None if value.is_mapping() && key.starts_with(['x', '.', '_']) => {}
             None => flags.extend(flag(key, value).with_context(|| format!("key {key}"))?),
         }
     }
@@ -257,7 +267,7 @@ fn sorted(given: &[OsString], takes: impl Fn(&str) -> Option<Takes>) -> Result<S
             (Some(word), Takes::Nothing) if YES.contains(&word) || NO.contains(&word) => (YES.contains(&word), None),
             (Some(word), Takes::Nothing) => bail!("--{name}={word}: want true or false"),
             (Some(""), Takes::Value) => (false, None),
-            (Some(word), _) if USUAL_AT_ZERO.contains(&name) && word.trim_end_matches(char::is_alphabetic) == "0" => (false, None),
+            (Some(word), _) if is_usual(name, word) => (false, None),
             _ => (true, value),
         };
         if !is_set {
@@ -382,6 +392,8 @@ mod tests {
         ];
         assert_eq!(read(text).unwrap(), expected);
         assert_eq!([read("").unwrap(), read("client-transport-security:").unwrap()], [[""; 0]; 2]);
+        let merged = read("x-tls: &tls {cert-file: p.pem}\npeer-transport-security: {<<: *tls, auto-tls: false}").unwrap();
+        assert_eq!(merged, ["--peer-auto-tls=false", "--peer-cert-file=p.pem"]);
         for (wrong, named) in
             [("- a", "mapping"), ("name: {a: b}", "key name"), ("client-transport-security: 7", "client-transport-security")]
         {

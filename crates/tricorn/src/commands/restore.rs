@@ -7,15 +7,14 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
-use tricorn_store::{InitialMember, RestoreConfig, RocksOptions, SnapshotInfo, Storage, is_etcd, restore, restore_etcd, set_aside};
+use tricorn_store::{
+    InitialMember, RestoreConfig, RocksOptions, SnapshotInfo, Storage, Store, is_etcd, restore, restore_etcd, set_aside, shut_out_etcd,
+};
 
 use super::etcd::initial_members;
 use super::own_address;
 use crate::lock;
-use crate::server::ServerFile;
-
-/// How far the revisions of a restored cluster begin behind the snapshot's: more than a cluster writes between two backups.
-const BUMP: i64 = 1_000_000_000;
+use crate::server::{ServerFile, bump};
 
 /// The flags.
 #[derive(clap::Args)]
@@ -41,7 +40,7 @@ pub struct Args {
     /// Where other members reach this one [default: for a server, port 2380 of its address]
     #[arg(long, value_delimiter = ',')]
     initial_advertise_peer_urls: Vec<String>,
-    /// How far revisions begin behind the snapshot's, so that none is given twice [default: a billion for a server, else 0]
+    /// How far revisions begin behind the snapshot's, so that none is given twice [default: 0; for a server, up to the microseconds since 1970]
     #[arg(long)]
     bump_revision: Option<u32>,
     /// Make history unreadable, so that clients that watch begin anew; a server always does
@@ -58,9 +57,10 @@ impl Args {
     pub fn run(self) -> Result<()> {
         let dir = self.data_dir.clone().unwrap_or_else(|| PathBuf::from(format!("{}.etcd", self.name)));
         let (info, next) = match ServerFile::read(&dir)? {
-            Some(server) => {
-                (self.server(&dir, server)?, "start the server; empty the data directories of the others, and let them join it")
-            }
+            Some(server) => (
+                self.server(&dir, server)?,
+                "start the server; empty the data directories of the others, and let them join it. Join tokens that were deleted since are good again",
+            ),
             None if dir.join("pki").exists() => bail!(
                 "{} has the pki/ of a server and not its server.json: bring that back too, or restore a member of `tricorn etcd` into an empty directory",
                 dir.display()
@@ -82,7 +82,13 @@ impl Args {
             // As etcdutl has it. A file of etcd's tells a revision that has no key by its compaction alone, so the next snapshot would lose it.
             bail!("--bump-revision needs --mark-compacted: clients that watch must learn that history has changed");
         }
-        self.fill(dir, self.name.clone(), members, bump, self.mark_compacted)
+        if Store::takes_over(dir) {
+            bail!("{} is not empty, it has the data of an etcd; restore into a fresh directory", dir.display());
+        }
+        let _held = lock::take_closed(dir)?;
+        let info = self.fill(dir, self.name.clone(), members, bump, self.mark_compacted)?;
+        shut_out_etcd(dir).with_context(|| format!("keep etcd from starting in {}", dir.display()))?;
+        Ok(info)
     }
 
     /// What the server's store held is set aside, not deleted.
@@ -92,8 +98,8 @@ impl Args {
         }
         let _held = lock::take(dir)?;
         // Looked at before anything is moved.
-        super::snapshot::look(&self.file, self.skip_hash_check)?;
-        let seconds = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+        let (revision, now) = (super::snapshot::look(&self.file, self.skip_hash_check)?.revision, SystemTime::now());
+        let seconds = now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
         let aside = dir.join(format!("replaced-{seconds}"));
         set_aside(dir, &aside).with_context(|| format!("set the old state aside in {}", aside.display()))?;
         let peers = match self.initial_advertise_peer_urls.as_slice() {
@@ -105,7 +111,7 @@ impl Args {
         self.initial_cluster_token = rand::random::<u64>().to_string();
         let name = server.name().to_owned();
         let members = vec![InitialMember { name: name.clone(), peer_urls: peers }];
-        let info = self.fill(dir, name, members, self.bump_revision.map_or(BUMP, i64::from), true)?;
+        let info = self.fill(dir, name, members, self.bump_revision.map_or_else(|| bump(revision, now), i64::from), true)?;
         server.founding().write(dir)?;
         Ok(info)
     }

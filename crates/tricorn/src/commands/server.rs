@@ -43,7 +43,7 @@ pub struct Args {
     /// The address on which it listens
     #[arg(long, env = "TRICORN_BIND_ADDRESS", default_value = "0.0.0.0")]
     bind_address: IpAddr,
-    /// The port of the Kubernetes API
+    /// The port of the Kubernetes API; workers look for all servers at the same one
     #[arg(long, env = "TRICORN_API_PORT", default_value_t = 6443)]
     api_port: u16,
     /// The port of the etcd v3 API

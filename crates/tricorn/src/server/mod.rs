@@ -15,7 +15,7 @@ pub use state::ServerFile;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, bail};
 use tokio::net::TcpListener;
@@ -29,8 +29,8 @@ use tricorn_registry::Registry;
 use tricorn_store::{AutoCompaction, Bootstrap, End, PeerListen, PeerTls, RocksOptions, Storage, Store, StoreConfig, Timing};
 
 use crate::https::{check_directory, join, read_token};
-use crate::lock;
 use crate::protocol::{JoinServer, ServerKit, Settings};
+use crate::{lock, open_files};
 use lead::Lead;
 use routes::Desk;
 use tokens::Tokens;
@@ -159,6 +159,8 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     };
     let answers_at = names.all();
     let certificates = Arc::new(Certificates::issue(trust.clone(), &config.data_dir, config.api_url(), names)?);
+    // From now on: certificates that were issued by a wrong clock would keep this server from ever finding a leader.
+    let _renewing = AbortOnDropHandle::new(tokio::spawn(certificates.clone().keep()));
     let store = open_store(&config, &trust, &certificates, entry.bootstrap, &stop).await?;
     // At once, since it will soon vote. Without this it would ask to join again, which takes a quorum, and that may take this very server.
     ServerFile::new(&config.name, store.cluster_id(), entry.founder, &entry.settings).write(&config.data_dir)?;
@@ -166,12 +168,22 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     if !settled {
         return close_store(&store, &config.data_dir, &stop).await;
     }
+    if config.force_new_cluster {
+        let bumped = store.bump_revision(bump(store.status().revision, SystemTime::now())).await;
+        if let Err(error) = bumped {
+            close_store(&store, &config.data_dir, &stop).await?;
+            bail!("have revisions go on later: {error}: start with --force-new-cluster again");
+        }
+    }
     if let Err(error) = tell_address(&store, config.peer_url()).await {
         tracing::warn!(%error, "this server's address could not be written down: others may not find it when they join");
     }
     let tokens = Tokens::new(store.clone(), trust.ca.hash());
-    if entry.founder {
-        leave_tokens(&config, &tokens).await?;
+    // A store that is full must still be reached.
+    if entry.founder
+        && let Err(error) = leave_tokens(&config, &tokens).await
+    {
+        tracing::warn!(error = format!("{error:#}"), "no join tokens are left in the data directory: `tricorn token create` makes some");
     }
     certificates.write_kubeconfig()?;
     if entry.fresh {
@@ -192,6 +204,8 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     };
     let mut api_config = config.api.over(ApiServerConfig::new(config.advertise_address, config.api_port, trust.service_account.clone()));
     api_config.name.clone_from(&config.name);
+    // The rest is for the etcd door, and for streams to kubelets.
+    api_config.max_connections = open_files::connections(api_config.max_connections, 12);
     api_config.service_network = service_network;
     api_config.service_prefix_bits = service_prefix_bits;
     api_config.token_authenticator = Some(Arc::new(tokens));
@@ -214,7 +228,6 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     });
     let lead = Lead { name: config.name.clone(), api: api.clone(), controllers };
     let lead = tokio::spawn(lead::run(lead, store.clone(), leading.clone()));
-    let renewing = tokio::spawn(certificates.keep(leading.clone()));
 
     tokio::select! {
         () = stop.cancelled() => {}
@@ -223,9 +236,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     tracing::info!(server = config.name, "ending: leadership, then the doors, then the store");
     store.step_down().await;
     leading.cancel();
-    for task in [lead, renewing] {
-        task.await.context("end the leader's work")?;
-    }
+    lead.await.context("end the leader's work")?;
     close(api, listening, registry, etcd, doors).await;
     if let Some(audit) = &config.api.audit {
         audit.flush().await;
@@ -372,6 +383,7 @@ pub async fn close_store(store: &Store, data_dir: &Path, stop: &CancellationToke
             "the state in {} is damaged: {reason}: start again, and another member sends it anew; where there is none, restore a snapshot",
             data_dir.display()
         ),
+        Some(End::Disowned(why)) => bail!("{}: {why}", data_dir.display()),
         Some(end @ End::Panicked) => bail!("{end}: this is a bug in Tricorn, please report it with the log; then start again"),
         None => closed.context("close the store"),
     }
@@ -422,19 +434,32 @@ async fn open_etcd_door(
     doors: &CancellationToken,
 ) -> Result<EtcdApi> {
     let clients = ClientAuth::Required(trust.etcd_ca.certificate_pem().to_owned());
+    let usual = EtcdApiConfig::default();
     let etcd_config = EtcdApiConfig {
         listen: vec![tricorn_etcd_api::Address::Tcp(SocketAddr::new(config.bind_address, config.etcd_port))],
         tls: Some(Arc::new(server_config(certificates.server.clone(), &clients, &[])?)),
         client_cert_auth: true,
-        ..EtcdApiConfig::default()
+        max_connections: open_files::connections(usual.max_connections, 2),
+        ..usual
     };
     Ok(tricorn_etcd_api::serve(store.clone(), etcd_config, doors.clone()).await?)
 }
 
-/// A server that is alone is where it says, whatever a restore has guessed: those who join are sent there.
+/// How far revisions go on behind `revision` when a cluster may have lost writes: workers have seen those, and would pass over all that is told
+/// with the same numbers. To the microseconds since 1970, which no cluster outruns, so that it also holds after an earlier restore; by a
+/// billion where the clock is behind.
+pub fn bump(revision: i64, now: SystemTime) -> i64 {
+    let micros = now.duration_since(UNIX_EPOCH).ok().and_then(|since| i64::try_from(since.as_micros()).ok());
+    micros.map(|micros| micros - revision).filter(|by| *by > 0).unwrap_or(1_000_000_000)
+}
+
+/// A server that votes alone is where it says, whatever a restore has guessed: those who join are sent there.
 async fn tell_address(store: &Store, peer_url: String) -> tricorn_store::Result<()> {
-    match store.members(false).await?.as_slice() {
-        [only] if !only.member.peer_urls.contains(&peer_url) => store.member_update(only.id, vec![peer_url]).await,
+    let voters: Vec<_> = store.members(false).await?.into_iter().filter(|one| !one.is_learner).collect();
+    match voters.as_slice() {
+        [only] if only.id == store.member_id() && !only.member.peer_urls.contains(&peer_url) => {
+            store.member_update(only.id, vec![peer_url]).await
+        }
         _ => Ok(()),
     }
 }
@@ -475,5 +500,14 @@ mod tests {
         let is_good = |pods| super::check_networks(pods, "10.43.0.0/16").is_ok();
         assert_eq!(["10.42.0.0/16", "192.168.0.0/24", "11.0.0.0/8"].map(is_good), [true; 3]);
         assert_eq!(["10.42.0.0", "10.42.0.0/25", "fd00::/16", "10.0.0.0/8", "10.43.7.0/24"].map(is_good), [false; 5]);
+    }
+
+    #[test]
+    fn a_later_restore_goes_on_behind_an_earlier_one() {
+        let at = |revision: i64, seconds| revision + super::bump(revision, super::UNIX_EPOCH + super::Duration::from_secs(seconds));
+        // An older backup a minute later, and meanwhile 100,000 writes a second.
+        assert!(at(500, 1_800_000_060) > at(900, 1_800_000_000) + 6_000_000);
+        assert!(at(at(900, 1_800_000_000), 1_800_000_120) > at(at(900, 1_800_000_000), 1_800_000_060) + 6_000_000);
+        assert_eq!(at(500, 0), 1_000_000_500);
     }
 }

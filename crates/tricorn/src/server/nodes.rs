@@ -33,16 +33,16 @@ pub enum Claim {
     Taken,
 }
 
-/// Gives a name to the worker with these keys, if it may have it. The node's certificate does not help: another machine may have taken the place of the
-/// one that has it.
-pub async fn claim(store: &Store, name: &str, keys: &[String], now: i64) -> Result<Claim> {
+/// Gives a name to the worker with these keys, if it may have it. That it `is_certified` by this name helps only where no owner is known: another machine may
+/// have taken the place of the one that has the certificate.
+pub async fn claim(store: &Store, name: &str, keys: &[String], is_certified: bool, now: i64) -> Result<Claim> {
     let (key, node) = (format!("{PREFIX}{name}"), StoredResource::builtin("", "nodes", false).key("", name));
     let value = serde_json::to_vec(&Owner { keys: keys.to_vec(), joined: now })?;
     loop {
         let (before, node_there) = (find(store, &key).await?, find(store, &node).await?.is_some());
         let owner: Option<Owner> =
             before.as_ref().map(|kv| serde_json::from_slice(&kv.value)).transpose().with_context(|| format!("read {key}"))?;
-        let claim = decide(owner.as_ref(), node_there, keys, now);
+        let claim = decide(owner.as_ref(), node_there, keys, is_certified, now);
         if claim != Claim::Granted {
             return Ok(claim);
         }
@@ -61,7 +61,7 @@ pub async fn claim(store: &Store, name: &str, keys: &[String], now: i64) -> Resu
 }
 
 /// Whether a worker with these keys may have a name that was given to `owner`.
-fn decide(owner: Option<&Owner>, node_there: bool, keys: &[String], now: i64) -> Claim {
+fn decide(owner: Option<&Owner>, node_there: bool, keys: &[String], is_certified: bool, now: i64) -> Claim {
     match owner {
         Some(owner) if owner.keys != keys => {
             if node_there {
@@ -73,7 +73,9 @@ fn decide(owner: Option<&Owner>, node_there: bool, keys: &[String], now: i64) ->
                 Claim::Granted
             }
         }
-        // Its own, or nobody's. A Node without an owner is older than such records: its worker may come back once.
+        // Its worker has joined after the backup that was restored.
+        None if node_there && !is_certified => Claim::Taken,
+        // Its own, or nobody's.
         _ => Claim::Granted,
     }
 }
@@ -99,7 +101,7 @@ mod tests {
         let owner = |keys: &str| Owner { keys: vec![keys.to_owned()], joined: JOINED };
         for (of, node_there, after, expected) in [
             (None, false, 0, Claim::Granted),
-            (None, true, 0, Claim::Granted),
+            (None, true, 0, Claim::Taken),
             (Some("mine"), false, 0, Claim::Granted),
             (Some("mine"), true, 1_000_000, Claim::Granted),
             (Some("another's"), true, 0, Claim::Taken),
@@ -110,9 +112,11 @@ mod tests {
             (Some("another's"), false, 300, Claim::Granted),
             (Some("another's"), false, -1_000_000, Claim::Granted),
         ] {
-            let claim = decide(of.map(owner).as_ref(), node_there, &["mine".to_owned()], JOINED + after);
+            let claim = decide(of.map(owner).as_ref(), node_there, &["mine".to_owned()], false, JOINED + after);
             assert_eq!(claim, expected, "owner {of:?}, a node: {node_there}, {after} s later");
         }
+        let certified = |owner: Option<Owner>| decide(owner.as_ref(), true, &["mine".to_owned()], true, JOINED);
+        assert_eq!([None, Some(owner("another's"))].map(certified), [Claim::Granted, Claim::Taken]);
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -121,7 +125,7 @@ mod tests {
         config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
         let store = Store::start(config).await.unwrap();
         tokio::time::timeout(Duration::from_secs(20), store.leadership().wait_for(|now| now.is_leader)).await.unwrap().unwrap();
-        let join = async |keys: &str, now: i64| claim(&store, "w1", &[keys.to_owned()], now).await.unwrap();
+        let join = async |keys: &str, now: i64| claim(&store, "w1", &[keys.to_owned()], false, now).await.unwrap();
 
         let (one, other) = tokio::join!(join("a", 0), join("b", 0));
         let (first, second) = if one == Claim::Granted { ("a", "b") } else { ("b", "a") };

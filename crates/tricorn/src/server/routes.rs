@@ -85,6 +85,7 @@ impl From<tricorn_store::Error> for Refusal {
             tricorn_store::Error::NotLearner
             | tricorn_store::Error::LearnerNotReady
             | tricorn_store::Error::BadTransferee
+            | tricorn_store::Error::LastVoter
             | tricorn_store::Error::Unhealthy(_) => StatusCode::PRECONDITION_FAILED,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
@@ -263,7 +264,9 @@ async fn join_agent(
 ) -> Answer<AgentKit> {
     check_name(&wish.name)?;
     // A node that has a certificate may have it renewed, for its own name only.
-    if user.name != format!("system:node:{}", wish.name) || !user.in_group(NODES) {
+    let node = format!("system:node:{}", wish.name);
+    let is_certified = user.name == node && user.in_group(NODES);
+    if !is_certified {
         need(&user, &[AGENT_JOINERS, SERVER_JOINERS], "join as a worker")?;
     }
     let address: IpAddr =
@@ -272,8 +275,7 @@ async fn join_agent(
     let malformed = |error: tricorn_pki::Error| Refusal(StatusCode::BAD_REQUEST, error.to_string());
     let keys = [&wish.node_key, &wish.serving_key, &wish.proxy_key].map(|key| public_key_hash(key));
     let keys = keys.into_iter().collect::<Result<Vec<_>, _>>().map_err(malformed)?;
-    check_claim(nodes::claim(&desk.store, &wish.name, &keys, seconds_now()).await?, &wish.name)?;
-    let node = format!("system:node:{}", wish.name);
+    check_claim(nodes::claim(&desk.store, &wish.name, &keys, is_certified, seconds_now()).await?, &wish.name)?;
     let now = SystemTime::now();
     let certify = |profile: Profile, key: &str| desk.trust.ca.certify(&profile, key, now).map_err(malformed);
     let kit = AgentKit {

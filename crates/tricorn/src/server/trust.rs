@@ -6,13 +6,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
-use tokio_util::sync::CancellationToken;
 use tricorn_pki::files::{read, read_identity, write_identity, write_private, write_public};
 use tricorn_pki::{Authority, Credentials, Identity, Kubeconfig, Profile, RotatingIdentity, ServiceAccountKey, certificate_info};
 
 use crate::protocol::{RENEW_BEFORE, ServerKit};
 
 const HOUR: Duration = Duration::from_secs(3600);
+/// So long after its start a server looks at its certificates again.
+const FIRST_LOOK: Duration = Duration::from_secs(15);
 /// How long an authority is good for.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// How long what it issues is good for.
@@ -141,15 +142,12 @@ impl Certificates {
         })
     }
 
-    /// Looks once an hour, until `stop`, whether something runs out, and issues it anew.
-    pub async fn keep(self: Arc<Self>, stop: CancellationToken) {
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(HOUR) => {}
-            }
+    /// Looks whether something runs out, or has not begun, and issues it anew: once an hour, and more often at first, when clocks are set.
+    pub async fn keep(self: Arc<Self>) {
+        for pause in std::iter::successors(Some(FIRST_LOOK), |pause| Some(HOUR.min(*pause * 2))) {
+            tokio::time::sleep(pause).await;
             if let Err(error) = self.renew(Which::Due) {
-                tracing::error!(error = format!("{error:#}"), "renew certificates: another try follows in an hour");
+                tracing::error!(error = format!("{error:#}"), "renew certificates: another try follows within an hour");
             }
         }
     }

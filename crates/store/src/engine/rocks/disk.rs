@@ -180,6 +180,8 @@ impl RocksDisk {
         options.set_info_logger(logger());
         options.set_max_manifest_file_size(8 << 20);
         options.set_max_open_files(512);
+        // Else it starts sixteen, and aborts where a limit allows fewer.
+        options.set_max_file_opening_threads(1);
         options.set_bytes_per_sync(BURST_BYTES);
         options.set_writable_file_max_buffer_size(BURST_BYTES);
         options.set_compaction_readahead_size(AHEAD_BYTES);
@@ -282,11 +284,16 @@ impl Disk for RocksDisk {
         }
         // A link or a mount point says where the next one is to lie, too.
         let is_mounted = || path.metadata().ok().map(|it| it.dev()) != self.root.metadata().ok().map(|root| root.dev());
-        if path.is_symlink() || is_mounted() { Ok(()) } else { removed(fs::remove_dir_all(&path)) }
+        match (!path.is_symlink() && !is_mounted()).then(|| removed(fs::remove_dir_all(&path))) {
+            // One of the same file system shows only so.
+            Some(Err(error)) if error.kind() != io::ErrorKind::ResourceBusy => Err(error),
+            _ => Ok(()),
+        }
     }
 
     fn engines(&self) -> io::Result<Vec<String>> {
-        let engines = listed(&self.root)?.into_iter().filter(|path| path.join(IN_USE).is_file());
+        // People remove what looks like a stale lock.
+        let engines = listed(&self.root)?.into_iter().filter(|path| [IN_USE, "CURRENT"].iter().any(|file| path.join(file).is_file()));
         Ok(engines.filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned())).collect())
     }
 

@@ -5,6 +5,7 @@ mod brake;
 mod disk;
 mod effort;
 mod haste;
+mod headroom;
 mod hooks;
 mod litter;
 mod mover;
@@ -42,8 +43,11 @@ const LOOK: Duration = Duration::from_secs(1);
 /// What a row takes in a batch beside its bytes, at most.
 const ROW_BYTES: usize = 16;
 
+/// Bytes of a table's files that are in use: those of its rows, and those of its large values.
+const TABLE_BYTES: &str = "rocksdb.live-sst-files-size";
+const BLOB_BYTES: &str = "rocksdb.live-blob-file-size";
 /// What a table takes. Not files that stay only for somebody who is reading: a backup would use the quota up.
-const SIZES: [&str; 3] = ["rocksdb.live-sst-files-size", "rocksdb.live-blob-file-size", "rocksdb.cur-size-all-mem-tables"];
+const SIZES: [&str; 3] = [TABLE_BYTES, BLOB_BYTES, "rocksdb.cur-size-all-mem-tables"];
 
 fn failed(error: rocksdb::Error) -> io::Error {
     io::Error::new(if error.kind() == ErrorKind::Corruption { io::ErrorKind::InvalidData } else { io::ErrorKind::Other }, error)
@@ -289,13 +293,17 @@ impl Engine for RocksEngine {
         SIZES.into_iter().flat_map(|kind| Table::ALL.map(|table| self.of_table(table, kind))).flatten().sum()
     }
 
+    fn lacks_room(&self) -> bool {
+        headroom::is_short(&self.db)
+    }
+
     fn reclaim(&self) -> io::Result<()> {
         self.hooks.pace.lock().defragmenting = Some(Instant::now());
         // RocksDB does not say that a merge has met damage, and does not read what needs none.
         let before = scrub::sealed(&self.db);
-        let merged = self.mover.merge_all().and_then(|()| self.verify(before));
+        let merged = self.mover.merge_all().and_then(|is_whole| self.verify(before).map(|()| is_whole));
         self.hooks.pace.lock().defragmenting = None;
-        merged
+        if merged? { Ok(()) } else { Err(io::Error::other("a merge has failed: the member's log says why")) }
     }
 
     fn scrub(&self) -> Steps {

@@ -1,7 +1,7 @@
 //! Moves large values on, when [`Blobs`] says so.
 
 use super::blobs::Blobs;
-use super::{failed, family, of_table};
+use super::{BLOB_BYTES, TABLE_BYTES, failed, family, headroom, of_table};
 use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 use std::io;
@@ -29,7 +29,7 @@ impl Mover {
         let of_values = |property| of_table(&self.db, Table::VALUE, property).unwrap_or(0);
         Blobs {
             files: of_values("rocksdb.num-blob-files"),
-            bytes: of_values("rocksdb.live-blob-file-size"),
+            bytes: of_values(BLOB_BYTES),
             dead: of_values("rocksdb.live-blob-file-garbage-size"),
         }
     }
@@ -47,17 +47,21 @@ impl Mover {
         self.move_while(&mut self.share.lock(), Blobs::are_mostly_dead)
     }
 
-    /// Merges every table into one run, and moves the large values on until few dead ones are left among them.
-    pub fn merge_all(&self) -> io::Result<()> {
+    /// Merges every table into one run, and moves the large values on until few dead ones are left among them. Returns whether no merge has failed.
+    pub fn merge_all(&self) -> io::Result<bool> {
         let mut share = self.share.lock();
         // Only merging tells which large values are dead.
         self.move_on(&mut share, 0.0)?;
-        for table in Table::ALL {
-            self.db.compact_range_cf(family(&self.db, table)?, None::<&[u8]>, None::<&[u8]>);
-        }
-        self.move_while(&mut share, Blobs::are_worth_moving)?;
-        // RocksDB does not say that it has left off.
-        self.goes_on()
+        let failures = || self.db.property_int_value("rocksdb.background-errors").ok().flatten();
+        let before = failures();
+        headroom::sparing(&self.db, || {
+            for table in Table::ALL {
+                self.db.compact_range_cf(family(&self.db, table)?, None::<&[u8]>, None::<&[u8]>);
+            }
+            self.move_while(&mut share, Blobs::are_worth_moving)
+        })?;
+        // RocksDB does not say that it has left off, or failed.
+        self.goes_on().map(|()| failures() == before)
     }
 
     /// Fails once all merging has been ended.
@@ -75,7 +79,7 @@ impl Mover {
     /// Empties the oldest files in rounds, and each at most once.
     fn move_while(&self, share: &mut f64, is_wanted: fn(Blobs) -> bool) -> io::Result<()> {
         let at_first = self.blobs();
-        let step = at_first.round(of_table(&self.db, Table::VALUE, "rocksdb.live-sst-files-size").unwrap_or(0));
+        let step = at_first.round(of_table(&self.db, Table::VALUE, TABLE_BYTES).unwrap_or(0));
         let mut all = CompactOptions::default();
         all.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         for _ in (0..at_first.files.div_ceil(step)).take_while(|_| is_wanted(self.blobs())) {

@@ -27,6 +27,8 @@ pub struct Hand {
     changed: Condvar,
     /// A write has had to wait.
     pub has_held: AtomicBool,
+    /// The disk is said to be nearly full.
+    pub lacks_room: AtomicBool,
 }
 
 impl Hand {
@@ -138,6 +140,10 @@ impl Engine for HeldEngine {
 
     fn size(&self) -> u64 {
         self.engine.size()
+    }
+
+    fn lacks_room(&self) -> bool {
+        self.hand.lacks_room.load(Ordering::Relaxed)
     }
 
     fn reclaim(&self) -> io::Result<()> {

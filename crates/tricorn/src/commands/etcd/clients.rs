@@ -9,6 +9,7 @@ use tricorn_etcd_api::{Address, EtcdApiConfig};
 
 use super::{age, age_or_none, resolve, url};
 use crate::commands::etcd_tls::{Named, is_secure};
+use crate::open_files;
 
 const CLIENTS: &str = "--listen-client-urls";
 const HTTP: &str = "--listen-client-http-urls";
@@ -81,6 +82,8 @@ impl ClientArgs {
             ping_interval: interval.filter(|interval| !interval.is_zero() && !timeout.is_zero()),
             ping_timeout: timeout,
             progress_interval: self.watch_progress_notify_interval.unwrap_or(usual.progress_interval),
+            max_connections: open_files::connections(usual.max_connections, 15),
+            max_metrics_connections: open_files::connections(usual.max_metrics_connections, 1),
             ..usual
         })
     }

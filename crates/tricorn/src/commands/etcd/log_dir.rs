@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
@@ -10,13 +10,32 @@ use tricorn_store::Store;
 
 /// What the store calls the log's directory.
 const NAME: &str = "raft";
+/// Says where the data directory was when the link was last asked for.
+const PLACE: &str = "raft.of";
+
+/// Has the log lie `elsewhere`, or where it did. A copy of a data directory has the link too, and would write into the log of the original.
+pub fn place(dir: &Path, elsewhere: Option<&Path>) -> Result<()> {
+    let here = dir.canonicalize().with_context(|| format!("find {}", dir.display()))?.display().to_string();
+    let noted = fs::read_to_string(dir.join(PLACE)).ok();
+    match (elsewhere, fs::read_link(dir.join(NAME))) {
+        (Some(elsewhere), _) => lead(dir, elsewhere)?,
+        (None, Ok(log)) if noted.as_ref().is_some_and(|noted| *noted != here) => {
+            bail!("{here} is a copy or has moved, and its log is in {}: say with --wal-dir where its own log is", log.display())
+        }
+        (None, _) => return Ok(()),
+    }
+    if noted.as_ref() != Some(&here) {
+        tricorn_pki::files::write_public(&dir.join(PLACE), &here)?;
+    }
+    Ok(())
+}
 
 /// Has the log of the data directory `dir` lie in `elsewhere`. The link that leads there also counts when nobody says so any more. Both paths
 /// are absolute.
 ///
 /// A member that went on with an empty log, or with another one's, would have forgotten what it has promised to the others: only one that
 /// begins gets a new log.
-pub fn lead(dir: &Path, elsewhere: &Path) -> Result<()> {
+fn lead(dir: &Path, elsewhere: &Path) -> Result<()> {
     let (link, log) = (dir.join(NAME), elsewhere.join(NAME));
     if link == log {
         return Ok(());
@@ -25,7 +44,18 @@ pub fn lead(dir: &Path, elsewhere: &Path) -> Result<()> {
     let (new, old) = (log.display(), link.display());
     match fs::read_link(&link) {
         Ok(known) if known == log && !log.is_dir() => bail!("the log is not in {new}: is its file system mounted?"),
-        Ok(known) if known == log => Ok(()),
+        Ok(known) if known == log || is_same(&link, &log) => Ok(()),
+        // Its file system is mounted at another place now.
+        Ok(_) if !link.exists() && is_there && Store::has_begun(dir) => {
+            fs::remove_file(&link).with_context(|| format!("remove {old}"))?;
+            lead(dir, elsewhere)
+        }
+        Ok(known) if is_there => {
+            bail!(
+                "{old} leads to {}, and {new} has a log too: remove that link, if the one in {new} is this member's newest",
+                known.display()
+            )
+        }
         // That of a member that has begun was moved there by somebody.
         Err(error) if error.kind() == ErrorKind::NotFound && is_there == Store::has_begun(dir) => {
             let made = fs::create_dir_all(&log).and_then(|()| sync(elsewhere)).and_then(|()| symlink(&log, &link));
@@ -41,6 +71,11 @@ pub fn lead(dir: &Path, elsewhere: &Path) -> Result<()> {
             bail!("the log is in {}, and not in {new}: {first}move it there, and remove {old} if it is still there", now.display())
         }
     }
+}
+
+fn is_same(one: &Path, other: &Path) -> bool {
+    let id = |path: &Path| path.metadata().ok().map(|about| (about.dev(), about.ino()));
+    id(one).is_some() && id(one) == id(other)
 }
 
 /// Makes what was made in a directory survive a crash.
@@ -92,5 +127,24 @@ mod tests {
         fs::create_dir(data.join(NAME)).unwrap();
         fs::write(data.join("store.json"), "").unwrap();
         assert!(refused().contains("move away what is there, then move it there"));
+    }
+
+    #[test]
+    fn a_copy_does_not_follow_the_link_of_its_original() {
+        let root = tempfile::tempdir().unwrap();
+        let [data, copy, fast, alias, moved] = ["data", "copy", "fast", "alias", "moved"].map(|name| root.path().join(name));
+        fs::create_dir(&data).unwrap();
+        place(&data, Some(&fast)).unwrap();
+        fs::write(data.join("raft/1.wal"), "").unwrap();
+        fs::write(data.join("store.json"), "").unwrap();
+        symlink(&fast, &alias).unwrap();
+        place(&data, Some(&alias)).unwrap();
+        place(&data, None).unwrap();
+        fs::rename(&data, &copy).unwrap();
+        assert!(place(&copy, None).unwrap_err().to_string().contains("is a copy or has moved"));
+        fs::rename(&fast, &moved).unwrap();
+        place(&copy, Some(&moved)).unwrap();
+        place(&copy, None).unwrap();
+        assert!(copy.join("raft/1.wal").exists());
     }
 }

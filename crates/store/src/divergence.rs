@@ -1,0 +1,129 @@
+//! Whether this member has applied other commands than the others, or has come to other revisions by them. Raft takes it that nobody forgets:
+//! after a directory was put back from an older copy, members go on for good with different data, and all seem well. To compare a few numbers
+//! costs nothing, so unlike the checksums of `corruption` it is always done (`docs/decisions/0039-histories-are-compared.md`).
+
+use crate::identity::disown;
+use crate::node::Node;
+use futures::future::join_all;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tricorn_proto::peer::Digest;
+
+/// Between two comparisons, unless a member returns.
+const PERIOD: Duration = Duration::from_secs(3);
+
+const DIVERGED: &str = "this member holds other data than the majority. Has a data directory been put back from a copy? Keep this one, which \
+                        may have writes that no other has; remove the member and add it anew";
+
+/// The last entry that a member has applied, its revision then, and the digests that it knows.
+#[derive(Debug, Clone, Copy)]
+struct Mark {
+    index: u64,
+    revision: i64,
+    digests: [Option<Digest>; 2],
+}
+
+impl Mark {
+    /// Whether no history has both: revisions never fall, and an entry has one digest.
+    fn contradicts(self, other: Self) -> bool {
+        let differs = |mine: &Digest| other.digests.iter().flatten().any(|theirs| mine.index == theirs.index && mine.crc != theirs.crc);
+        (self.index <= other.index && self.revision > other.revision)
+            || (self.index >= other.index && self.revision < other.revision)
+            || self.digests.iter().flatten().any(differs)
+    }
+}
+
+/// Whether those who contradict a member are a majority of each set of `voters`, and do not contradict each other.
+fn is_outvoted(against: &[(u64, Mark)], voters: &[BTreeSet<u64>]) -> bool {
+    let are_majority = |set: &BTreeSet<u64>| against.iter().filter(|(id, _)| set.contains(id)).count() * 2 > set.len();
+    let agree = against.iter().all(|(_, one)| against.iter().all(|(_, other)| !one.contradicts(*other)));
+    !voters.is_empty() && voters.iter().all(are_majority) && agree
+}
+
+/// Compares this member with the voters until it stops, or ends it.
+pub(crate) async fn drive(node: Arc<Node>) {
+    let compare = async {
+        loop {
+            let _or_due = tokio::time::timeout(PERIOD, node.links.peers.returned.notified()).await;
+            let members = node.membership();
+            let against = contradicting(&node, members.voter_ids().filter(|id| *id != node.id).collect()).await;
+            if is_outvoted(&against, members.membership().get_joint_config()) {
+                return disown(&node, DIVERGED);
+            }
+        }
+    };
+    node.stop.run_until_cancelled(compare).await;
+}
+
+/// Those of `members` who answer, and hold other data than this one.
+async fn contradicting(node: &Node, members: Vec<u64>) -> Vec<(u64, Mark)> {
+    let own = || {
+        let at = node.state.applied.borrow();
+        Mark { index: at.index, revision: at.revision, digests: at.digests }
+    };
+    let before = own();
+    let ask = async |id| {
+        let group = node.group_of(id, node.election_timeout * 2).await.filter(|group| group.revision > 0)?;
+        let theirs = Mark { index: group.applied, revision: group.revision, digests: [0, 1].map(|n| group.digests.get(n).copied()) };
+        // Under load it takes luck to be at the same entry, so both moments count.
+        let mine = [before, own()].into_iter().find(|mine| mine.contradicts(theirs))?;
+        tracing::error!(peer = format!("{id:x}"), ?mine, ?theirs, "members hold different data");
+        Some((id, theirs))
+    };
+    join_all(members.into_iter().map(ask)).await.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mark((index, revision): (u64, i64)) -> Mark {
+        Mark { index, revision, digests: [None; 2] }
+    }
+
+    #[test]
+    fn only_what_no_history_has_is_a_contradiction() {
+        for (other, contradicts) in
+            [((10, 5), false), ((9, 5), false), ((0, 1), false), ((11, 900), false), ((10, 6), true), ((9, 6), true), ((11, 4), true)]
+        {
+            let (one, other) = (mark((10, 5)), mark(other));
+            assert_eq!([one.contradicts(other), other.contradicts(one)], [contradicts; 2], "{other:?}");
+        }
+    }
+
+    #[test]
+    fn digests_are_compared_where_both_have_one() {
+        let digested =
+            |digests: [(u64, u32); 2]| Mark { digests: digests.map(|(index, crc)| Some(Digest { index, crc })), ..mark((300, 5)) };
+        let one = digested([(300, 1), (256, 2)]);
+        for (other, contradicts) in [
+            ([(300, 1), (256, 2)], false),
+            ([(301, 7), (256, 2)], false),
+            ([(600, 7), (512, 8)], false),
+            ([(300, 7), (256, 2)], true),
+            ([(301, 7), (256, 8)], true),
+        ] {
+            assert_eq!(one.contradicts(digested(other)), contradicts, "{other:?}");
+        }
+        assert!(!one.contradicts(mark((300, 5))));
+    }
+
+    #[test]
+    fn it_takes_a_majority_that_agrees() {
+        // The revisions of members 2, 3 and so on, at one entry.
+        for (voters, revisions, expected) in [
+            (&[&[1, 2, 3][..]][..], &[7, 7][..], true),
+            (&[&[1, 2, 3]], &[7], false),
+            (&[&[1, 2, 3]], &[7, 8], false),
+            (&[&[1, 2]], &[7], false),
+            (&[&[2]], &[7], true),
+            (&[&[1, 2, 3], &[1, 2, 3, 4]], &[7, 7], false),
+            (&[], &[], false),
+        ] {
+            let sets: Vec<BTreeSet<u64>> = voters.iter().map(|set| set.iter().copied().collect()).collect();
+            let against: Vec<_> = (2..).zip(revisions.iter().map(|revision| mark((10, *revision)))).collect();
+            assert_eq!(is_outvoted(&against, &sets), expected, "{voters:?} {revisions:?}");
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! A member that runs out of what the machine gives it goes on.
+
+use std::net::TcpStream;
+use std::process::Stdio;
+
+use etcd_client::{AlarmAction, AlarmType, Client, CompactionOptions};
+use tempfile::TempDir;
+use tokio::process::{Child, Command};
+use tricorn_e2e::{binary, free_urls, run, together, until};
+
+use super::SOON;
+
+/// A group of one, and a client of it.
+struct Alone {
+    process: Child,
+    client: Client,
+    /// Of clients and of peers.
+    urls: [String; 2],
+    dir: TempDir,
+}
+
+impl Alone {
+    /// Started by `shell` after `script`, in which `$0` is the data directory.
+    async fn behind(shell: &[&str], script: &str) -> Self {
+        let (dir, urls) = (tempfile::tempdir().unwrap(), free_urls());
+        let mut command = Command::new(shell[0]);
+        command.args(&shell[1..]).args(["-c", &format!("{script} && exec \"$@\"")]).arg(dir.path()).arg(binary());
+        command.args(["etcd", "--listen-client-urls", &urls[0], "--listen-peer-urls", &urls[1], "--data-dir"]).arg(dir.path());
+        let process = command.stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
+        let client = until("it serves", SOON, async || {
+            let mut client = Client::connect([&urls[0]], None).await?;
+            client.put("k", "v", None).await.map(|_| client)
+        })
+        .await;
+        Self { process, client, urls, dir }
+    }
+
+    /// Overwrites one of a few keys with what does not compress; returns the revision.
+    async fn put(&mut self) -> Result<i64, etcd_client::Error> {
+        let mut value = vec![0_u8; 256 << 10];
+        rand::fill(&mut value[..]);
+        Ok(self.client.put([rand::random_range(0..8_u8)], value, None).await?.header().unwrap().revision())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_that_say_nothing_leave_files_to_the_store() {
+    let _turn = together().await;
+    let mut member = Alone::behind(&["sh"], "ulimit -n 512").await;
+    let connect = |url: &String| TcpStream::connect(url.trim_start_matches("http://")).unwrap();
+    // Beyond those that it takes, the kernel keeps some waiting.
+    let _idle: Vec<TcpStream> = member.urls.iter().flat_map(|url| (0..400).map(move |_| connect(url))).collect();
+    // More than one file of the log.
+    for _ in 0..160 {
+        member.put().await.unwrap();
+    }
+    assert!(member.dir.path().join("member").is_file(), "nothing keeps etcd from starting here");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[allow(clippy::print_stderr)]
+async fn history_that_fills_the_disk_is_refused_in_time_and_can_be_dropped() {
+    if run("unshare", &["--mount", "true"], &[]).await.code != Some(0) {
+        return eprintln!("skipped a disk that fills: to mount one needs root");
+    }
+    let _turn = together().await;
+    let mut member = Alone::behind(&["unshare", "--mount", "sh"], "mount -t tmpfs -o size=320m tmpfs \"$0\"").await;
+    let mut revision = 0;
+    // At the pace of `until`, for a member looks at its disk once a second.
+    let refusal = until("the disk is said to be full", SOON * 3, async || {
+        for _ in 0..4 {
+            match member.put().await {
+                Ok(newest) => revision = newest,
+                Err(refusal) => return Ok(refusal.to_string()),
+            }
+        }
+        Err(revision)
+    })
+    .await;
+    assert!(refusal.contains("database space exceeded"), "{refusal}");
+    member.client.compact(revision, Some(CompactionOptions::new().with_physical())).await.unwrap();
+    until("it has made room, and takes writes again", SOON, async || member.put().await).await;
+    assert!(member.client.alarm(AlarmAction::Get, AlarmType::None, None).await.unwrap().alarms().is_empty());
+    assert!(member.process.try_wait().unwrap().is_none());
+}
