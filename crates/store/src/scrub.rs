@@ -99,18 +99,21 @@ async fn found(node: &Node, reason: String, may_leave: bool) {
     if let Err(error) = host::blocking_io(move || damage.note(&noted)).await {
         return tracing::error!(%reason, %error, "the state is damaged, and that cannot be written down: see to the disk");
     }
-    // One that is being sent a state, or whose disk hangs, has a leader too, and acknowledges nothing.
-    let applied = node.state.applied.borrow().index;
-    tokio::time::sleep(node.election_timeout).await;
-    let members = node.membership();
-    let ask = async |id: u64| Some((id, node.group_of(id, node.election_timeout * 2).await.filter(|group| group.applied >= applied)?));
-    let others = members.voter_ids().filter(|id| *id != node.id);
-    let answers: Vec<(u64, GroupReply)> = join_all(others.map(ask)).await.into_iter().flatten().collect();
-    if !may_leave || !can_be_spared(node.id, members.membership().get_joint_config(), &answers) {
+    let answers = if may_leave { level_voters(node).await } else { Vec::new() };
+    if !can_be_spared(node.id, node.membership().membership().get_joint_config(), &answers) {
         return tracing::error!(%reason, "the state is damaged: this member goes on for now, since it would be missed or cannot be mended");
     }
     make_way(node, &answers.iter().filter(|(_, group)| !group.damaged).map(|(id, _)| *id).collect()).await;
     node.failure.end(crate::End::Damaged(reason));
+}
+
+/// The answers of the other voters that soon have all that this one has. One that is being sent a state, or whose disk hangs, has a leader too,
+/// and acknowledges nothing.
+async fn level_voters(node: &Node) -> Vec<(u64, GroupReply)> {
+    let applied = node.state.applied.borrow().index;
+    tokio::time::sleep(node.election_timeout).await;
+    let ask = async |id: u64| Some((id, node.group_of(id, node.election_timeout * 2).await.filter(|group| group.applied >= applied)?));
+    join_all(node.membership().voter_ids().filter(|id| *id != node.id).map(ask)).await.into_iter().flatten().collect()
 }
 
 /// Whether the others that have answered and have a leader are a quorum of each set of `voters`, and one of them has a state to give.

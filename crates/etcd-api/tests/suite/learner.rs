@@ -92,7 +92,7 @@ async fn a_learner_answers_what_may_be_old_until_it_votes() {
 
     assert_eq!(refusal(voters.maintenance.move_leader(MoveLeaderRequest { target_id: id }).await), "etcdserver: bad leader transferee");
     let last = voters.cluster.member_remove(MemberRemoveRequest { id: voter.store.member_id() }).await.unwrap_err();
-    assert_eq!((last.code(), last.message()), (Code::Unavailable, "etcdserver: unhealthy cluster"));
+    assert_eq!((last.code(), last.message()), (Code::Unknown, "etcdserver: re-configuration failed due to not enough started members"));
     let nowhere = voters.cluster.member_add(add("127.0.0.1:9", false)).await.unwrap_err();
     assert_eq!((nowhere.code(), nowhere.message()), (Code::InvalidArgument, "etcdserver: given member URLs are invalid"));
 

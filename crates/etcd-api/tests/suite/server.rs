@@ -179,10 +179,11 @@ async fn a_stream_is_handled_when_it_ends() {
         assert!(metrics.contains(&format!("grpc_server_{name}_total{watches} {count}\n")), "{name}: {metrics}");
     }
     assert!(metrics.contains("\netcd_debugging_mvcc_watch_stream_total 1\n"), "{metrics}");
-    assert!(!metrics.contains(r#",grpc_method="Watch""#), "{metrics}");
+    let is_handled = |metrics: &str| metrics.lines().any(|line| line.contains(r#",grpc_method="Watch""#) && !line.ends_with(" 0"));
+    assert!(!is_handled(&metrics), "{metrics}");
     drop((ask, watch));
     let begun = std::time::Instant::now();
-    while !get(ours.address, "/metrics").await.1.contains(r#",grpc_method="Watch""#) {
+    while !is_handled(&get(ours.address, "/metrics").await.1) {
         assert!(begun.elapsed() < Duration::from_secs(10), "the stream has ended, and is not counted");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -154,14 +154,14 @@ async fn a_member_that_holds_other_data_than_the_majority_ends_for_good() {
     writes(group.store(2), "shared", 1).await;
     group.stop(2).await;
     group.stop(1).await;
-    let copy = group.seats[1].memory.as_ref().unwrap().crash();
+    let copy = group.seats[1].memory.clone().unwrap();
     group.set_disk(1, &copy.crash());
     group.revive(1).await;
     writes(group.store(0), "forgotten", 260).await;
     within(group.store(0).read_index()).await.unwrap();
     group.stop(0).await;
     group.stop(1).await;
-    group.set_disk(1, &copy);
+    group.set_disk(1, &copy.crash());
     group.revive(1).await;
     group.revive(2).await;
     // As many, so that the revisions do not tell.

@@ -1,6 +1,5 @@
 //! Who is in a group: members come, move, are replaced and go, from one to seven of them, and never so that the quorum is lost.
 
-use crate::group::disk::Trouble;
 use crate::group::{Group, calm, get, put, until, value, within};
 use futures::FutureExt;
 use std::sync::atomic::Ordering;
@@ -235,8 +234,8 @@ async fn a_removal_that_nobody_waits_for_any_more_is_finished() {
     // With this the other is known to have all, and the removal is not refused.
     within(store.put(put("k", "v"), None)).await.unwrap();
 
-    // Of the two that are to be left one does not write, so that they cannot agree.
-    group.seats[slow].hands.log.set(Some(Trouble::Stuck));
+    // Of the two that are to be left one does not write the entry that lists the members, so that they cannot agree.
+    group.seats[slow].hands.log.stick_at("://");
     let removed = within(store.member_remove(id)).await;
     assert!(matches!(removed, Err(Error::Timeout)), "{removed:?}");
     group.seats[slow].hands.let_go();
@@ -274,7 +273,7 @@ async fn who_is_handing_over_renews_no_lease() {
     until("it is renewed at once", async || renews()).await;
     // The heir does not get its own vote written. For all that the leader can tell, it leads and is not heard.
     let log = &group.seats[heir].hands.log;
-    log.set(Some(Trouble::SyncsStuck));
+    log.stick_at("vote");
     let has_renewed = tokio::select! {
         moved = store.move_leader(group.store(heir).member_id()) => panic!("{moved:?}"),
         () = until("the heir stands", async || log.has_held.load(Ordering::Relaxed)) => renews(),

@@ -25,6 +25,8 @@ pub enum Trouble {
 pub struct Hand {
     trouble: Mutex<Option<Trouble>>,
     changed: Condvar,
+    /// See [`Hand::stick_at`].
+    sticks_at: Mutex<Option<&'static str>>,
     /// A write has had to wait.
     pub has_held: AtomicBool,
     /// The disk is said to be nearly full.
@@ -35,6 +37,18 @@ impl Hand {
     pub fn set(&self, trouble: Option<Trouble>) {
         *self.trouble.lock() = trouble;
         self.changed.notify_all();
+    }
+
+    /// Has writes be [`Trouble::Stuck`] from the first on whose keys or values have this in them.
+    pub fn stick_at(&self, text: &'static str) {
+        *self.sticks_at.lock() = Some(text);
+    }
+
+    fn look_at(&self, changes: &[Change]) {
+        let parts = || changes.iter().flat_map(|change| change.value.iter().chain([&change.key]));
+        if self.sticks_at.lock().take_if(|text| parts().any(|part| String::from_utf8_lossy(part).contains(*text))).is_some() {
+            self.set(Some(Trouble::Stuck));
+        }
     }
 
     /// Lets a write pass, or not.
@@ -126,6 +140,7 @@ impl Engine for HeldEngine {
     }
 
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
+        self.hand.look_at(&changes);
         self.hand.pass(sync)?;
         self.engine.write(changes, sync)
     }
