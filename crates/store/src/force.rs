@@ -76,7 +76,8 @@ mod tests {
     fn member_at(applied: LogId) -> MemoryDisk {
         let disk = MemoryDisk::default();
         Identity { format: FORMAT, cluster_id: 7, member_id: 1, name: "a".into(), restored: false }.write(&disk).unwrap();
-        let position = Position { applied: Some(applied), members: StoredMembers::new(Some(applied), group(&[1, 2, 3])), digest: None };
+        let position =
+            Position { applied: Some(applied), members: StoredMembers::new(Some(applied), group(&[1, 2, 3])), ..Position::default() };
         let row = Change { table: Table::META, key: Bytes::from_static(RAFT), value: Some(position.to_wire().encode_to_vec().into()) };
         disk.open(current::FIRST, Purpose::State).unwrap().write(vec![row], true).unwrap();
         disk

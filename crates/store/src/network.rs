@@ -241,7 +241,7 @@ pub(crate) fn meta_to_wire(meta: &SnapshotMeta, vote: Option<&VoteOf>) -> peer::
         last: meta.last_log_id.map(to_wire),
         membership_id: meta.last_membership.log_id().map(to_wire),
         membership: Some(crate::types::members_to_wire(meta.last_membership.membership())),
-        digest: None,
+        ..peer::SnapshotMeta::default()
     }
 }
 

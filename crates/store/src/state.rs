@@ -116,11 +116,13 @@ pub(crate) struct Position {
     pub members: StoredMembers,
     /// Of the commands that have been applied: see [`peer::Digest`]. None for good once one has been applied without it.
     pub digest: Option<u32>,
+    /// That at the last [`MILESTONE`]. It is kept, since a member is compared just when it comes back.
+    pub milestone: Option<peer::Digest>,
 }
 
 impl Default for Position {
     fn default() -> Self {
-        Self { applied: None, members: StoredMembers::default(), digest: Some(0) }
+        Self { applied: None, members: StoredMembers::default(), digest: Some(0), milestone: None }
     }
 }
 
@@ -154,7 +156,7 @@ impl Position {
 
     pub fn from_wire(meta: peer::SnapshotMeta) -> io::Result<Self> {
         let members = StoredMembers::new(meta.membership_id.map(from_wire), members_from_wire(meta.membership.unwrap_or_default())?);
-        Ok(Self { applied: meta.last.map(from_wire), members, digest: meta.digest })
+        Ok(Self { applied: meta.last.map(from_wire), members, digest: meta.digest, milestone: meta.milestone })
     }
 
     pub fn to_wire(&self) -> peer::SnapshotMeta {
@@ -164,6 +166,7 @@ impl Position {
             membership_id: self.members.log_id().map(to_wire),
             membership: Some(members_to_wire(self.members.membership())),
             digest: self.digest,
+            milestone: self.milestone,
         }
     }
 
@@ -171,10 +174,10 @@ impl Position {
         Some(peer::Digest { index: self.applied?.index, crc: self.digest? })
     }
 
-    /// With the revision that it has led to, and the digest at the last [`MILESTONE`] if that is known.
-    fn at(&self, revision: i64, milestone: Option<peer::Digest>) -> AppliedAt {
+    /// With the revision that it has led to.
+    fn at(&self, revision: i64) -> AppliedAt {
         let (index, term) = self.applied.map_or((0, 0), |id| (id.index, id.leader_id.term));
-        AppliedAt { index, term, revision, digests: [self.digest(), milestone] }
+        AppliedAt { index, term, revision, digests: [self.digest(), self.milestone] }
     }
 
     pub fn meta(&self) -> SnapshotMeta {
@@ -209,7 +212,7 @@ impl State {
         let revision = machine.revision();
         Ok(Self {
             hub: Arc::new(Hub::new(revision, counters.clone())),
-            applied: watch::Sender::new(position.at(revision, None)),
+            applied: watch::Sender::new(position.at(revision)),
             swept: watch::Sender::new(i64::MIN),
             compacted: AtomicI64::new(machine.compacted()),
             current: ArcSwap::from_pointee(Current { name, engine }),
@@ -390,7 +393,6 @@ pub(crate) struct Applier {
     pub state: Arc<State>,
     machine: Machine,
     position: Position,
-    milestone: Option<peer::Digest>,
     /// Where the log ended when the member started. Tokens from up to there may have ended long ago, and are not handed out again.
     pub logged_before: Option<LogId>,
     sweeping: bool,
@@ -418,7 +420,6 @@ impl Applier {
         Ok(Self {
             machine,
             position,
-            milestone: None,
             logged_before: None,
             sweeping: true,
             lag: 0,
@@ -486,7 +487,7 @@ impl Applier {
             };
             self.position.applied = Some(entry.log_id);
             if entry.log_id.index % MILESTONE == 0 {
-                self.milestone = self.position.digest();
+                self.position.milestone = self.position.digest();
             }
             answers.extend(responder.map(|responder| (responder, outcome)));
         }
@@ -520,7 +521,7 @@ impl Applier {
         self.state.set_auth(self.machine.auth());
         self.state.set_room(&self.machine);
         self.state.hub.publish(&effects.published);
-        self.state.applied.send_replace(self.position.at(self.machine.revision(), self.milestone));
+        self.state.applied.send_replace(self.position.at(self.machine.revision()));
         for (responder, outcome) in answers {
             responder.send(outcome);
         }
@@ -616,9 +617,9 @@ impl Applier {
         state.set_auth(machine.auth());
         state.set_room(&machine);
         state.hub.replaced(machine.revision());
-        state.applied.send_replace(position.at(machine.revision(), None));
+        state.applied.send_replace(position.at(machine.revision()));
         self.machine = machine;
-        (self.position, self.milestone) = (position, None);
+        self.position = position;
         self.recent.borrow_mut().clear();
         self.sweeping = true;
         self.replaced.push(Retired { name: old.name.clone(), engine: Some(old.engine.clone()), disk: state.disk.clone(), _place: None });
@@ -789,7 +790,8 @@ mod tests {
                 applier = Applier::new(open(&disk)).unwrap();
             }
             (1..MILESTONE + 2).for_each(|index| applier.apply(batch_of(index, put("k"))).unwrap());
-            applier.state.applied.borrow().digests
+            let state = if is_restarted { open(&disk) } else { applier.state.clone() };
+            state.applied.borrow().digests
         };
         let usual = digests("a", false, false);
         assert_eq!(usual.map(|digest| digest.unwrap().index), [MILESTONE + 1, MILESTONE]);
