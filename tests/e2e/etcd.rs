@@ -89,7 +89,8 @@ async fn etcdctl_drives_three_members() {
 async fn restored(group: &Members) {
     let path = |name: &str| group.scratch(name).display().to_string();
     let (snapshot, data) = (path("snapshot-0"), path("restored"));
-    let restore = ["snapshot", "restore", &snapshot, "--name", "solo", "--data-dir", &data];
+    let wal = path("restored-log");
+    let restore = ["snapshot", "restore", &snapshot, "--name", "solo", "--data-dir", &data, "--wal-dir", &wal];
     run(binary(), &[&restore[..], &["--bump-revision", "1000", "--mark-compacted=false", "--skip-hash-check=true"]].concat(), &[])
         .await
         .fails(1, &["needs --mark-compacted"]);
@@ -98,7 +99,8 @@ async fn restored(group: &Members) {
     run(binary(), &restore, &[]).await.fails(1, &["is not empty"]);
     let [client] = free_urls();
     let line = format!(
-        "etcd --name solo --data-dir {data} --listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls http://127.0.0.1:0"
+        "etcd --name solo --data-dir {data} --wal-dir {wal} --listen-client-urls {client} --advertise-client-urls {client} \
+         --listen-peer-urls http://127.0.0.1:0"
     );
     let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     // What etcd has left from before the move does no harm; what its tools restore afterwards must not be passed over.
@@ -129,12 +131,14 @@ async fn the_last_of_three_goes_on_alone() {
     for member in 0..3 {
         group.kill(member).await;
     }
+    let advertised = group.flags(2).iter().position(|flag| flag == "--initial-advertise-peer-urls").unwrap();
+    let address = group.flags(2).drain(advertised..advertised + 2).next_back().unwrap();
     group.flags(2).push("--force-new-cluster".into());
     group.start_again(2);
     group.healthy(2).await;
     assert_eq!(group.etcdctl(2, &["get", "/kept", "--print-value-only"]).await.ok(), "by all\n");
     let listed = group.etcdctl(2, &["member", "list"]).await.ok();
-    assert!(listed.lines().count() == 1 && listed.contains("started, m2"), "{listed}");
+    assert!(listed.lines().count() == 1 && listed.contains(&format!("started, m2, {address},")), "{listed}");
     group.etcdctl(2, &["put", "/alone", "1"]).await.ok();
     // As it was before, from then on.
     group.kill(2).await;
@@ -217,6 +221,33 @@ async fn members_speak_tls_with_certificates_that_are_given_or_their_own() {
         }
         assert_eq!(group.etcdctl(0, &["member", "list"]).await.ok().matches("https://").count(), 3);
         assert!(std::fs::read_to_string(group.log(0)).unwrap().contains("ready to serve client requests"));
+    }
+}
+
+#[tokio::test]
+async fn a_members_certificate_is_taken_from_its_own_hosts_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+    let authority = Authority::create("peers", now, day).unwrap();
+    files::write_public(&dir.path().join("ca.crt"), authority.certificate_pem()).unwrap();
+    for (name, host) in [("here", "127.0.0.1"), ("elsewhere", "192.0.2.1")] {
+        files::write_identity(dir.path(), name, &authority.issue(&Profile::peer(name, vec![host.into()], day), now).unwrap()).unwrap();
+    }
+    let flags = "--peer-cert-file DIR/here.crt --peer-key-file DIR/here.key --peer-trusted-ca-file DIR/ca.crt \
+                 --peer-client-cert-file DIR/elsewhere.crt --peer-client-key-file DIR/elsewhere.key --wait-cluster-ready-timeout 0";
+    let mut group = Members::with("https", &flags.replace("DIR", dir.path().to_str().unwrap())).await;
+    for member in 0..3 {
+        group.says(member, "127.0.0.1 is none of them").await;
+        group.says(member, "there is no leader").await;
+    }
+    // It is enough that one of two takes the other's calls.
+    for member in 0..2 {
+        group.kill(member).await;
+        group.flags(member).push("--experimental-peer-skip-client-san-verification".into());
+        group.start_again(member);
+    }
+    for member in 0..3 {
+        group.healthy(member).await;
     }
 }
 

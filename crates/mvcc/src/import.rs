@@ -2,6 +2,7 @@
 
 use crate::auth::{AuthState, rows};
 use crate::lease::Lease;
+use crate::machine::ALARMS;
 use crate::pending::Pending;
 use crate::read::{COMPACTED, REVISION, counter};
 use crate::record::{Record, Revision, lease_key};
@@ -99,6 +100,11 @@ pub fn bump(pending: &mut Pending<'_>, by: i64, compacted: bool) -> Result<i64> 
         pending.count(COMPACTED, revision);
     }
     Ok(revision)
+}
+
+/// Takes all alarms away: they are about members that a restored group does not have.
+pub fn drop_alarms(pending: &mut Pending<'_>) {
+    pending.delete(Table::META, Bytes::from_static(ALARMS));
 }
 
 /// A revision of etcd's database: eight bytes, `_`, eight bytes, and `t` when it is a deletion.

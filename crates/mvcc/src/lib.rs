@@ -38,7 +38,7 @@ pub use counts::{Census, Counts};
 pub use error::{Code, Error, Result};
 pub use hash::KvHash;
 pub use history::{History, HistoryLimits};
-pub use import::{Import, bump};
+pub use import::{Import, bump, drop_alarms};
 pub use lease::Lease;
 pub use machine::{Applied, LeaseChange, Machine, Place, takes_space};
 pub use pending::{APART_BYTES, Change, Pending};

@@ -19,7 +19,7 @@ use tricorn_proto::peer::answer::Reply;
 use tricorn_proto::peer::command::Op;
 use tricorn_proto::peer::{AuthAnswer, AuthCommand, Command, QuotaAnswer, SetQuota};
 
-const ALARMS: &[u8] = b"alarms";
+pub(crate) const ALARMS: &[u8] = b"alarms";
 const QUOTA: &[u8] = b"quota";
 
 /// The state machine: a few counters; everything else is in the tables.

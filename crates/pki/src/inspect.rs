@@ -48,6 +48,11 @@ pub fn subject(der: &[u8]) -> Result<Subject, Error> {
     parse(der).map(|certificate| subject_of(&certificate))
 }
 
+/// The DNS names and IP addresses in the certificate `der`.
+pub fn names(der: &[u8]) -> Result<Vec<String>, Error> {
+    names_of(&parse(der)?)
+}
+
 /// Until when the certificate `der` is good.
 pub fn not_after(der: &[u8]) -> Result<SystemTime, Error> {
     parse(der).map(|certificate| instant(certificate.validity().not_after.timestamp()))
@@ -57,13 +62,11 @@ pub fn not_after(der: &[u8]) -> Result<SystemTime, Error> {
 pub fn certificate_info(pem: &str) -> Result<CertificateInfo, Error> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| Error::read("certificate", error))?;
     let certificate = parse(&der)?;
-    let alternative = certificate.subject_alternative_name().map_err(|error| Error::read("certificate's names", error))?;
-    let names = alternative.map(|extension| extension.value.general_names.iter().filter_map(name_text).collect()).unwrap_or_default();
     let issuer = certificate.issuer().iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default();
     Ok(CertificateInfo {
         subject: subject_of(&certificate),
         issuer: issuer.to_owned(),
-        names,
+        names: names_of(&certificate)?,
         not_before: instant(certificate.validity().not_before.timestamp()),
         not_after: instant(certificate.validity().not_after.timestamp()),
         is_authority: certificate.is_ca(),
@@ -84,6 +87,11 @@ fn subject_of(certificate: &X509Certificate<'_>) -> Subject {
         common_name: subject.iter_common_name().last().and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned(),
         organizations: subject.iter_organization().filter_map(|name| name.as_str().ok()).map(str::to_owned).collect(),
     }
+}
+
+fn names_of(certificate: &X509Certificate<'_>) -> Result<Vec<String>, Error> {
+    let alternative = certificate.subject_alternative_name().map_err(|error| Error::read("certificate's names", error))?;
+    Ok(alternative.map(|extension| extension.value.general_names.iter().filter_map(name_text).collect()).unwrap_or_default())
 }
 
 fn name_text(name: &GeneralName<'_>) -> Option<String> {

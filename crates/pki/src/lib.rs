@@ -22,7 +22,7 @@ mod verify;
 pub use authority::{Authority, Identity, Profile, Usage, new_key, public_key_hash};
 pub use bundle::bundle_complaints;
 pub use error::Error;
-pub use inspect::{CertificateInfo, Subject, certificate_info, not_after, subject};
+pub use inspect::{CertificateInfo, Subject, certificate_info, names, not_after, subject};
 pub use join::{JoinToken, Role, new_secret};
 pub use kubeconfig::{Credentials, Kubeconfig};
 pub use pair::pair_complaint;

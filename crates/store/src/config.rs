@@ -3,7 +3,8 @@
 use crate::engine::{Disk, RocksOptions};
 use crate::passwords::DEFAULT_COST;
 use crate::types::Member;
-use std::net::{SocketAddr, TcpListener};
+use futures::future::BoxFuture;
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,8 @@ pub struct StoreConfig {
     pub client_urls: Vec<String>,
     /// Where it listens for other members.
     pub peer_listen: PeerListen,
+    /// The address that it calls them from; without one the system chooses.
+    pub peer_source: Option<IpAddr>,
     /// Mutual TLS between members; without, peers speak in the clear.
     pub peer_tls: Option<PeerTls>,
     /// Heartbeats, elections and snapshots.
@@ -40,6 +43,7 @@ pub struct StoreConfig {
     pub scrub_interval: Duration,
     /// The member begins anew as the only one of its group, with everything that its directory holds; the others are forgotten, and
     /// strangers from then on. For groups that have lost their quorum for good. Nothing in an empty directory, or where it is alone.
+    /// It has `peer_urls` from then on; without any, those that it had.
     pub force_new_cluster: bool,
     /// Reads on the leader trust its clock for the length of a lease instead of asking a quorum.
     pub lease_reads: bool,
@@ -102,6 +106,7 @@ impl StoreConfig {
             peer_urls: Vec::new(),
             client_urls: Vec::new(),
             peer_listen: PeerListen::Nowhere,
+            peer_source: None,
             peer_tls: None,
             timing: Timing::default(),
             limits: Limits::default(),
@@ -189,7 +194,12 @@ pub struct PeerTls {
     pub server: Option<Arc<rustls::ServerConfig>>,
     /// For connections to others; their certificates are checked against the host of their peer URL.
     pub client: Arc<rustls::ClientConfig>,
+    /// Is asked of each who has called and shown a good certificate; without one, that is enough.
+    pub callers: Option<CallerCheck>,
 }
+
+/// Says whether a certificate, in DER, may be shown from an address; or why not.
+pub type CallerCheck = Arc<dyn Fn(&[u8], IpAddr) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// The clocks of a group. All members should have the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,14 +3,15 @@
 //! costs nothing, so unlike the checksums of `corruption` it is always done (`docs/decisions/0039-histories-are-compared.md`).
 
 use crate::identity::disown;
+use crate::link::Lane;
 use crate::node::Node;
-use futures::future::join_all;
+use crate::types::member_of;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tricorn_proto::peer::Digest;
+use tricorn_proto::peer::{Digest, GroupReply, ReadIndexRequest};
 
-/// Between two comparisons, unless a member returns.
+/// Between two comparisons, unless a member returns or another leads.
 const PERIOD: Duration = Duration::from_secs(3);
 
 const DIVERGED: &str = "this member holds other data than the majority. Has a data directory been put back from a copy? Keep this one, which \
@@ -44,10 +45,16 @@ fn is_outvoted(against: &[(u64, Mark)], voters: &[BTreeSet<u64>]) -> bool {
 /// Compares this member with the voters until it stops, or ends it.
 pub(crate) async fn drive(node: Arc<Node>) {
     let compare = async {
+        let mut leadership = node.leadership.subscribe();
         loop {
-            let _or_due = tokio::time::timeout(PERIOD, node.links.peers.returned.notified()).await;
+            tokio::select! {
+                biased;
+                () = node.links.peers.returned.notified() => {}
+                Ok(()) = leadership.changed() => {}
+                () = tokio::time::sleep(PERIOD) => {}
+            }
             let members = node.membership();
-            let against = contradicting(&node, members.voter_ids().filter(|id| *id != node.id).collect()).await;
+            let against = contradicting(&node).await;
             if is_outvoted(&against, members.membership().get_joint_config()) {
                 return disown(&node, DIVERGED);
             }
@@ -56,22 +63,37 @@ pub(crate) async fn drive(node: Arc<Node>) {
     node.stop.run_until_cancelled(compare).await;
 }
 
-/// Those of `members` who answer, and hold other data than this one.
-async fn contradicting(node: &Node, members: Vec<u64>) -> Vec<(u64, Mark)> {
+/// The voters who answer, and hold other data than this one.
+async fn contradicting(node: &Node) -> Vec<(u64, Mark)> {
     let own = || {
         let at = node.state.applied.borrow();
         Mark { index: at.index, revision: at.revision, digests: at.digests }
     };
     let before = own();
-    let ask = async |id| {
-        let group = node.group_of(id, node.election_timeout * 2).await.filter(|group| group.revision > 0)?;
+    let mut answers = node.ask_voters().await;
+    answers.retain(|(_, group)| group.revision > 0);
+    let outrun = outrun_leader(node, before.index, &answers).await;
+    let against = |(id, group): (u64, GroupReply)| {
         let theirs = Mark { index: group.applied, revision: group.revision, digests: [0, 1].map(|n| group.digests.get(n).copied()) };
         // Under load it takes luck to be at the same entry, so both moments count.
-        let mine = [before, own()].into_iter().find(|mine| mine.contradicts(theirs))?;
+        let mine = [before, own()].into_iter().find(|mine| mine.contradicts(theirs));
+        let follows = outrun.is_some_and(|(leader, committed)| group.leader == leader && theirs.index <= committed);
+        let mine = mine.or(follows.then_some(before))?;
         tracing::error!(peer = format!("{id:x}"), ?mine, ?theirs, "members hold different data");
         Some((id, theirs))
     };
-    join_all(members.into_iter().map(ask)).await.into_iter().flatten().collect()
+    answers.into_iter().filter_map(against).collect()
+}
+
+/// A leader and its read index, if that is below the entry that this member had `applied` before it asked. No marks tell of a history that is longer
+/// than the others'; but a read index is never below what anybody has applied. A founder that has lost its data and begun anew does not count: it
+/// does not list this member.
+async fn outrun_leader(node: &Node, applied: u64, answers: &[(u64, GroupReply)]) -> Option<(u64, u64)> {
+    let is_it = |id: u64, group: &GroupReply| group.leader == id && group.applied < applied && member_of(group, node.id).is_some();
+    let (leader, _) = answers.iter().find(|(id, group)| is_it(*id, group))?;
+    let link = node.links.get(*leader, Lane::Control).ok()?;
+    let read = link.read_index(ReadIndexRequest::default(), node.election_timeout * 2).await.ok()?;
+    (read.failure.is_none() && read.index < applied).then_some((*leader, read.index))
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use crate::bolt::write::{Bucket, Take, write};
 use crate::engine::Engine;
 use crate::foreign::Lease;
+use crate::position::Position;
 use crate::snapshot::{Announce, Head, Pass};
-use crate::state::Position;
 use bytes::Bytes;
 use prost::Message;
 use ring::digest::{Context, SHA256};

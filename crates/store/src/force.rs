@@ -8,8 +8,9 @@ use crate::engine::{Disk, Purpose};
 use crate::error::{Error, Result};
 use crate::identity::Identity;
 use crate::log;
+use crate::members::amended;
+use crate::position::Position;
 use crate::start::random_id;
-use crate::state::Position;
 use crate::types::{Member, Members, log_id};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -42,11 +43,17 @@ fn forget_others(disk: &dyn Disk, mine: &Member) -> Result<()> {
     }
     let names: Vec<&str> = members.nodes().filter(|(id, _)| **id != me).map(|(_, member)| member.name.as_str()).collect();
     tracing::warn!(forgotten = ?names, "beginning a new cluster with this member alone");
-    let mine = members.get_node(&me).map_or_else(|| mine.clone(), |known| Member { peer_urls: mine.peer_urls.clone(), ..known.clone() });
+    let mine = match members.get_node(&me) {
+        Some(known) => amended(known, mine),
+        None if !mine.peer_urls.is_empty() => mine.clone(),
+        None => {
+            return Err(Error::Config("this member's group does not list it: say where it is with --initial-advertise-peer-urls".into()));
+        }
+    };
     let alone = Members::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, mine)])).map_err(|error| Error::Config(error.to_string()))?;
     // First: from here on nobody of the old group is listened to, whatever becomes of the rest. By chance: a copy of this directory may
     // have been forced before.
-    let fresh = Identity { cluster_id: random_id(), restored: true, ..identity };
+    let fresh = Identity { cluster_id: random_id(), has_log: true, ..identity };
     fresh.write(disk)?;
     let last = tail.last.max(position.applied);
     let term = last.map_or(0, |last| last.leader_id.term).max(tail.term);
@@ -61,7 +68,7 @@ mod tests {
     use crate::current;
     use crate::engine::MemoryDisk;
     use crate::identity::FORMAT;
-    use crate::state::RAFT;
+    use crate::position::RAFT;
     use crate::types::{LogId, StoredMembers};
     use bytes::Bytes;
     use prost::Message;
@@ -75,7 +82,7 @@ mod tests {
     /// One of three, whose state has `applied` an entry.
     fn member_at(applied: LogId) -> MemoryDisk {
         let disk = MemoryDisk::default();
-        Identity { format: FORMAT, cluster_id: 7, member_id: 1, name: "a".into(), restored: false }.write(&disk).unwrap();
+        Identity { format: FORMAT, cluster_id: 7, member_id: 1, name: "a".into(), has_log: false }.write(&disk).unwrap();
         let position =
             Position { applied: Some(applied), members: StoredMembers::new(Some(applied), group(&[1, 2, 3])), ..Position::default() };
         let row = Change { table: Table::META, key: Bytes::from_static(RAFT), value: Some(position.to_wire().encode_to_vec().into()) };

@@ -219,6 +219,7 @@ impl Handler {
         peer::GroupReply {
             cluster_id: self.node.cluster_id,
             membership: Some(members_to_wire(membership.membership())),
+            membership_index: membership.log_id().map(|id| id.index),
             leader: self.node.leadership.borrow().leader.unwrap_or(0),
             committed: self.node.has_applied(&membership),
             applied: at.index,

@@ -22,9 +22,9 @@ pub(crate) struct Identity {
     pub cluster_id: u64,
     pub member_id: u64,
     pub name: String,
-    /// The group had been founded, or joined, when this was written: there is a log. The name is that in the file.
-    #[serde(default)]
-    pub restored: bool,
+    /// The group had been founded, or joined, when this was written: there is a log.
+    #[serde(default, rename = "restored")]
+    pub has_log: bool,
 }
 
 /// As it lies in the file. With a member's number of which one bit has flipped it would take part in no group, and never say why.
@@ -48,10 +48,10 @@ pub(crate) fn disown(node: &Node, why: &'static str) {
 pub(crate) async fn note_taking_part(node: Arc<Node>, identity: Identity) {
     let mut applied = node.state.applied.subscribe();
     let has_begun = async { applied.wait_for(|at| at.index > 0).await.is_ok() };
-    if identity.restored || node.stop.run_until_cancelled(has_begun).await != Some(true) {
+    if identity.has_log || node.stop.run_until_cancelled(has_begun).await != Some(true) {
         return;
     }
-    let (disk, identity) = (node.state.disk.clone(), Identity { format: FORMAT, restored: true, ..identity });
+    let (disk, identity) = (node.state.disk.clone(), Identity { format: FORMAT, has_log: true, ..identity });
     if let Ok(Err(error)) = host::blocking(move || identity.write(disk.as_ref())).await {
         tracing::warn!(%error, "that this member has taken part could not be written down");
     }
@@ -59,8 +59,8 @@ pub(crate) async fn note_taking_part(node: Arc<Node>, identity: Identity) {
 
 impl Identity {
     fn checksum(&self) -> u32 {
-        let Self { format, cluster_id, member_id, name, restored } = self;
-        crc32c::crc32c(format!("{format} {cluster_id} {member_id} {restored} {name}").as_bytes())
+        let Self { format, cluster_id, member_id, name, has_log } = self;
+        crc32c::crc32c(format!("{format} {cluster_id} {member_id} {has_log} {name}").as_bytes())
     }
 
     /// Reads it; none in an empty directory.
@@ -117,11 +117,19 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_directory_of_an_earlier_format_is_taken_over_so_that_earlier_builds_refuse_it() {
         let disk = MemoryDisk::default();
-        let earlier = Identity { format: OLDEST, cluster_id: 7, member_id: 1, name: "a".into(), restored: false };
+        let earlier = Identity { format: OLDEST, cluster_id: 7, member_id: 1, name: "a".into(), has_log: false };
         earlier.write(&disk).unwrap();
         let config = StoreConfig { storage: Storage::Disk(Arc::new(disk.clone())), ..StoreConfig::new("a", "") };
-        Store::start(config).await.unwrap().shutdown().await.unwrap();
-        let now = Identity::read(&disk).unwrap().unwrap();
-        assert_eq!(now, Identity { format: FORMAT, restored: now.restored, ..earlier });
+        let store = Store::start(config).await.unwrap();
+        assert_eq!(Identity::read(&disk).unwrap().unwrap().format, FORMAT);
+        let noted = Some(Identity { format: FORMAT, has_log: true, ..earlier });
+        let is_noted = async {
+            while Identity::read(&disk).unwrap() != noted {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(std::time::Duration::from_secs(30), is_noted).await.unwrap();
+        store.shutdown().await.unwrap();
+        assert!(String::from_utf8(disk.read(FILE).unwrap().unwrap()).unwrap().contains(r#""restored": true"#), "other builds read that");
     }
 }

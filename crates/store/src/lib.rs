@@ -49,6 +49,7 @@ mod pacing;
 mod passwords;
 mod past;
 mod peers;
+mod position;
 mod process;
 mod proposer;
 mod reads;
@@ -76,7 +77,7 @@ mod worker;
 
 pub use auth::Credential;
 pub use config::{
-    AuthConfig, AutoCompaction, Bootstrap, CorruptionChecks, InitialMember, PeerListen, PeerTls, Storage, StoreConfig, Timing,
+    AuthConfig, AutoCompaction, Bootstrap, CallerCheck, CorruptionChecks, InitialMember, PeerListen, PeerTls, Storage, StoreConfig, Timing,
 };
 pub use counters::{BUCKETS, Counter, Counters, TimingSnapshot};
 pub use engine::{Disk, Engine, MemoryDisk, Purpose, RocksDisk, RocksOptions, Steps, inspect_log};

@@ -181,7 +181,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_is_looked_for_where_it_has_last_answered_until_it_answers_where_it_should_be() {
-        let links = Links::new(Arc::new(GrpcTransport::new(None)));
+        let links = Links::new(Arc::new(GrpcTransport::new(None, None)));
         let urls = |names: &str| names.split(' ').map(str::to_owned).collect::<Vec<_>>();
         for (told, found, expected) in
             [("a", "", "a"), ("b", "", "b a"), ("c", "b", "c a"), ("a", "", "a"), ("a d", "", "a d"), ("e", "e", "e")]

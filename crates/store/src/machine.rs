@@ -2,8 +2,9 @@
 
 use crate::host;
 use crate::mutation::{Mutation, active};
+use crate::position::Position;
 use crate::snapshot;
-use crate::state::{Applier, Batch, Position, Staged, State};
+use crate::state::{Applier, Batch, Staged, State};
 use crate::types::{LogId, SnapshotMeta, StoredMembers, Types};
 use crate::worker::{Queue, Worker};
 use bytes::Bytes;

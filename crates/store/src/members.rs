@@ -7,7 +7,7 @@ use crate::node::Node;
 use crate::store::Store;
 use crate::ticks::Ticks;
 use crate::types::{LogId, Member, Proposal, StoredMembers, Types, member_from_wire, member_to_wire};
-use crate::watchdog::{make_way, other_voters};
+use crate::watchdog::make_way;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use openraft::async_runtime::WatchReceiver;
@@ -79,7 +79,7 @@ pub(crate) fn check_urls(urls: &[String]) -> Result<()> {
 
 /// What is known of a member, with what is new. Whoever tells something leaves out the rest, which he may know as it was long ago: one that
 /// has moved does not yet know that the others have been told where it is now.
-fn amended(known: &Member, news: &Member) -> Member {
+pub(crate) fn amended(known: &Member, news: &Member) -> Member {
     let either = |new: &Vec<String>, known: &Vec<String>| if new.is_empty() { known.clone() } else { new.clone() };
     Member {
         name: if news.name.is_empty() { known.name.clone() } else { news.name.clone() },
@@ -99,7 +99,7 @@ impl Store {
         let node = self.node();
         // Raft may have ended.
         let leads = node.leadership.borrow().is_leader;
-        if leads && tokio::time::timeout(STEP_DOWN, make_way(node, &other_voters(node))).await.is_err() {
+        if leads && tokio::time::timeout(STEP_DOWN, make_way(node, &node.other_voters())).await.is_err() {
             tracing::info!("leadership stays until the others elect a leader");
         }
     }
@@ -164,6 +164,11 @@ impl Node {
             if members.get_node(&self.id).is_some() { members.nodes().map(|(id, _)| *id).collect() } else { self.links.members() };
         all.remove(&self.id);
         all
+    }
+
+    /// Who votes, but for this member.
+    pub fn other_voters(&self) -> BTreeSet<u64> {
+        self.membership().voter_ids().filter(|voter| *voter != self.id).collect()
     }
 
     /// Whether what the group knows of this member has its name and addresses.

@@ -258,11 +258,12 @@ fn reaches(state: State, purged: Option<u64>) -> io::Result<State> {
 }
 
 /// Whether a member keeps its state to itself. One that knows of damage may have lost rows; one that holds
-/// something else than the others would make a majority of that. While the alarm names nobody, that may be anybody.
+/// something else than the others would make a majority of that. While the alarm names nobody, that may be anybody; but of two
+/// voters none is a majority, and whoever has taken the state of one away has chosen the other.
 pub(crate) fn is_unfit(node: &Node) -> bool {
     let room = node.state.room();
     let named: Vec<u64> = room.alarms.iter().filter(|one| one.alarm() == AlarmType::Corrupt).map(|one| one.member_id).collect();
-    node.state.damage.is_noted() || named.contains(&node.id) || named == [0]
+    node.state.damage.is_noted() || named.contains(&node.id) || (named == [0] && node.raft.voter_ids().count() > 2)
 }
 
 /// A member's state, for one whose own is damaged.

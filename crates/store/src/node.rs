@@ -14,6 +14,7 @@ use crate::reads::Waiter;
 use crate::state::State;
 use crate::types::{Member, Outcome, Proposal, Types};
 use bytes::Bytes;
+use futures::future::join_all;
 use openraft::errors::{ClientWriteError, RaftError};
 use prost::Message;
 use std::sync::Arc;
@@ -61,7 +62,7 @@ pub(crate) struct Node {
     pub lacks_room: AtomicBool,
     /// The last term that this member has handed over; 0 for none.
     pub handed_over: AtomicU64,
-    /// Up to this index the log is to go as soon as it can: it lies in damaged files.
+    /// Up to this index the log is to go as soon as it can: it lies in damaged files, or its disk is nearly full.
     pub doomed: AtomicU64,
     /// What this member says of itself.
     pub own: Member,
@@ -150,7 +151,13 @@ impl Node {
         self.group_over(self.links.get(member, Lane::Control).ok()?.as_ref(), within).await
     }
 
-    /// The same over any link.
+    /// The same of those of the other voters that answer within two election timeouts, by their ids.
+    pub async fn ask_voters(&self) -> Vec<(u64, peer::GroupReply)> {
+        let ask = async |voter| Some((voter, self.group_of(voter, self.election_timeout * 2).await?));
+        join_all(self.other_voters().into_iter().map(ask)).await.into_iter().flatten().collect()
+    }
+
+    /// What [`Node::group_of`] asks, over any link.
     pub async fn group_over(&self, link: &dyn Link, within: Duration) -> Option<peer::GroupReply> {
         link.group(within).await.ok().filter(|group| group.cluster_id == self.cluster_id)
     }

@@ -124,6 +124,7 @@ impl Node {
     async fn barrier(&self) -> Result<()> {
         let deadline = self.deadline();
         let mut leadership = self.leadership.subscribe();
+        let had = self.state.applied.borrow().index;
         let index = loop {
             let leader = leadership.borrow_and_update().leader;
             let attempt = match leader {
@@ -132,8 +133,9 @@ impl Node {
                 None => Attempt::Again,
             };
             match attempt {
-                Attempt::Done(index) => break index,
-                Attempt::Again => self.await_leader(&mut leadership, deadline).await?,
+                Attempt::Done(index) if index >= had => break index,
+                // Who has applied what the leader has not committed is of another history: `divergence` sees to that.
+                _ => self.await_leader(&mut leadership, deadline).await?,
             }
         };
         self.await_applied(index, deadline).await?;

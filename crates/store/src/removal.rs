@@ -2,7 +2,7 @@
 //!
 //! Nobody tells it: the leader only falls silent. So a member without a leader asks those it knows who is in the group. That one of them does
 //! not list it proves nothing, since that one may be behind, or hold a change that will never be committed. It believes a member that has just
-//! had a quorum confirm that it leads, and lists it no more in a membership that is committed.
+//! had a quorum confirm that it leads, and lists it no more in a membership that is committed, and later than what this one has applied.
 
 use crate::failure::End;
 use crate::node::Node;
@@ -46,9 +46,13 @@ async fn has_removed(node: &Node, leader: &Member) -> bool {
     // It may have joined since this member last heard anything.
     let link = node.links.once(leader.id, &leader.peer_urls);
     let leads = link.read_index(ReadIndexRequest::default(), node.election_timeout * 2).await.is_ok_and(|reply| reply.failure.is_none());
-    leads
-        && node
-            .group_over(link.as_ref(), node.election_timeout * 2)
-            .await
-            .is_some_and(|now| now.committed && member_of(&now, node.id).is_none())
+    let now = if leads { node.group_over(link.as_ref(), node.election_timeout * 2).await } else { None };
+    let Some(now) = now.filter(|now| now.committed && member_of(now, node.id).is_none()) else { return false };
+    // A founder that has lost its directory begins a group of the same id again, and has never heard of the members who hold the data.
+    let applied = node.state.applied.borrow().index;
+    let is_earlier = now.membership_index.is_some_and(|index| index <= applied) && node.membership().get_node(&node.id).is_some();
+    if is_earlier {
+        tracing::warn!(peer = format!("{:x}", leader.id), "a member leads a group of its own under this one's id: has it lost its data?");
+    }
+    !is_earlier
 }

@@ -7,9 +7,9 @@ use crate::error::{Error, Result};
 use crate::foreign::Foreign;
 use crate::identity::{self, FORMAT, Identity};
 use crate::log;
+use crate::position::Position;
 use crate::snapshot::{Decoder, Loader};
 use crate::start::{disk_of, founded_cluster, founder_id};
-use crate::state::Position;
 use crate::types::{LogId, Member};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -175,16 +175,17 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
         cluster_id: founded_cluster(members.keys().copied(), &token),
         member_id: founder_id(me, &config.token),
         name: config.name.clone(),
-        restored: true,
+        has_log: true,
     };
     let mut info = SnapshotInfo { members: config.members.iter().map(|member| member.name.clone()).collect(), ..info };
+    let view = engine.view().map_err(written)?;
+    let mut pending = Pending::new(view.as_ref());
+    tricorn_mvcc::drop_alarms(&mut pending);
     if is_bumped {
-        let view = engine.view().map_err(written)?;
-        let mut pending = Pending::new(view.as_ref());
         info.revision =
             tricorn_mvcc::bump(&mut pending, config.bump_revision, config.mark_compacted).map_err(|error| damaged(&error.into()))?;
-        pending.store(|changes| engine.write(changes, false)).map_err(written)?;
     }
+    pending.store(|changes| engine.write(changes, false)).map_err(written)?;
     let position = Position::behind(applied, members.keys().copied().collect(), members).map_err(written)?;
     position.store(engine.as_ref()).map_err(written)?;
     disk.replace(log::LOST, &[]).map_err(written)?;

@@ -6,7 +6,6 @@ use crate::host;
 use crate::node::Node;
 use crate::store::Waiting;
 use crate::watchdog::make_way;
-use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -112,8 +111,7 @@ async fn found(node: &Node, reason: String, may_leave: bool) {
 async fn level_voters(node: &Node) -> Vec<(u64, GroupReply)> {
     let applied = node.state.applied.borrow().index;
     tokio::time::sleep(node.election_timeout).await;
-    let ask = async |id: u64| Some((id, node.group_of(id, node.election_timeout * 2).await.filter(|group| group.applied >= applied)?));
-    join_all(node.membership().voter_ids().filter(|id| *id != node.id).map(ask)).await.into_iter().flatten().collect()
+    node.ask_voters().await.into_iter().filter(|(_, group)| group.applied >= applied).collect()
 }
 
 /// Whether the others that have answered and have a leader are a quorum of each set of `voters`, and one of them has a state to give.

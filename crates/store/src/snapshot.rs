@@ -6,7 +6,8 @@
 use crate::damage::Damage;
 use crate::engine::Engine;
 use crate::host::{self, Host};
-use crate::state::{Position, State};
+use crate::position::Position;
+use crate::state::State;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::BoxStream;

@@ -6,7 +6,7 @@ use crate::leases::command;
 use crate::node::Node;
 use crate::state::Room;
 use crate::ticks::Ticks;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,6 +19,8 @@ use tricorn_proto::peer::command::Op;
 const SWEEP: Duration = Duration::from_secs(600);
 /// Has something in it while an alarm is this member's to take back, also after a restart on a larger disk.
 const RAISED: &str = "nospace";
+/// Bytes that the log keeps on a disk that is nearly full.
+const SHORT_LOG: u64 = 16 << 20;
 /// Between two looks at the disk, and at the size of the state.
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -29,35 +31,60 @@ pub(crate) async fn watch_disk(node: Arc<Node>) {
     let alarm = AlarmMember { member_id: node.id, alarm: AlarmType::Nospace.into() };
     let disk = node.state.disk.clone();
     let mut has_raised = host::blocking_io(move || disk.read(RAISED)).await.is_ok_and(|noted| noted.is_some_and(|noted| !noted.is_empty()));
+    let mut is_noted = has_raised;
+    let note = async |text: &'static str| {
+        let disk = node.state.disk.clone();
+        host::blocking_io(move || disk.replace(RAISED, text.as_bytes())).await.is_ok()
+    };
     let mut ticks = Ticks::every(LOOK, &node.stop);
     while ticks.next().await {
-        let engine = node.state.engine();
-        let lacks_room = host::blocking(move || engine.lacks_room()).await.unwrap_or(false);
+        let (state, log) = (node.state.engine(), node.log.engine.clone());
+        let look = move || (state.lacks_room(), log.size() > SHORT_LOG && log.lacks_room());
+        let (lacks_room, log_is_too_long) = host::blocking(look).await.unwrap_or_default();
+        // The log may have a disk of its own. To refuse writes would not help there: it only needs to use its files again sooner. Not so
+        // where the state lacks room, too: the others' may as well, and who was away could not be sent a second one.
+        if log_is_too_long && !lacks_room {
+            node.doomed.fetch_max(node.state.applied.borrow().index, Ordering::Relaxed);
+        }
         if !node.lacks_room.swap(lacks_room, Ordering::Relaxed) && lacks_room {
             tracing::warn!("the disk is nearly full: make room, or compact and defragment");
         }
         // With a quota, an alarm is of that.
         let is_bound = node.quota() == 0;
-        let is_due = is_bound && lacks_room && !others_have_room(&node).await;
-        if is_due {
+        // What does not vote is never needed for a quorum.
+        if is_bound && lacks_room && node.raft.voter_ids().any(|voter| voter == node.id) && !quorum_has_room(&node).await {
+            // First, or a crash would leave an alarm that is nobody's.
+            is_noted = is_noted || note("This member has raised NOSPACE for its disk.\n").await;
+            has_raised = true;
             let (room, why) = (node.state.room(), "the disks are nearly full: writes that make the database larger are refused");
             node.raise(&room, AlarmType::Nospace, node.id, why).await;
-        } else if is_bound && has_raised {
-            let Ok(()) = node.set_alarm(AlarmAction::Deactivate, alarm).await else { continue };
+        } else if has_raised && node.set_alarm(AlarmAction::Deactivate, alarm).await.is_ok() {
             tracing::info!("there is room again: this member's alarm NOSPACE is taken back");
+            (has_raised, is_noted) = (false, !note("").await);
         }
-        if std::mem::replace(&mut has_raised, is_due) != is_due {
-            let (disk, note) = (node.state.disk.clone(), if is_due { "This member has raised NOSPACE for its disk.\n" } else { "" });
-            let _or_left_to_the_operator = host::blocking_io(move || disk.replace(RAISED, note.as_bytes())).await;
+        if is_bound && node.leadership.borrow().is_leader {
+            take_back_for_the_absent(&node).await;
         }
     }
 }
 
-/// Whether the other voters that answer and have room are a quorum. What does not vote is never needed for one.
-async fn others_have_room(node: &Node) -> bool {
-    let voters: Vec<u64> = node.raft.voter_ids().collect();
-    let others = voters.iter().filter(|id| **id != node.id).map(|id| node.group_of(*id, node.election_timeout * 2));
-    !voters.contains(&node.id) || join_all(others).await.iter().flatten().filter(|group| !group.lacks_room).count() * 2 > voters.len()
+/// Whether the voters that answer and have room are a quorum. This member is one of the voters.
+async fn quorum_has_room(node: &Node) -> bool {
+    let others = node.ask_voters().await.iter().filter(|(_, group)| !group.lacks_room).count();
+    (others + usize::from(!node.lacks_room.load(Ordering::Relaxed))) * 2 > node.raft.voter_ids().count()
+}
+
+/// A member that has ended for its full disk, or has been replaced, cannot take its alarm back. One that names no member is left to whoever set it.
+async fn take_back_for_the_absent(node: &Node) {
+    let room = node.state.room();
+    for alarm in room.alarms.iter().filter(|alarm| alarm.alarm() == AlarmType::Nospace && ![0, node.id].contains(&alarm.member_id)) {
+        if node.group_of(alarm.member_id, node.election_timeout * 2).await.is_none()
+            && quorum_has_room(node).await
+            && node.set_alarm(AlarmAction::Deactivate, *alarm).await.is_ok()
+        {
+            tracing::info!(member = alarm.member_id, "a quorum has room: the alarm NOSPACE of one that is not there is taken back");
+        }
+    }
 }
 
 /// Defragments after a compaction where room is getting short: merges that come by themselves may leave many times what lives.

@@ -157,7 +157,7 @@ async fn identify(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transpo
             identity
         }
     };
-    let founders = if identity.restored { None } else { founders(config, identity.member_id) };
+    let founders = if identity.has_log { None } else { founders(config, identity.member_id) };
     Ok((identity, founders))
 }
 
@@ -175,7 +175,7 @@ fn founders(config: &StoreConfig, me: u64) -> Founders {
 
 /// Who a member is that has nothing yet. It notes at once who the others are: Raft may tell it only with a snapshot.
 async fn begin(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transport) -> Result<Identity> {
-    let new = |cluster_id, member_id| Identity { format: FORMAT, cluster_id, member_id, name: config.name.clone(), restored: false };
+    let new = |cluster_id, member_id| Identity { format: FORMAT, cluster_id, member_id, name: config.name.clone(), has_log: false };
     let unwritten = |error| Error::disk(format!("write {} in {}", mend::PEERS, disk.location()), &error);
     match &config.bootstrap {
         Bootstrap::Alone => Ok(new(random_id(), random_id())),
@@ -297,7 +297,7 @@ pub(crate) async fn start(config: StoreConfig) -> Result<Store> {
 }
 
 async fn start_here(config: StoreConfig) -> Result<Store> {
-    let transport = Arc::new(GrpcTransport::new(config.peer_tls.as_ref().map(|tls| &tls.client)));
+    let transport = Arc::new(GrpcTransport::new(config.peer_tls.as_ref().map(|tls| &tls.client), config.peer_source));
     if let Bootstrap::Takeover { wal_dir } = &config.bootstrap {
         // What would keep the member from running is to be known before etcd is shut out.
         raft_config(&config)?;
@@ -348,7 +348,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     let networks = Networks::new(links.clone(), counters.clone(), config.timing.election.1, stop.clone());
     let mut workers = vec![log_worker];
     let run = async {
-        if pristine && (identity.restored || state.position()?.applied.is_some()) {
+        if pristine && (identity.has_log || state.position()?.applied.is_some()) {
             let what = "the log is gone, and with it what this member has promised to the others: bring the directory raft back, or, if \
                         it is gone for good, make a file raft.lost beside it to have all sent anew; where it is all that is left, force a new cluster of what its state holds";
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, what));
@@ -414,8 +414,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         stop: stop.clone(),
     });
     let handler = Arc::new(Handler::new(node.clone()));
-    let tls = config.peer_tls.as_ref().and_then(|tls| tls.server.as_ref());
-    let served = grpc::serve(listeners, tls, grpc::member(handler.clone()), spares, &stop);
+    let served = grpc::serve(listeners, config.peer_tls.as_ref(), grpc::member(handler.clone()), spares, &stop);
     if let (true, Some(founders)) = (pristine, founders) {
         match node.raft.initialize(founders).await {
             // Another founder was faster and has asked for a vote already: the group reaches this member from there.

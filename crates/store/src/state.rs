@@ -8,13 +8,11 @@ use crate::error::{Error, Result};
 use crate::hub::{Hub, Published};
 use crate::lessor::Lessor;
 use crate::mutation::{Mutation, active};
+use crate::position::{AppliedAt, Position, RAFT};
 use crate::recent::{Recent, Remembered};
 use crate::retired::{Remover, Retired};
 use crate::tokens::Tokens;
-use crate::types::{
-    EntryOf, LogId, Member, Members, Outcome, Proposal, SnapshotMeta, StoredMembers, Types, decode_command, from_wire, log_id,
-    members_from_wire, members_to_wire, to_wire,
-};
+use crate::types::{EntryOf, LogId, Outcome, Proposal, StoredMembers, Types, decode_command};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use crc32c::crc32c_append;
@@ -23,21 +21,18 @@ use openraft::storage::ApplyResponder;
 use parking_lot::Mutex;
 use prost::Message;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use tokio::sync::{Semaphore, watch};
 use tricorn_mvcc::{
-    Access, Answers, AuthState, Change, Counts, LeaseChange, Machine, Pending, Place, Reader, RightsCache, Table, TokenChange, View,
+    Access, Answers, AuthState, Counts, LeaseChange, Machine, Pending, Place, Reader, RightsCache, Table, TokenChange, View,
 };
 use tricorn_proto::etcdserverpb::{AlarmMember, RangeRequest, RangeResponse};
 use tricorn_proto::peer;
 use tricorn_proto::peer::answer::Reply;
 use tricorn_proto::peer::command::Op;
 
-/// Row of the META table that says what has been applied: log id and membership.
-pub(crate) const RAFT: &[u8] = b"raft";
 /// Log rows looked at by one step of giving compacted space back: what is to be applied waits for it.
 const SWEEP_ROWS: usize = 64;
 /// So many more keys may be changed than rows are looked at. Beyond that writes wait for it: else history would grow for as long as they come.
@@ -48,19 +43,6 @@ const BATCH_BYTES: usize = 4 << 20;
 /// Bytes of answers to the commands of one entry: each of a thousand may have read megabytes. Short ones are given beyond that.
 pub(crate) const ANSWERS_BYTES: usize = 256 << 20;
 const SHORT_ANSWER: usize = 1 << 10;
-
-/// The digest at every so many entries is kept until the next such: under load no two members are at the same entry.
-const MILESTONE: u64 = 256;
-
-/// How far apply has come.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct AppliedAt {
-    pub index: u64,
-    pub term: u64,
-    pub revision: i64,
-    /// At that entry, and at the last [`MILESTONE`].
-    pub digests: [Option<peer::Digest>; 2],
-}
 
 struct Current {
     name: String,
@@ -106,82 +88,6 @@ pub(crate) struct Room {
 impl Room {
     fn of(machine: &Machine) -> Self {
         Self { alarms: machine.alarms().to_vec(), quota: machine.quota() }
-    }
-}
-
-/// What the META row holds.
-#[derive(Clone)]
-pub(crate) struct Position {
-    pub applied: Option<LogId>,
-    pub members: StoredMembers,
-    /// Of the commands that have been applied: see [`peer::Digest`]. None for good once one has been applied without it.
-    pub digest: Option<u32>,
-    /// That at the last [`MILESTONE`]. It is kept, since a member is compared just when it comes back.
-    pub milestone: Option<peer::Digest>,
-}
-
-impl Default for Position {
-    fn default() -> Self {
-        Self { applied: None, members: StoredMembers::default(), digest: Some(0), milestone: None }
-    }
-}
-
-impl Position {
-    pub fn read(view: &dyn View) -> io::Result<Self> {
-        let Some(row) = view.get(Table::META, RAFT)? else { return Ok(Self::default()) };
-        let meta = peer::SnapshotMeta::decode(row).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        Self::from_wire(meta)
-    }
-
-    /// That of a stopped member. Blocks.
-    pub fn stored(disk: &dyn Disk) -> io::Result<Self> {
-        let engine = disk.open(current::read(disk)?.as_deref().unwrap_or(current::FIRST), Purpose::State)?;
-        let view = engine.view()?;
-        Self::read(view.as_ref())
-    }
-
-    /// Where a group begins that has a state from elsewhere: behind all that this has `applied`, in a term of its own, so that whoever joins
-    /// later must be sent the state and cannot begin from an empty one.
-    pub fn behind(applied: Option<LogId>, voters: BTreeSet<u64>, members: BTreeMap<u64, Member>) -> io::Result<Self> {
-        let begin = applied.map_or(log_id(1, 1), |id| log_id(id.leader_id.term.saturating_add(1), id.index.saturating_add(1)));
-        let members = Members::new(vec![voters], members).map_err(io::Error::other)?;
-        Ok(Self { applied: Some(begin), members: StoredMembers::new(Some(begin), members), ..Self::default() })
-    }
-
-    /// Makes it that of a state which nobody applies to yet, and all of that survive a crash. Blocks.
-    pub fn store(&self, engine: &dyn Engine) -> io::Result<()> {
-        let value = Some(self.to_wire().encode_to_vec().into());
-        engine.write(vec![Change { table: Table::META, key: Bytes::from_static(RAFT), value }], false).and_then(|()| engine.flush())
-    }
-
-    pub fn from_wire(meta: peer::SnapshotMeta) -> io::Result<Self> {
-        let members = StoredMembers::new(meta.membership_id.map(from_wire), members_from_wire(meta.membership.unwrap_or_default())?);
-        Ok(Self { applied: meta.last.map(from_wire), members, digest: meta.digest, milestone: meta.milestone })
-    }
-
-    pub fn to_wire(&self) -> peer::SnapshotMeta {
-        peer::SnapshotMeta {
-            vote: None,
-            last: self.applied.map(to_wire),
-            membership_id: self.members.log_id().map(to_wire),
-            membership: Some(members_to_wire(self.members.membership())),
-            digest: self.digest,
-            milestone: self.milestone,
-        }
-    }
-
-    fn digest(&self) -> Option<peer::Digest> {
-        Some(peer::Digest { index: self.applied?.index, crc: self.digest? })
-    }
-
-    /// With the revision that it has led to.
-    fn at(&self, revision: i64) -> AppliedAt {
-        let (index, term) = self.applied.map_or((0, 0), |id| (id.index, id.leader_id.term));
-        AppliedAt { index, term, revision, digests: [self.digest(), self.milestone] }
-    }
-
-    pub fn meta(&self) -> SnapshotMeta {
-        SnapshotMeta { last_log_id: self.applied, last_membership: self.members.clone() }
     }
 }
 
@@ -485,10 +391,7 @@ impl Applier {
                 }
                 EntryPayload::Normal(proposal) => Outcome(Some(self.run(&mut pending, proposal, entry.log_id, &mut effects)?)),
             };
-            self.position.applied = Some(entry.log_id);
-            if entry.log_id.index % MILESTONE == 0 {
-                self.position.milestone = self.position.digest();
-            }
+            self.position.advance(entry.log_id);
             answers.extend(responder.map(|responder| (responder, outcome)));
         }
         if !active(Mutation::PositionForgotten) {
@@ -648,6 +551,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::engine::MemoryDisk;
+    use crate::position::MILESTONE;
+    use crate::types::log_id;
     use std::sync::atomic::AtomicBool;
     use std::time::Duration;
     use tokio::sync::mpsc;

@@ -20,7 +20,7 @@ pub(crate) async fn over_runtime(node: Arc<Node>, runtime: Handle) {
     while ticks.next().await {
         if leads() && tokio::time::timeout(node.request_timeout, runtime.spawn(async {})).await.is_err() && leads() {
             tracing::warn!("all of this server but its store stands still: another is to lead");
-            make_way(&node, &other_voters(&node)).await;
+            make_way(&node, &node.other_voters()).await;
         }
     }
 }
@@ -71,15 +71,11 @@ async fn further_than(node: &Node, index: u64) -> BTreeSet<u64> {
     let leader = node.leadership.borrow().leader;
     let asked = match leader {
         Some(leader) if leader != node.id => BTreeSet::from([leader]),
-        Some(_) if node.log.committed_index() > index => other_voters(node),
+        Some(_) if node.log.committed_index() > index => node.other_voters(),
         _ => BTreeSet::new(),
     };
     let ask = async |member| (node.group_of(member, node.election_timeout).await?.applied > index).then_some(member);
     join_all(asked.into_iter().map(ask)).await.into_iter().flatten().collect()
-}
-
-pub(crate) fn other_voters(node: &Node) -> BTreeSet<u64> {
-    node.raft.voter_ids().filter(|voter| *voter != node.id).collect()
 }
 
 /// Lets one of `heirs` lead, if this member does.

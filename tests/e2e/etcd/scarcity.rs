@@ -35,6 +35,16 @@ impl Alone {
         Self { process, client, urls, dir }
     }
 
+    /// The same with mounts of its own, if those can be had.
+    #[allow(clippy::print_stderr)]
+    async fn mounting(script: &str) -> Option<Self> {
+        if run("unshare", &["--mount", "true"], &[]).await.code != Some(0) {
+            eprintln!("skipped a disk that fills: to mount one needs root");
+            return None;
+        }
+        Some(Self::behind(&["unshare", "--mount", "sh"], script).await)
+    }
+
     /// Overwrites one of a few keys with what does not compress; returns the revision.
     async fn put(&mut self) -> Result<i64, etcd_client::Error> {
         let mut value = vec![0_u8; 256 << 10];
@@ -58,13 +68,26 @@ async fn connections_that_say_nothing_leave_files_to_the_store() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[allow(clippy::print_stderr)]
-async fn history_that_fills_the_disk_is_refused_in_time_and_can_be_dropped() {
-    if run("unshare", &["--mount", "true"], &[]).await.code != Some(0) {
-        return eprintln!("skipped a disk that fills: to mount one needs root");
-    }
+async fn a_log_stays_short_on_a_small_disk_of_its_own() {
     let _turn = together().await;
-    let mut member = Alone::behind(&["unshare", "--mount", "sh"], "mount -t tmpfs -o size=320m tmpfs \"$0\"").await;
+    let script = r#"export ETCD_WAL_DIR="$0/own" && mkdir "$0/own" && mount -t tmpfs -o size=200m tmpfs "$0/own""#;
+    let Some(mut member) = Alone::mounting(script).await else { return };
+    // At the pace of `until`, for a member looks at its disk once a second.
+    let mut written = 0;
+    until("more is written than the disk holds", SOON * 3, async || {
+        for _ in 0..4 {
+            member.put().await.unwrap();
+        }
+        written += 1;
+        if written > 230 { Ok(()) } else { Err(written) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_that_fills_the_disk_is_refused_in_time_and_can_be_dropped() {
+    let _turn = together().await;
+    let Some(mut member) = Alone::mounting(r#"mount -t tmpfs -o size=320m tmpfs "$0""#).await else { return };
     let mut revision = 0;
     // At the pace of `until`, for a member looks at its disk once a second.
     let refusal = until("the disk is said to be full", SOON * 3, async || {

@@ -33,6 +33,8 @@ struct Controller {
     period: Duration,
     /// When each node last gave a sign of life.
     seen: Mutex<HashMap<String, Instant>>,
+    /// When any last renewed its lease.
+    renewed: Mutex<Instant>,
     /// When the pods of a node were last told to leave.
     evicted: Mutex<Option<Instant>>,
 }
@@ -47,6 +49,7 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
         grace: context.config.node_monitor_grace,
         period: context.config.node_monitor_period,
         seen: Mutex::default(),
+        renewed: Mutex::new(Instant::now()),
         evicted: Mutex::default(),
     });
     let leases = context.informers.of::<Lease>();
@@ -63,6 +66,7 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
         let is_sign = change.old().is_none_or(|old| renewed(old) != renewed(lease));
         if is_sign && lease.namespace().as_deref() == Some(LEASES) && !matches!(change, Change::Deleted(_)) {
             own.seen.lock().insert(lease.name_any(), Instant::now());
+            *own.renewed.lock() = Instant::now();
         }
     });
     queue
@@ -129,9 +133,9 @@ impl Controller {
         Ok(Next::After(left.max(Duration::from_millis(50))))
     }
 
-    /// While the store takes no writes, as when it is full, no kubelet can give a sign either.
+    /// While the store takes no writes, as when it is full, no kubelet can give a sign either. While others do, the trouble is one node's.
     fn forgive_silence(&self, error: &RequestError) {
-        if error.is_of_server() {
+        if error.is_of_server() && self.renewed.lock().elapsed() > self.grace / 2 {
             self.seen.lock().values_mut().for_each(|seen| *seen = Instant::now());
         }
     }

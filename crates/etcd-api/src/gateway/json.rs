@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
 use serde_json::{Deserializer, Serializer};
 use tonic::Status;
 
@@ -12,12 +12,24 @@ pub(crate) fn to_message(kind: &MessageDescriptor, text: &[u8]) -> Result<Bytes,
     if matches!(text.trim_ascii(), b"" | b"null") {
         return Ok(Bytes::new());
     }
-    let mut reader = Deserializer::from_slice(text);
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    match DynamicMessage::deserialize_with_options(kind.clone(), &mut reader, &options) {
-        Ok(message) => Ok(message.encode_to_vec().into()),
-        Err(error) => Err(Status::invalid_argument(error.to_string())),
+    let read = |text: &[u8]| DynamicMessage::deserialize_with_options(kind.clone(), &mut Deserializer::from_slice(text), &options);
+    // Go passes over the ends of lines in base64, which Ruby and Perl write by default. Those in a name or a password must stay.
+    let has_only_bytes = || kind.fields().all(|field| field.kind() != Kind::String);
+    let message = read(text).or_else(|error| if has_only_bytes() { read(&in_one_line(text)).or(Err(error)) } else { Err(error) });
+    message.map(|message| message.encode_to_vec().into()).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+/// JSON without the ends of lines that are in its strings.
+fn in_one_line(text: &[u8]) -> Vec<u8> {
+    let (mut joined, mut rest) = (Vec::with_capacity(text.len()), text.iter().copied());
+    while let Some(byte) = rest.next() {
+        match (byte == b'\\').then(|| rest.next()).flatten() {
+            Some(b'n' | b'r') => {}
+            escaped => joined.extend([byte].into_iter().chain(escaped)),
+        }
     }
+    joined
 }
 
 /// Appends a message as JSON. Fields with nothing in them are left out; 64-bit numbers are strings.
@@ -124,6 +136,15 @@ mod tests {
             r#"{"ID":"18446744073709551615","peerURLs":["x"],"isLearner":true}"#,
         );
         check("etcdserverpb.LeaseGrantRequest", r#"{"TTL":9,"ID":"7"}"#, r#"{"TTL":"9","ID":"7"}"#);
+    }
+
+    #[test]
+    fn base64_may_come_in_lines() {
+        let txn = |value: &str| format!(r#"{{"success":[{{"request_put":{{"key":"YQ==","value":"{value}"}}}}]}}"#);
+        check("etcdserverpb.TxnRequest", &txn(r"Zm9v\r\nYm\/y\n"), &txn("Zm9vYm/y"));
+        assert!(to_message(&kind("etcdserverpb.TxnRequest"), txn(r"Zm9v\\nYmFy").as_bytes()).is_err());
+        let named = br#"{"role":"a\nb","key":"YQ==\n"}"#;
+        assert!(to_message(&kind("etcdserverpb.AuthRoleRevokePermissionRequest"), named).is_err(), "it would be another role");
     }
 
     #[test]

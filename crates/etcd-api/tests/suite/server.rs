@@ -35,20 +35,44 @@ async fn keys_are_counted_for_who_asks_and_housekeeping_is_timed() {
     ours.stop().await;
 }
 
+/// In an outage clients leave before they are answered, and alerts go by calls that have failed.
+#[tokio::test]
+async fn a_call_that_its_client_gives_up_counts_as_failed() {
+    let ours = Ours::start(|_| {}).await;
+    let has = async |line: &str| within(async { while !get(ours.address, "/metrics").await.1.contains(line) {} }).await;
+    let put = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#;
+    let mut socket = tokio::net::TcpStream::connect(ours.address).await.unwrap();
+    // POST and http from the static table of RFC 7541, then :path and content-type spelled out. No message follows.
+    let headers = [&[0x83, 0x86, 0x04, 20][..], b"/etcdserverpb.KV/Put", &[0x0f, 0x10, 16], b"application/grpc"].concat();
+    socket.write_all(&[preface(), frame(HEADERS, 4, 1, &headers)].concat()).await.unwrap();
+    has(&format!("grpc_server_started_total{{{put}")).await;
+    socket.write_all(&frame(RST_STREAM, 0, 1, &[0, 0, 0, 8])).await.unwrap();
+    has(&format!(r#"grpc_server_handled_total{{grpc_code="Canceled",{put}"#)).await;
+    drop(socket);
+    ours.stop().await;
+}
+
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;
+
+/// A short one of HTTP/2.
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&[0, 0, payload.len().try_into().unwrap(), kind, flags], &stream.to_be_bytes()[..], payload].concat()
+}
+
+fn preface() -> Vec<u8> {
+    [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])].concat()
+}
+
 /// As a member finds them that was paused.
 #[tokio::test]
 async fn calls_that_were_given_up_before_they_were_read_do_not_end_their_connection() {
-    const HEADERS: u8 = 1;
-    const RST_STREAM: u8 = 3;
-    const SETTINGS: u8 = 4;
-    const PING: u8 = 6;
-    const GOAWAY: u8 = 7;
-    let frame = |kind, flags, stream: u32, payload: &[u8]| {
-        [&[0, 0, payload.len().try_into().unwrap(), kind, flags], &stream.to_be_bytes()[..], payload].concat()
-    };
     // POST, http and / from the static table of RFC 7541; then CANCEL.
     let call = |stream| [frame(HEADERS, 4, stream, &[0x83, 0x86, 0x84]), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])];
-    let mut said = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])].concat();
+    let mut said = preface();
     said.extend((1..200).step_by(2).flat_map(call).chain([frame(PING, 0, 0, &[0; 8])]).flatten());
     let ours = Ours::start(|_| {}).await;
     let mut socket = tokio::net::TcpStream::connect(ours.address).await.unwrap();

@@ -129,7 +129,9 @@ async fn strangers_pages_long_messages_and_those_without_a_token_are_refused() {
     assert!(said.contains("user name is empty"), "{said}");
     let logged_in: Value = serde_json::from_str(&ask("/auth/authenticate", &[], r#"{"name":"root","password":"root"}"#).await).unwrap();
     let token = logged_in["token"].as_str().unwrap();
-    for header in [("authorization", token), ("sec-websocket-protocol", &format!("Bearer, {token}"))] {
+    for header in
+        [("authorization", token), ("authorization", &format!("Bearer {token}")), ("sec-websocket-protocol", &format!("Bearer, {token}"))]
+    {
         let said = Socket::open(&address, "/kv/range", &[header]).await.unwrap().ask(r#"{"key":"aw=="}"#).await;
         assert!(said.contains("revision"), "{said}");
     }

@@ -4,6 +4,7 @@
 mod memory;
 mod readback;
 mod rocks;
+mod space;
 mod trash;
 mod wal;
 

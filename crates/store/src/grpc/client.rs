@@ -12,12 +12,13 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use std::error::Error as StdError;
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::runtime::Handle;
 use tokio_rustls::TlsConnector;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -34,7 +35,7 @@ const CONNECT: Duration = Duration::from_secs(2);
 
 /// Links over TCP.
 pub(crate) struct GrpcTransport {
-    tls: Option<Arc<rustls::ClientConfig>>,
+    dialer: Dialer,
     cluster: Arc<OnceLock<MetadataValue<Ascii>>>,
     /// Where connections are served, whoever is the first to need one.
     runtime: Handle,
@@ -63,13 +64,14 @@ impl Interceptor for Stamp {
 type Client = PeerClient<InterceptedService<Channel, Stamp>>;
 
 impl GrpcTransport {
-    pub fn new(tls: Option<&Arc<rustls::ClientConfig>>) -> Self {
+    /// Calls come from `source`, if there is one.
+    pub fn new(tls: Option<&Arc<rustls::ClientConfig>>, source: Option<IpAddr>) -> Self {
         let tls = tls.map(|config| {
             let mut config = rustls::ClientConfig::clone(config);
             config.alpn_protocols = vec![b"h2".to_vec()];
             Arc::new(config)
         });
-        Self { tls, cluster: Arc::default(), runtime: Handle::current(), spares: Arc::default() }
+        Self { dialer: Dialer { tls, source }, cluster: Arc::default(), runtime: Handle::current(), spares: Arc::default() }
     }
 }
 
@@ -95,8 +97,8 @@ impl Transport for GrpcTransport {
     }
 
     fn stay_within_reach(&self, member: u64, urls: &[String]) {
-        let tls = self.tls.clone();
-        self.spares.offer(member, urls, move |url| connect(url, tls.clone()));
+        let dialer = self.dialer.clone();
+        self.spares.offer(member, urls, move |url| dialer.clone().connect(url));
     }
 }
 
@@ -126,8 +128,8 @@ impl GrpcTransport {
         };
         // TLS is done by the connector; to tonic every connection is a plain one.
         let plain = format!("http://{}", target.authority().map(ToString::to_string).unwrap_or_default());
-        let tls = self.tls.clone();
-        Some(self.channel_over(Endpoint::from_shared(plain).ok()?, lane, move || connect(target.clone(), tls.clone())))
+        let dialer = self.dialer.clone();
+        Some(self.channel_over(Endpoint::from_shared(plain).ok()?, lane, move || dialer.clone().connect(target.clone())))
     }
 
     fn channel_over<F>(&self, endpoint: Endpoint, lane: Lane, dial: impl Fn() -> F + Send + 'static) -> Channel
@@ -150,22 +152,51 @@ fn client(channel: Channel, stamp: &Stamp) -> Client {
     client.max_decoding_message_size(ANSWER_BYTES).max_encoding_message_size(MESSAGE_BYTES)
 }
 
-/// tonic's own deadline would not count as a failure to connect, and the next URL would never be tried.
-async fn connect(uri: Uri, tls: Option<Arc<rustls::ClientConfig>>) -> io::Result<Box<dyn Wire>> {
-    tokio::time::timeout(CONNECT, dial(&uri, tls)).await?
+/// How connections are made.
+#[derive(Clone)]
+struct Dialer {
+    tls: Option<Arc<rustls::ClientConfig>>,
+    source: Option<IpAddr>,
 }
 
-async fn dial(uri: &Uri, tls: Option<Arc<rustls::ClientConfig>>) -> io::Result<Box<dyn Wire>> {
-    let host = uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']').to_owned();
-    let port = uri.port_u16().unwrap_or(2380);
-    let stream = TcpStream::connect((host.as_str(), port)).await?;
-    stream.set_nodelay(true)?;
-    if uri.scheme_str() != Some("https") {
-        return Ok(Box::new(stream));
+impl Dialer {
+    /// tonic's own deadline would not count as a failure to connect, and the next URL would never be tried.
+    async fn connect(self, uri: Uri) -> io::Result<Box<dyn Wire>> {
+        tokio::time::timeout(CONNECT, self.dial(&uri)).await?
     }
-    let tls = tls.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "an https peer URL, but no peer TLS is configured"))?;
-    let name = ServerName::try_from(host).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-    Ok(Box::new(TlsConnector::from(tls).connect(name, buffered(stream)).await?))
+
+    async fn dial(self, uri: &Uri) -> io::Result<Box<dyn Wire>> {
+        let host = uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']').to_owned();
+        let stream = self.reach(&host, uri.port_u16().unwrap_or(2380)).await?;
+        stream.set_nodelay(true)?;
+        if uri.scheme_str() != Some("https") {
+            return Ok(Box::new(stream));
+        }
+        let tls =
+            self.tls.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "an https peer URL, but no peer TLS is configured"))?;
+        let name = ServerName::try_from(host).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        Ok(Box::new(TlsConnector::from(tls).connect(name, buffered(stream)).await?))
+    }
+
+    /// The first of a host's addresses that answers.
+    async fn reach(&self, host: &str, port: u16) -> io::Result<TcpStream> {
+        let mut failure = io::ErrorKind::AddrNotAvailable.into();
+        for address in lookup_host((host, port)).await? {
+            match self.call(address).await {
+                Ok(stream) => return Ok(stream),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    async fn call(&self, address: SocketAddr) -> io::Result<TcpStream> {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        if let Some(source) = self.source.filter(|source| source.is_ipv4() == address.is_ipv4()) {
+            socket.bind((source, 0).into())?;
+        }
+        socket.connect(address).await
+    }
 }
 
 /// A boxed stream with a name of its own: without one the compiler cannot follow its lifetime through a call.

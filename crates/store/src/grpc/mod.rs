@@ -1,6 +1,7 @@
 //! Members over gRPC, with mutual TLS when it is configured.
 
 mod client;
+mod door;
 mod line;
 mod server;
 mod spare;
@@ -62,10 +63,21 @@ mod tests {
         (Store::start(config).await.unwrap(), url)
     }
 
+    #[tokio::test]
+    async fn calls_come_from_the_address_that_is_given() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (url, source) = (format!("http://{}", listener.local_addr().unwrap()), [127, 0, 0, 7].into());
+        let link = GrpcTransport::new(None, Some(source)).link(None, &[url], Lane::Control);
+        tokio::select! {
+            accepted = listener.accept() => assert_eq!(accepted.unwrap().1.ip(), source),
+            answer = link.group(SILENCE * 10) => panic!("{answer:?}"),
+        }
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     async fn where_somebody_else_answers_the_next_address_is_tried() {
         let ((store, url), (other, elsewhere)) = (member().await, member().await);
-        let transport = GrpcTransport::new(None);
+        let transport = GrpcTransport::new(None, None);
         transport.belongs_to(store.cluster_id());
         let link = transport.link(Some(store.member_id()), &[elsewhere, url], Lane::Control);
         let together = futures::future::join_all([(); 2].map(|()| link.time_left(7, SILENCE))).await;
@@ -86,7 +98,7 @@ mod tests {
             (cluster, Some(me ^ 1), Some(refused)),
             (cluster ^ 1, Some(me), Some("etcdserver: cluster ID mismatch")),
         ] {
-            let transport = GrpcTransport::new(None);
+            let transport = GrpcTransport::new(None, None);
             transport.belongs_to(cluster);
             let answer = transport.link(to, std::slice::from_ref(&url), Lane::Control).time_left(7, SILENCE).await;
             assert_eq!(answer.err().map(|error| error.reason).as_deref(), expected);
@@ -101,7 +113,7 @@ mod tests {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let tls = tls.with_safe_default_protocol_versions().unwrap().with_root_certificates(rustls::RootCertStore::empty());
-        let transport = GrpcTransport::new(Some(&Arc::new(tls.with_no_client_auth())));
+        let transport = GrpcTransport::new(Some(&Arc::new(tls.with_no_client_auth())), None);
         let link = transport.link(None, &[format!("https://{}", silent.local_addr().unwrap()), url], Lane::Control);
         assert!(link.group(SILENCE * 10).await.is_err_and(|failed| failed.unsent));
         assert!(link.group(SILENCE * 10).await.is_ok());

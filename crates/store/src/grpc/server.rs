@@ -1,39 +1,25 @@
 //! The answering side.
 
-use super::spare::{Home, Peeked, Spares, peeked};
-use super::{ANSWER_BYTES, CLUSTER, CONNECTION_WINDOW, FRAME_BYTES, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, Wire, written};
+use super::door;
+use super::spare::Spares;
+use super::{ANSWER_BYTES, CLUSTER, CONNECTION_WINDOW, FRAME_BYTES, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, written};
+use crate::config::PeerTls;
 use crate::handler::Handler;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use std::cmp::Reverse;
-use std::io;
-use std::net::IpAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
-use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio_rustls::TlsAcceptor;
-use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::sync::CancellationToken;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Routes;
-use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 use tricorn_proto::peer;
 use tricorn_proto::peer::peer_server::{Peer, PeerServer};
 use tricorn_proto::takeover::takeover_server::{Takeover, TakeoverServer};
 use tricorn_proto::takeover::{Standing, StandingRequest};
-
-/// How long a TLS handshake may take, and then the first word.
-const HANDSHAKE: Duration = Duration::from_secs(5);
-/// So many may be at that at once, or strangers would leave the process no files to open. See [`gives_way`].
-const HANDSHAKES: usize = 64;
 
 /// What a peer has asked and given up again before it was looked at: whoever was paused or cut off finds heartbeats of seconds in its
 /// socket. HTTP/2 takes 20 of them for an attack, and would end the connection just when the member comes back.
@@ -74,7 +60,7 @@ pub(crate) fn taking_over(cluster_id: u64, member_id: u64, standing: watch::Rece
 /// Serves the other members until `stop`: those who call, and those who take one of its `spares`.
 pub(crate) fn serve(
     listeners: Vec<TcpListener>,
-    tls: Option<&Arc<rustls::ServerConfig>>,
+    tls: Option<&PeerTls>,
     Host { cluster_id, member_id, routes }: Host,
     spares: Arc<Spares>,
     stop: &CancellationToken,
@@ -82,19 +68,7 @@ pub(crate) fn serve(
     if listeners.is_empty() {
         return Served { tasks: Vec::new() };
     }
-    let acceptor = tls.map(|config| {
-        let mut config = rustls::ServerConfig::clone(config);
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        TlsAcceptor::from(Arc::new(config))
-    });
-    let (ready, wires) = mpsc::channel(64);
-    spares.open(Home { cluster: cluster_id, me: member_id, is_secure: tls.is_some(), served: ready.clone() });
-    let door = Door { acceptor, spares: spares.clone(), ready };
-    let mut tasks: Vec<JoinHandle<()>> =
-        listeners.into_iter().map(|listener| tokio::spawn(accept(listener, door.clone(), stop.clone()))).collect();
-    let stopped = stop.clone();
-    let connections = ReceiverStream::new(wires)
-        .map(move |wire| io::Result::Ok(Connection { wire, stopped: Box::pin(stopped.clone().cancelled_owned()) }));
+    let (connections, mut tasks) = door::open(listeners, tls, (cluster_id, member_id), &spares, stop);
     let server = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(SILENCE))
         .http2_keepalive_timeout(Some(SILENCE))
@@ -118,99 +92,6 @@ pub(crate) fn serve(
         spares.close();
     }));
     Served { tasks }
-}
-
-/// The way from a listener to the server.
-#[derive(Clone)]
-struct Door {
-    acceptor: Option<TlsAcceptor>,
-    spares: Arc<Spares>,
-    ready: mpsc::Sender<Peeked>,
-}
-
-async fn accept(listener: TcpListener, door: Door, stop: CancellationToken) {
-    let mut handshakes = Vec::<(IpAddr, AbortOnDropHandle<()>)>::new();
-    loop {
-        let (stream, from) = tokio::select! {
-            () = stop.cancelled() => return,
-            accepted = listener.accept() => match accepted {
-                Ok((stream, from)) => (stream, from.ip()),
-                Err(error) => {
-                    tracing::warn!(%error, "a peer connection could not be accepted");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                    continue;
-                }
-            },
-        };
-        handshakes.retain(|(_, handshake)| !handshake.is_finished());
-        if handshakes.len() == HANDSHAKES {
-            let (_, handshake) = handshakes.remove(gives_way(&handshakes));
-            handshake.abort();
-            let _closed = handshake.await;
-        }
-        handshakes.push((from, AbortOnDropHandle::new(tokio::spawn(greet(stream, door.clone())))));
-    }
-}
-
-/// Which handshake ends for a new one: the oldest of whoever has most.
-fn gives_way<T>(handshakes: &[(IpAddr, T)]) -> usize {
-    let of = |caller: &IpAddr| handshakes.iter().filter(|(from, _)| from == caller).count();
-    handshakes.iter().enumerate().min_by_key(|(_, (from, _))| Reverse(of(from))).map_or(0, |(at, _)| at)
-}
-
-async fn greet(stream: TcpStream, Door { acceptor, spares, ready }: Door) {
-    // Latency only.
-    let _slower = stream.set_nodelay(true);
-    let wire: Box<dyn Wire> = match acceptor {
-        None => Box::new(stream),
-        Some(acceptor) => match tokio::time::timeout(HANDSHAKE, acceptor.accept(super::buffered(stream))).await {
-            Ok(Ok(stream)) => Box::new(stream),
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "a peer's TLS handshake failed");
-                return;
-            }
-            Err(_) => return,
-        },
-    };
-    if let Ok(Ok(Some(wire))) = tokio::time::timeout(HANDSHAKE, spares.sort(peeked(wire))).await {
-        // Closed only when the server stops.
-        let _stopping = ready.send(wire).await;
-    }
-}
-
-/// A connection that breaks when the member stops: its streams have no end of their own.
-struct Connection {
-    wire: Peeked,
-    stopped: Pin<Box<WaitForCancellationFutureOwned>>,
-}
-
-impl Connected for Connection {
-    type ConnectInfo = ();
-    fn connect_info(&self) {}
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
-        if this.stopped.as_mut().poll(context).is_ready() {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
-        Pin::new(&mut this.wire).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().wire).poll_write(context, bytes)
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().wire).poll_flush(context)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().wire).poll_shutdown(context)
-    }
 }
 
 type Answers<A> = BoxStream<'static, Result<A, Status>>;

@@ -4,6 +4,7 @@
 //! URLs takes that, and speaks as if it had called. TLS is that of any call.
 
 use super::Wire;
+use super::door::Arrival;
 use futures::FutureExt;
 use http::Uri;
 use parking_lot::Mutex;
@@ -43,7 +44,7 @@ pub(super) struct Home {
     /// Those who call it need TLS.
     pub is_secure: bool,
     /// Takes the connections on which it is to answer.
-    pub served: mpsc::Sender<Peeked>,
+    pub served: mpsc::Sender<Arrival>,
 }
 
 /// The spares of one member: those that it has opened, and those that others have.
@@ -84,7 +85,7 @@ impl Spares {
                     let dialled = dial(url.clone());
                     let Ok(wire) = dialled.await else { break };
                     let Ok(Ok(taken)) = timeout_at(until, taken(peeked(wire), &greeting)).await else { break };
-                    served.send(taken).await.ok()?;
+                    served.send((None, taken)).await.ok()?;
                 }
                 (Instant::now() < until).then_some(())?;
             }
@@ -138,7 +139,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn member(cluster: u64, me: u64) -> (Spares, mpsc::Receiver<Peeked>) {
+    fn member(cluster: u64, me: u64) -> (Spares, mpsc::Receiver<Arrival>) {
         let (spares, (served, taken)) = (Spares::default(), mpsc::channel(1));
         spares.open(Home { cluster, me, is_secure: true, served });
         (spares, taken)
@@ -181,7 +182,7 @@ mod tests {
             here.sort(called.recv().await.unwrap()).await.unwrap();
             here.take(2).unwrap().write_all(b"PRI").await.unwrap();
             let mut said = String::new();
-            served.recv().await.unwrap().read_to_string(&mut said).await.unwrap();
+            served.recv().await.unwrap().1.read_to_string(&mut said).await.unwrap();
             assert_eq!(said, "PRI");
         }
     }

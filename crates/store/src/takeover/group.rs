@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{fs, io};
 use tricorn_proto::takeover::conf_change::Kind;
-use tricorn_proto::takeover::{ConfChange, Entry, Snapshot, SnapshotFile, SnapshotMark, entry};
+use tricorn_proto::takeover::{ConfChange, ConfState, Entry, Snapshot, SnapshotFile, SnapshotMark, entry};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Group {
@@ -69,10 +69,14 @@ impl Group {
             let part = |name: &str| serde_json::from_str::<Attributes>(node["Children"][name]["Value"].as_str().unwrap_or("{}"));
             Ok((id, Attributes { name: part("attributes")?.name, ..part("raftAttributes")? }.into()))
         };
+        let ConfState { voters, learners } = metadata.and_then(|metadata| metadata.conf_state).unwrap_or_default();
+        let mut members: BTreeMap<u64, Member> = by_id(&cluster["members"]).map(|found| member(found?)).collect::<io::Result<_>>()?;
+        // etcd 3.6 lists those of its database, which is ahead while it replays its log. The entry that adds one would be taken for a refused one.
+        members.retain(|id, _| voters.contains(id) || learners.contains(id));
         Ok(Self {
-            members: by_id(&cluster["members"]).map(|found| member(found?)).collect::<io::Result<_>>()?,
+            members,
             // As Raft has them: etcd takes a learner for a voter once its addresses have been changed (its issue 21694).
-            voters: metadata.and_then(|metadata| metadata.conf_state).unwrap_or_default().voters.into_iter().collect(),
+            voters: voters.into_iter().collect(),
             removed: by_id(&cluster["removed_members"]).map(|found| found.map(|(id, _)| id)).collect::<io::Result<_>>()?,
             has_keys_of_version_2: keys.as_object().is_some_and(|keys| !keys.is_empty()),
         })
@@ -124,14 +128,29 @@ impl Group {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use serde_json::json;
+    use tricorn_proto::takeover::SnapshotMetadata;
+
+    fn changed(group: Group, kind: Kind, member_id: u64, context: &'static str) -> io::Result<Group> {
+        let data = ConfChange { kind: kind.into(), member_id, context: context.into() }.encode_to_vec().into();
+        group.changed(&Entry { kind: entry::Kind::ConfChange.into(), data, ..Entry::default() }, &[2].into())
+    }
+
+    #[test]
+    fn who_is_listed_in_a_snapshot_before_its_time_votes_once_it_is_added() {
+        let member = |url: &str| json!({"Children": {"raftAttributes": {"Value": json!({"peerURLs": [url]}).to_string()}}});
+        let members = json!({"members": {"Children": {"1": member("a"), "2": member("b"), "3": member("c")}}});
+        let data = json!({"Root": {"Children": {"0": {"Children": members}}}}).to_string().into();
+        let metadata = Some(SnapshotMetadata { conf_state: Some(ConfState { voters: vec![1], learners: vec![2] }) });
+        let data = Snapshot { data, metadata }.encode_to_vec();
+        let group = Group::of_snapshot(&SnapshotFile { crc: crc32c::crc32c(&data), data: data.into() }.encode_to_vec()).unwrap();
+        let group = changed(group, Kind::AddNode, 3, r#"{"peerURLs":["c"]}"#).unwrap();
+        assert_eq!((group.members.len(), group.voters), (3, [1, 3].into()));
+    }
 
     #[test]
     fn changes_count_unless_etcd_has_refused_them() {
         use Kind::{AddLearnerNode, AddNode, RemoveNode, UpdateNode};
-        let changed = |group: Group, kind: Kind, member_id, context: &'static str| {
-            let data = ConfChange { kind: kind.into(), member_id, context: context.into() }.encode_to_vec().into();
-            group.changed(&Entry { kind: entry::Kind::ConfChange.into(), data, ..Entry::default() }, &[2].into())
-        };
         let mut group = Group::default();
         for (kind, member_id, context, then) in [
             (AddNode, 1, r#"{"id":1,"peerURLs":["a"],"name":"m"}"#, "1a"),

@@ -24,7 +24,7 @@ use crate::host::blocking_io;
 use crate::identity::{FORMAT, Identity};
 use crate::link::{Lane, Transport};
 use crate::mend::Starting;
-use crate::state::Position;
+use crate::position::Position;
 use crate::types::{LogId, from_wire, member_of, to_wire};
 use crate::{Store, current, log, start};
 use dir::Dir;
@@ -56,15 +56,15 @@ pub(crate) async fn run(config: &StoreConfig, wal_dir: Option<&Path>, transport:
         let (there, is_forced) = (dir.clone(), config.force_new_cluster);
         let former = Arc::new(blocking_io(move || Former::read(&there, is_forced)).await.map_err(refuse)?);
         let (cluster_id, member_id) = (former.cluster_id, former.member_id);
-        let identity = Identity { format: FORMAT, cluster_id, member_id, name: config.name.clone(), restored: true };
+        let identity = Identity { format: FORMAT, cluster_id, member_id, name: config.name.clone(), has_log: true };
         transport.belongs_to(cluster_id);
         let (standing, told) = watch::channel(Standing::default());
         let (mut listeners, stop) = (start::listen(&config.peer_listen).await?, CancellationToken::new());
         // Others are not to shut etcd out because one is here that goes on alone.
         listeners.retain(|_| !is_forced);
         let _when_dropped = stop.drop_guard_ref();
-        let tls = config.peer_tls.as_ref().and_then(|tls| tls.server.as_ref());
-        let served = grpc::serve(listeners, tls, grpc::taking_over(cluster_id, member_id, told), Arc::default(), &stop);
+        let served =
+            grpc::serve(listeners, config.peer_tls.as_ref(), grpc::taking_over(cluster_id, member_id, told), Arc::default(), &stop);
         let taken = Takeover { config, transport, dir: dir.clone(), former, identity, standing }.run().await;
         // The member itself is to listen there.
         stop.cancel();

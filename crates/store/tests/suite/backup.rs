@@ -3,7 +3,8 @@
 use crate::group::{get, put, value, within};
 use std::io::Write;
 use std::sync::Arc;
-use tricorn_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
+use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
+use tricorn_proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, RangeRequest};
 use tricorn_store::{
     Bootstrap, Error, InitialMember, MemoryDisk, RestoreConfig, SnapshotStream, Storage, Store, StoreConfig, inspect, restore, restore_etcd,
 };
@@ -105,6 +106,20 @@ async fn a_database_of_etcds_holds_what_was_compacted_and_what_came_after() {
         assert!(expected.count > 30 && found.kvs == expected.kvs, "at {revision}");
     }
     within(again.shutdown()).await.unwrap();
+    within(store.shutdown()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn alarms_are_not_restored() {
+    let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
+    let alarm = AlarmRequest { action: AlarmAction::Activate.into(), member_id: 0, alarm: AlarmType::Nospace.into() };
+    within(store.alarm(alarm)).await.unwrap();
+    let bytes = collect(store.snapshot().await.unwrap()).await;
+    within(store.shutdown()).await.unwrap();
+    let disk = MemoryDisk::default();
+    restore(bytes.as_slice(), plan(&disk)).unwrap();
+    let store = within(Store::start(config(&disk))).await.unwrap();
+    within(store.put(put("a", "1"), None)).await.unwrap();
     within(store.shutdown()).await.unwrap();
 }
 

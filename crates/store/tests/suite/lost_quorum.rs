@@ -145,6 +145,17 @@ async fn a_copy_that_is_forced_again_begins_another_cluster() {
 /// Two members acknowledge writes; one of them is put back from a copy, and goes on with the third.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_holds_other_data_than_the_majority_ends_for_good() {
+    // As many, so that the revisions do not tell.
+    stray(260, 260).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn so_does_one_whose_history_is_longer_and_it_answers_no_read() {
+    stray(40, 1).await;
+}
+
+/// Member 0 has so many writes that member 1 has `forgotten`, which then has `kept` so many others with member 2.
+async fn stray(forgotten: usize, kept: usize) {
     let mut group = Group::of_three(false, Timing::default()).await;
     let writes = async |store: &Store, value: &str, count| {
         for _ in 0..count {
@@ -157,16 +168,18 @@ async fn a_member_that_holds_other_data_than_the_majority_ends_for_good() {
     let copy = group.seats[1].memory.clone().unwrap();
     group.set_disk(1, &copy.crash());
     group.revive(1).await;
-    writes(group.store(0), "forgotten", 260).await;
+    writes(group.store(0), "forgotten", forgotten).await;
     within(group.store(0).read_index()).await.unwrap();
     group.stop(0).await;
     group.stop(1).await;
     group.set_disk(1, &copy.crash());
     group.revive(1).await;
     group.revive(2).await;
-    // As many, so that the revisions do not tell.
-    writes(group.store(1), "kept", 260).await;
+    writes(group.store(1), "kept", kept).await;
     group.revive(0).await;
+    if kept < forgotten {
+        assert!(within(group.store(0).read_index()).await.is_err());
+    }
     let end = within(group.store(0).failure()).await.to_string();
     assert!(end.contains("other data than the majority"), "{end}");
     group.kill(0);

@@ -315,9 +315,11 @@ async fn who_began_alone_and_does_so_again_ends_when_its_group_finds_it() {
     group.set_disk(0, &MemoryDisk::default());
     group.revive(0).await;
     within(group.store(0).put(put("k", "of nobody else"), None)).await.unwrap();
-    for n in others {
-        group.revive(n).await;
-    }
+    group.revive(others[0]).await;
+    // It is without a leader for as long as a read waits, and asks several times whether it has been removed.
+    assert!(matches!(within(group.store(others[0]).read_index()).await, Err(Error::NoLeader | Error::Timeout)));
+    assert!(group.store(others[0]).failure().now_or_never().is_none());
+    group.revive(others[1]).await;
     assert!(matches!(within(group.store(0).failure()).await, End::Disowned(why) if why.contains("has lost its data")));
     group.kill(0);
     assert!(matches!(Store::start(group.config(0, PeerListen::Nowhere)).await, Err(Error::DataDir { .. })));

@@ -9,6 +9,8 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Duration;
+use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
+use tricorn_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use tricorn_store::mvcc::{Change, Table};
 use tricorn_store::{Disk, End, PeerListen, Purpose, Storage, Store, Timing};
 
@@ -142,6 +144,24 @@ async fn a_scrub_finds_what_nobody_reads_and_its_member_leaves_only_when_it_is_n
     assert!(reason.contains("Corruption") && reason.contains(name), "{name}: {reason}");
     group.revive(0).await;
     all_are_well(&group).await;
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_two_that_differ_either_gives_its_state() {
+    let mut group = Group::of(2, true, calm()).await;
+    let store = group.store(group.leader().await).clone();
+    within(store.put(put("k", "v"), None)).await.unwrap();
+    within(store.alarm(AlarmRequest { action: AlarmAction::Activate.into(), member_id: 0, alarm: AlarmType::Corrupt.into() }))
+        .await
+        .unwrap();
+    drop(store);
+    within(group.store(0).read_index()).await.unwrap();
+    group.stop(1).await;
+    let table = file(&group, 1, ".sst");
+    flip(&file(&group, 1, "CURRENT"), 12);
+    group.revive(1).await;
+    assert!(!table.exists());
     group.shutdown().await;
 }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
-use tricorn_store::{AutoCompaction, Disk, Error, Host, MemoryDisk, Purpose, Storage, Store, StoreConfig, Timing, mvcc};
+use tricorn_store::{AutoCompaction, Disk, Error, Host, MemoryDisk, PeerListen, Purpose, Storage, Store, StoreConfig, Timing, mvcc};
 
 /// Much more than RocksDB takes for its own good.
 const QUOTA: u64 = 16 << 20;
@@ -290,6 +290,30 @@ async fn nothing_grows_while_a_quorum_needs_a_disk_that_is_nearly_full() {
     until("it is raised again", async || group.store(2).alarms().len() == 2).await;
     within(group.store(2).set_quota(QUOTA)).await.unwrap();
     assert!(!is_refused().await, "who sets a quota says how much there may be");
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_alarm_for_a_disk_goes_without_its_member_and_with_a_quota() {
+    let mut group = Group::of_three(false, calm()).await;
+    group.leader().await;
+    let lacks = |group: &Group, n: usize, lacks: bool| group.seats[n].hands.state.lacks_room.store(lacks, Ordering::Relaxed);
+    let takes_writes = async |store: &Store| until("it takes writes", async || store.put(put("k", "v"), None).await.is_ok()).await;
+    // One disk is full while another member is started again; then that disk ends its member.
+    lacks(&group, 0, true);
+    group.stop(1).await;
+    until("the alarm is raised", async || group.store(2).alarms().len() == 1).await;
+    group.kill(0);
+    group.revive(1).await;
+    takes_writes(group.store(1)).await;
+
+    lacks(&group, 1, true);
+    until("it is raised again", async || group.store(2).alarms().len() == 1).await;
+    group.stop(1).await;
+    let config = group.config(1, PeerListen::Addresses(vec![group.seats[1].port.address()]));
+    let bounded = within(Store::start(StoreConfig { quota_bytes: QUOTA, ..config })).await.unwrap();
+    takes_writes(&bounded).await;
+    within(bounded.shutdown()).await.unwrap();
     group.shutdown().await;
 }
 

@@ -1,9 +1,11 @@
 //! `tricorn etcd`: the store alone, told what to do in etcd's own words.
 
+pub(super) mod callers;
 mod checks;
 mod clients;
 mod discovery;
-mod log_dir;
+mod gates;
+pub(super) mod log_dir;
 mod logs;
 
 use std::collections::BTreeSet;
@@ -25,6 +27,7 @@ use tricorn_store::{
 use checks::CheckArgs;
 use clients::ClientArgs;
 use discovery::DiscoveryArgs;
+use gates::Gates;
 use logs::LogArgs;
 
 use super::etcd_tls::{Named, TlsArgs};
@@ -32,6 +35,7 @@ use crate::server::close_store;
 use crate::{lock, memory, open_files, signals};
 
 const PEERS: &str = "--listen-peer-urls";
+const USUAL_PEER_URL: &str = "http://localhost:2380";
 
 /// Runs the store alone, with etcd's flags and ETCD_* variables. Flags of etcd's that are not listed here are passed over, and named if
 /// somebody would miss them.
@@ -55,10 +59,10 @@ pub struct Args {
     #[arg(long, env = "ETCD_ADVERTISE_CLIENT_URLS", value_delimiter = ',', value_parser = url, default_value = "http://localhost:2379")]
     advertise_client_urls: Vec<String>,
     /// Where it listens for other members
-    #[arg(long, env = "ETCD_LISTEN_PEER_URLS", value_delimiter = ',', value_parser = url, default_value = "http://localhost:2380")]
+    #[arg(long, env = "ETCD_LISTEN_PEER_URLS", value_delimiter = ',', value_parser = url, default_value = USUAL_PEER_URL)]
     listen_peer_urls: Vec<String>,
     /// Where other members reach it
-    #[arg(long, env = "ETCD_INITIAL_ADVERTISE_PEER_URLS", value_delimiter = ',', value_parser = url, default_value = "http://localhost:2380")]
+    #[arg(long, env = "ETCD_INITIAL_ADVERTISE_PEER_URLS", value_delimiter = ',', value_parser = url, default_value = USUAL_PEER_URL)]
     initial_advertise_peer_urls: Vec<String>,
     /// The members that begin the cluster, NAME=URL [default: this one alone]
     #[arg(long, env = "ETCD_INITIAL_CLUSTER", value_delimiter = ',')]
@@ -90,6 +94,8 @@ pub struct Args {
     auto_compaction_retention: String,
     #[command(flatten)]
     checks: CheckArgs,
+    #[command(flatten)]
+    gates: Gates,
     /// Milliseconds between two signs of life of the leader
     #[arg(long, env = "ETCD_HEARTBEAT_INTERVAL", value_parser = clap::value_parser!(u64).range(10..=50_000))]
     heartbeat_interval: Option<u64>,
@@ -180,11 +186,16 @@ impl Args {
         config.storage = Storage::Dir { path: dir.to_owned(), options: self.rocks_options()? };
         config.bootstrap = self.bootstrap(dir)?;
         config.peer_urls = self.peer_urls(&config.bootstrap)?;
+        config.peer_source = callers::source(&config.peer_urls).filter(|_| self.gates.has("SetMemberLocalAddr"));
+        // Once a member has begun, its address need not be said any more.
+        if self.force_new_cluster && config.peer_urls == [USUAL_PEER_URL] && (Store::has_begun(dir) || Store::takes_over(dir)) {
+            config.peer_urls.clear();
+        }
         config.client_urls.clone_from(&self.advertise_client_urls);
         config.peer_listen = PeerListen::Addresses(try_join_all(self.listen_peer_urls.iter().map(|url| resolve(url, PEERS))).await?);
         config.quota_bytes = u64::try_from(self.quota_backend_bytes).unwrap_or(0);
         config.auto_compaction = auto_compaction(&self.auto_compaction_mode, &self.auto_compaction_retention)?;
-        config.corruption_checks = self.checks.config();
+        config.corruption_checks = self.checks.config(&self.gates);
         config.scrub_interval = self.checks.scrub_interval;
         config.force_new_cluster = self.force_new_cluster;
         config.timing = self.timing()?;

@@ -167,7 +167,8 @@ fn read(text: &str) -> Result<Vec<String>> {
             }
             // It holds anchors, by the custom of Compose.
             None if value.is_mapping() && key.starts_with(['x', '.', '_']) => {}
-            None => flags.extend(flag(key, value).with_context(|| format!("key {key}"))?),
+            // One key is spelled otherwise than its flag.
+            None => flags.extend(flag(&key.replace("catch-up", "catchup"), value).with_context(|| format!("key {key}"))?),
         }
     }
     Ok(flags)
@@ -238,7 +239,7 @@ struct Sorted {
     others: Vec<(String, String)>,
 }
 
-/// As etcd has it, the last of several counts. An error: a switch that is neither on nor off.
+/// As etcd has it, the last of several counts, but feature gates add up. An error: a switch that is neither on nor off.
 fn sorted(given: &[OsString], takes: impl Fn(&str) -> Option<Takes>) -> Result<Sorted> {
     let (mut kept, mut unset, mut others) = (Vec::<(String, OsString)>::new(), Vec::new(), Vec::new());
     let mut rest = given.iter().peekable();
@@ -260,7 +261,7 @@ fn sorted(given: &[OsString], takes: impl Fn(&str) -> Option<Takes>) -> Result<S
             others.push((written.to_owned(), value.map(str::to_owned).or_else(next).unwrap_or_default()));
             continue;
         };
-        kept.retain(|(known, _)| known != name);
+        kept.retain(|(known, _)| known != name || name == "feature-gates");
         let value: Option<OsString> = value.map(Into::into).or_else(|| rest.next_if(|_| behind == Takes::Value).cloned());
         let (is_set, value) = match (value.as_ref().map(|value| value.to_string_lossy().to_lowercase()).as_deref(), behind) {
             // The parser's switches are on, or not there.
@@ -311,6 +312,8 @@ mod tests {
                 "--enable-grpc-gateway --name a --experimental-snapshot-catchup-entries 7",
                 "--enable-grpc-gateway --name=a --snapshot-catchup-entries=7",
             ),
+            ("--feature-gates A=true -feature-gates=B=1", "--feature-gates=A=true --feature-gates=B=1"),
+            ("--experimental-peer-skip-client-san-verification", "--peer-skip-client-san-verification"),
             ("--enable-grpc-gateway=false", "--enable-grpc-gateway=false"),
             ("--force-new-cluster=no --auto-tls=Off --peer-auto-tls=yes", "--peer-auto-tls"),
             ("--wal-dir= --cert-file= --snapshot-count 0 --watch-progress-notify-interval=0ns --max-learners=0", "--max-learners=0"),
@@ -392,6 +395,7 @@ mod tests {
         ];
         assert_eq!(read(text).unwrap(), expected);
         assert_eq!([read("").unwrap(), read("client-transport-security:").unwrap()], [[""; 0]; 2]);
+        assert_eq!(read("snapshot-catch-up-entries: 7").unwrap(), ["--snapshot-catchup-entries=7"]);
         let merged = read("x-tls: &tls {cert-file: p.pem}\npeer-transport-security: {<<: *tls, auto-tls: false}").unwrap();
         assert_eq!(merged, ["--peer-auto-tls=false", "--peer-cert-file=p.pem"]);
         for (wrong, named) in

@@ -13,6 +13,8 @@ use tricorn_pki::{
 };
 use tricorn_store::PeerTls;
 
+use super::etcd::callers;
+
 /// Files of certificates and revocation lists are looked at again this often.
 const RENEWED: Duration = Duration::from_secs(10);
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
@@ -82,6 +84,9 @@ pub struct TlsArgs {
     /// Only members whose certificate is good for one of these hosts
     #[arg(long, env = "ETCD_PEER_CERT_ALLOWED_HOSTNAME", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     peer_cert_allowed_hostname: Vec<String>,
+    /// Take a member's certificate from anywhere, not only from the hosts that it names: for members behind NAT or a proxy
+    #[arg(long, env = "ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION")]
+    peer_skip_client_san_verification: bool,
     /// Without a certificate between members, make one. Members then take any certificate from each other, so whoever reaches them can
     /// be one
     #[arg(long, env = "ETCD_PEER_AUTO_TLS")]
@@ -254,7 +259,7 @@ impl TlsArgs {
             }
             tracing::warn!("--peer-auto-tls: members take any certificate from each other, and whoever reaches them can be one");
             let server = handshake.server_config(self.identity(door, own, made)?, &ClientAuth::None, &[])?;
-            return Ok(PeerTls { server: Some(Arc::new(server)), client: Arc::new(unverified_client_config()?) });
+            return Ok(PeerTls { server: Some(Arc::new(server)), client: Arc::new(unverified_client_config()?), callers: None });
         }
         let authority = files::read(door.authority.context("--peer-cert-file needs --peer-trusted-ca-file")?)?;
         let own = self.identity(door, own, made)?;
@@ -265,6 +270,7 @@ impl TlsArgs {
         Ok(PeerTls {
             server: Some(Arc::new(handshake.server_config(own, &ClientAuth::Required(authority.clone()), &[])?)),
             client: Arc::new(handshake.client_config(&authority, Some(shown), &[])?),
+            callers: (!self.peer_skip_client_san_verification).then(callers::check),
         })
     }
 

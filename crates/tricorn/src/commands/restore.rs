@@ -11,7 +11,7 @@ use tricorn_store::{
     InitialMember, RestoreConfig, RocksOptions, SnapshotInfo, Storage, Store, is_etcd, restore, restore_etcd, set_aside, shut_out_etcd,
 };
 
-use super::etcd::initial_members;
+use super::etcd::{initial_members, log_dir};
 use super::own_address;
 use crate::lock;
 use crate::server::{ServerFile, bump};
@@ -28,6 +28,9 @@ pub struct Args {
     /// [default: NAME.etcd]
     #[arg(long)]
     data_dir: Option<PathBuf>,
+    /// Where a member of `tricorn etcd` is to keep its log, if that is another disk
+    #[arg(long)]
+    wal_dir: Option<PathBuf>,
     /// The member's name
     #[arg(long, default_value = "default")]
     name: String,
@@ -86,6 +89,9 @@ impl Args {
             bail!("{} is not empty, it has the data of an etcd; restore into a fresh directory", dir.display());
         }
         let _held = lock::take_closed(dir)?;
+        if let Some(wal_dir) = &self.wal_dir {
+            log_dir::place(&std::path::absolute(dir)?, Some(&std::path::absolute(wal_dir)?))?;
+        }
         let info = self.fill(dir, self.name.clone(), members, bump, self.mark_compacted)?;
         shut_out_etcd(dir).with_context(|| format!("keep etcd from starting in {}", dir.display()))?;
         Ok(info)
@@ -95,6 +101,9 @@ impl Args {
     fn server(mut self, dir: &Path, server: ServerFile) -> Result<SnapshotInfo> {
         if !self.initial_cluster.is_empty() {
             bail!("{} is a server's: it begins the cluster alone, without --initial-cluster, and the others join it", dir.display());
+        }
+        if self.wal_dir.is_some() {
+            bail!("{} is a server's, which has no --wal-dir", dir.display());
         }
         let _held = lock::take(dir)?;
         // Looked at before anything is moved.

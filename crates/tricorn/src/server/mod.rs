@@ -341,6 +341,7 @@ async fn open_store(
     let peer_tls = PeerTls {
         server: Some(Arc::new(only_peers.server_config(certificates.peer.clone(), &peers, &[])?)),
         client: Arc::new(client_config(trust.etcd_ca.certificate_pem(), Some(certificates.peer.clone()), &[])?),
+        callers: None,
     };
     let options = RocksOptions { cache_bytes: config.cache_bytes, is_thrifty: true, ..RocksOptions::default() };
     let mut store = StoreConfig::new(&config.name, &config.data_dir);

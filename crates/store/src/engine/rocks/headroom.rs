@@ -2,45 +2,23 @@
 
 use super::disk::listed;
 use super::{BLOB_BYTES, TABLE_BYTES, of_table};
-use nix::sys::statvfs::statvfs;
+use crate::engine::space::Space;
 use rocksdb::{AsRawPtr, DB};
 use std::io;
 use std::time::Duration;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tricorn_mvcc::Table;
 
-/// Bytes for the log, for ordinary merges, and for what is written before anybody has looked; a quarter of a disk that is small.
-const RESERVE: u64 = 256 << 20;
 /// Between two looks beside a defragmentation.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// The file system of a database, in bytes.
-#[derive(Debug, Clone, Copy)]
-struct Space {
-    total: u64,
-    free: u64,
-}
-
-impl Space {
-    fn of(db: &DB) -> Option<Self> {
-        let disk = statvfs(db.path()).ok()?;
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-        // One that tells no size has no reserve.
-        Some(Self { total: bytes(disk.blocks()), free: bytes(disk.blocks_available()) }).filter(|space| space.total > 0)
-    }
-
-    fn reserve(self) -> u64 {
-        RESERVE.min(self.total / 4)
-    }
-}
-
 /// Whether less is free than the reserve, and the largest merge that comes by itself: all of a table of history is written anew before any of it goes.
 pub(super) fn is_short(db: &DB) -> bool {
-    let Some(space) = Space::of(db) else { return false };
+    let Some(space) = Space::of(db.path()) else { return false };
     let largest = [Table::OLD, Table::LOG].into_iter().filter_map(|table| of_table(db, table, TABLE_BYTES)).max();
     let wanted = space.reserve() + largest.unwrap_or(0);
     // That very merge may be under way.
-    space.free < space.reserve() || (space.free < wanted && space.free + passing(db) < wanted)
+    space.is_short() || (space.free < wanted && space.free + passing(db) < wanted)
 }
 
 /// Bytes of files that merges are writing, or have made needless.
@@ -54,10 +32,10 @@ fn passing(db: &DB) -> u64 {
 /// Runs `merges` that are asked for, and calls them off when they leave less than a quarter of the reserve, and than half of what was free. How much they will write is not known before.
 pub(super) fn sparing(db: &DB, merges: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let (done, mut is_done) = oneshot::channel::<()>();
-    let floor = Space::of(db).map_or(0, |space| (space.reserve() / 4).min(space.free / 2));
+    let floor = Space::of(db.path()).map_or(0, |space| (space.reserve() / 4).min(space.free / 2));
     let watch = move || {
         while is_done.try_recv() == Err(TryRecvError::Empty) {
-            if Space::of(db).is_some_and(|space| space.free < floor) {
+            if Space::of(db.path()).is_some_and(|space| space.free < floor) {
                 // SAFETY: the database is open for as long as it is borrowed, and may be told this from any thread.
                 unsafe { librocksdb_sys::rocksdb_disable_manual_compaction(db.as_raw_ptr()) };
                 return true;

@@ -11,6 +11,7 @@ mod scrub;
 mod tests;
 
 use super::readback::damaged;
+use super::space::Space;
 use super::trash::Trash;
 use super::{Engine, Steps};
 use bytes::Bytes;
@@ -231,6 +232,10 @@ impl Engine for Wal {
 
     fn size(&self) -> u64 {
         self.rows.lock().bytes()
+    }
+
+    fn lacks_room(&self) -> bool {
+        Space::of(&self.dir).is_some_and(Space::is_short)
     }
 
     fn reclaim(&self) -> io::Result<()> {

@@ -73,7 +73,7 @@ pub fn tls() -> PeerTls {
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, key())
         .unwrap();
-    PeerTls { server: Some(Arc::new(server)), client: Arc::new(client) }
+    PeerTls { server: Some(Arc::new(server)), client: Arc::new(client), callers: None }
 }
 
 pub struct Seat {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
 use tricorn_store::CorruptionChecks;
 
+use super::gates::Gates;
 use super::{age, age_or_none};
 
 /// The flags.
@@ -22,44 +22,21 @@ pub struct CheckArgs {
     /// How often it looks whether there has been one
     #[arg(long, env = "ETCD_COMPACT_HASH_CHECK_TIME", default_value = "1m", value_parser = age)]
     compact_hash_check_time: Duration,
-    /// The same switches under other names: InitialCorruptCheck=true, CompactHashCheck=true. Other features are passed over
-    #[arg(long, env = "ETCD_FEATURE_GATES", value_delimiter = ',', value_parser = gate)]
-    feature_gates: Vec<Gate>,
     /// How often the store's state and log are read back from the disk, to find damage before it matters; 0 for never
     #[arg(long, env = "ETCD_SCRUB_INTERVAL", default_value = "24h", value_parser = age_or_none)]
     pub scrub_interval: Duration,
 }
 
-/// A feature of etcd's, and whether it is on.
-#[derive(Clone)]
-struct Gate {
-    name: String,
-    is_on: bool,
-}
-
 impl CheckArgs {
     /// The store's settings.
-    pub fn config(&self) -> CorruptionChecks {
-        let has = |name: &str| self.feature_gates.iter().rfind(|gate| gate.name == name).is_some_and(|gate| gate.is_on);
-        let after_compactions = self.compact_hash_check_enabled || has("CompactHashCheck");
+    pub fn config(&self, gates: &Gates) -> CorruptionChecks {
+        let after_compactions = self.compact_hash_check_enabled || gates.has("CompactHashCheck");
         CorruptionChecks {
-            at_start: self.initial_corrupt_check || has("InitialCorruptCheck"),
+            at_start: self.initial_corrupt_check || gates.has("InitialCorruptCheck"),
             newest_every: self.corrupt_check_time,
             compacted_every: if after_compactions { self.compact_hash_check_time } else { Duration::ZERO },
         }
     }
-}
-
-/// What stands between two commas, with the words that Go takes for true and false.
-fn gate(text: &str) -> Result<Gate> {
-    let (name, value) = text.split_once('=').unwrap_or((text, ""));
-    let is_on = match value.trim() {
-        "1" | "t" | "T" | "true" | "True" | "TRUE" => true,
-        "0" | "f" | "F" | "false" | "False" | "FALSE" => false,
-        "" if text.is_empty() => false,
-        _ => bail!("want NAME=true or NAME=false"),
-    };
-    Ok(Gate { name: name.trim().to_owned(), is_on })
 }
 
 #[cfg(test)]
@@ -72,10 +49,12 @@ mod tests {
     struct Line {
         #[command(flatten)]
         checks: CheckArgs,
+        #[command(flatten)]
+        gates: Gates,
     }
 
     fn parsed(flags: &str) -> Result<CorruptionChecks, clap::Error> {
-        Line::try_parse_from(std::iter::once("etcd").chain(flags.split_whitespace())).map(|line| line.checks.config())
+        Line::try_parse_from(std::iter::once("etcd").chain(flags.split_whitespace())).map(|line| line.checks.config(&line.gates))
     }
 
     #[test]
@@ -96,6 +75,7 @@ mod tests {
                 CorruptionChecks { compacted_every: minute * 2, ..at_start },
             ),
             ("--feature-gates=", never),
+            ("--feature-gates=CompactHashCheck=false --feature-gates=AllAlpha=true", at_start),
         ] {
             assert_eq!(parsed(flags).unwrap(), expected, "{flags}");
         }
