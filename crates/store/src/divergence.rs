@@ -9,7 +9,7 @@ use crate::types::member_of;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tricorn_proto::peer::{Digest, GroupReply, ReadIndexRequest};
+use tricorn_proto::peer::{Digest, GroupReply};
 
 /// Between two comparisons, unless a member returns or another leads.
 const PERIOD: Duration = Duration::from_secs(3);
@@ -92,8 +92,8 @@ async fn outrun_leader(node: &Node, applied: u64, answers: &[(u64, GroupReply)])
     let is_it = |id: u64, group: &GroupReply| group.leader == id && group.applied < applied && member_of(group, node.id).is_some();
     let (leader, _) = answers.iter().find(|(id, group)| is_it(*id, group))?;
     let link = node.links.get(*leader, Lane::Control).ok()?;
-    let read = link.read_index(ReadIndexRequest::default(), node.election_timeout * 2).await.ok()?;
-    (read.failure.is_none() && read.index < applied).then_some((*leader, read.index))
+    let committed = node.confirmed_over(link.as_ref()).await?;
+    (committed < applied).then_some((*leader, committed))
 }
 
 #[cfg(test)]

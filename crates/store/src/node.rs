@@ -162,6 +162,12 @@ impl Node {
         link.group(within).await.ok().filter(|group| group.cluster_id == self.cluster_id)
     }
 
+    /// The read index of the member at the other end of a link, if a quorum confirms that it leads within two election timeouts.
+    pub async fn confirmed_over(&self, link: &dyn Link) -> Option<u64> {
+        let read = link.read_index(peer::ReadIndexRequest::default(), self.election_timeout * 2).await.ok()?;
+        read.failure.is_none().then_some(read.index)
+    }
+
     /// Refuses a write that should not even be tried.
     fn admit(&self, command: &peer::Command) -> Result<()> {
         tricorn_mvcc::check_command(command, self.limits)?;

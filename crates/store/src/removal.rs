@@ -12,7 +12,7 @@ use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tricorn_proto::peer::{Member, ReadIndexRequest};
+use tricorn_proto::peer::Member;
 
 /// Between two rounds of questions while there is no leader.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ async fn leader_of_stranger(node: &Node, other: u64) -> Option<Member> {
 async fn has_removed(node: &Node, leader: &Member) -> bool {
     // It may have joined since this member last heard anything.
     let link = node.links.once(leader.id, &leader.peer_urls);
-    let leads = link.read_index(ReadIndexRequest::default(), node.election_timeout * 2).await.is_ok_and(|reply| reply.failure.is_none());
+    let leads = node.confirmed_over(link.as_ref()).await.is_some();
     let now = if leads { node.group_over(link.as_ref(), node.election_timeout * 2).await } else { None };
     let Some(now) = now.filter(|now| now.committed && member_of(now, node.id).is_none()) else { return false };
     // A founder that has lost its directory begins a group of the same id again, and has never heard of the members who hold the data.

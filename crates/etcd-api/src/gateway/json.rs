@@ -15,13 +15,13 @@ pub(crate) fn to_message(kind: &MessageDescriptor, text: &[u8]) -> Result<Bytes,
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let read = |text: &[u8]| DynamicMessage::deserialize_with_options(kind.clone(), &mut Deserializer::from_slice(text), &options);
     // Go passes over the ends of lines in base64, which Ruby and Perl write by default. Those in a name or a password must stay.
-    let has_only_bytes = || kind.fields().all(|field| field.kind() != Kind::String);
-    let message = read(text).or_else(|error| if has_only_bytes() { read(&in_one_line(text)).or(Err(error)) } else { Err(error) });
+    let joined = || kind.fields().all(|field| field.kind() != Kind::String).then(|| in_one_line(text)).flatten();
+    let message = read(text).or_else(|error| joined().and_then(|joined| read(&joined).ok()).ok_or(error));
     message.map(|message| message.encode_to_vec().into()).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// JSON without the ends of lines that are in its strings.
-fn in_one_line(text: &[u8]) -> Vec<u8> {
+/// JSON without the ends of lines that are in its strings, if there are any.
+fn in_one_line(text: &[u8]) -> Option<Vec<u8>> {
     let (mut joined, mut rest) = (Vec::with_capacity(text.len()), text.iter().copied());
     while let Some(byte) = rest.next() {
         match (byte == b'\\').then(|| rest.next()).flatten() {
@@ -29,7 +29,7 @@ fn in_one_line(text: &[u8]) -> Vec<u8> {
             escaped => joined.extend([byte].into_iter().chain(escaped)),
         }
     }
-    joined
+    (joined.len() < text.len()).then_some(joined)
 }
 
 /// Appends a message as JSON. Fields with nothing in them are left out; 64-bit numbers are strings.

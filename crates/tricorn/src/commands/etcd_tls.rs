@@ -30,6 +30,11 @@ pub fn is_secure(url: &str) -> bool {
     url.starts_with("https://") || url.starts_with("unixs://")
 }
 
+/// The name or the address in a URL, as a certificate has it.
+pub fn host(url: &str) -> Option<String> {
+    Some(url.parse::<http::Uri>().ok()?.host()?.trim_matches(['[', ']']).to_owned())
+}
+
 /// The flags.
 #[derive(clap::Args)]
 pub struct TlsArgs {
@@ -334,10 +339,9 @@ fn go_name(suite: &SupportedCipherSuite) -> String {
 /// A certificate for the hosts of `urls`. The authority that signs it is forgotten at once, and its own certificate goes along, so that
 /// clients can be told to trust the file.
 fn own_identity(urls: &[Named<'_>], lifetime: Duration) -> Result<Identity> {
-    let host = |(_, url): &Named<'_>| Some(url.parse::<http::Uri>().ok()?.host()?.trim_matches(['[', ']']).to_owned());
     let now = SystemTime::now();
     let authority = Authority::create("etcd auto-tls", now, lifetime)?;
-    let issued = authority.issue(&Profile::server("etcd", urls.iter().filter_map(host).collect(), lifetime), now)?;
+    let issued = authority.issue(&Profile::server("etcd", urls.iter().filter_map(|(_, url)| host(url)).collect(), lifetime), now)?;
     Ok(Identity { certificate_pem: issued.certificate_pem + authority.certificate_pem(), key_pem: issued.key_pem })
 }
 

@@ -12,6 +12,8 @@ use futures::{FutureExt, StreamExt};
 use tokio::sync::{Mutex, Semaphore};
 use tricorn_store::CallerCheck;
 
+use crate::commands::etcd_tls::host;
+
 /// Questions to the system's resolver at once. Each holds a thread, and none can be called off.
 const LOOKUPS: usize = 32;
 /// For so long a caller is not looked up again. While no name server answers, the questions of each new call would use up all turns.
@@ -93,7 +95,7 @@ fn covers(name: &str, host: &str) -> bool {
 
 /// The address to call from where etcd's feature `SetMemberLocalAddr` is on: the first among the member's own `urls` that others can reach.
 pub fn source(urls: &[String]) -> Option<IpAddr> {
-    let address = |url: &String| url.parse::<http::Uri>().ok()?.host()?.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+    let address = |url: &String| host(url)?.parse::<IpAddr>().ok();
     urls.iter().filter_map(address).find(|address| !address.is_loopback() && !address.is_unspecified())
 }
 
