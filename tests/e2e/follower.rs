@@ -142,6 +142,23 @@ async fn a_second_server_that_ends_just_when_it_has_got_its_vote_comes_back() {
     until("both take a write", SOON, async || first.store().await.put("/k", "v", None).await).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_was_removed_when_it_had_half_joined_is_not_added_again() {
+    let first = LoneServer::start().await;
+    let (data, log) = (first.scratch("second"), first.scratch("second.log"));
+    let mut second = spawn(&first.joining(&data), &log);
+    until("it has joined", SOON, async || std::fs::metadata(data.join("kubeconfig"))).await;
+    let member = async |words: &[&str]| run(binary(), &[&["member"], words].concat(), &[("KUBECONFIG", &first.kubeconfig())]).await.ok();
+    member(&["remove", "b"]).await;
+    within("it ends", SOON, second.wait()).await.unwrap();
+    // As when it was killed before it wrote that.
+    std::fs::remove_file(data.join("server.json")).unwrap();
+    assert!(!within("it ends", SOON, spawn(&first.joining(&data), &log).wait()).await.unwrap().success());
+    let said = std::fs::read_to_string(&log).unwrap();
+    assert!(said.contains("empty its data directory"), "{said}");
+    assert_eq!(serde_json::from_str::<Vec<Value>>(&member(&["list", "-o", "json"]).await).unwrap().len(), 1);
+}
+
 /// It would be empty, and trusted by the workers and clients of the real one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_has_half_joined_begins_no_cluster_with_those_keys() {

@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -21,6 +22,10 @@ const LINGER: Duration = Duration::from_secs(1);
 pub(crate) struct Counted<T> {
     inner: T,
     metrics: Arc<Metrics>,
+    /// To be set with its first call. What only asks for health or metrics is no client.
+    pub has_called: Arc<AtomicBool>,
+    /// Bytes that have come and are not counted.
+    received: usize,
     /// How many of the first bytes are missing, and until when they are waited for.
     first: Option<(usize, Pin<Box<Sleep>>)>,
     /// Once all has been said: until when the client's end is waited for.
@@ -30,7 +35,15 @@ pub(crate) struct Counted<T> {
 impl<T> Counted<T> {
     /// The client has to begin within `patience`.
     pub fn new(inner: T, metrics: Arc<Metrics>, patience: Duration) -> Self {
-        Self { inner, metrics, first: Some((FIRST_BYTES, Box::pin(sleep(patience)))), last: None }
+        let first = Some((FIRST_BYTES, Box::pin(sleep(patience))));
+        Self { inner, metrics, has_called: Arc::default(), received: 0, first, last: None }
+    }
+
+    fn count(&mut self, received: usize, sent: usize) {
+        self.received += received;
+        if self.has_called.load(Ordering::Relaxed) {
+            self.metrics.passed(std::mem::take(&mut self.received), sent);
+        }
     }
 }
 
@@ -39,7 +52,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Counted<T> {
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.inner).poll_read(context, buffer);
         let came = buffer.filled().len() - before;
-        self.metrics.received(came);
+        self.count(came, 0);
         match &mut self.first {
             Some((missing, _)) if came >= *missing => self.first = None,
             Some((_, deadline)) if polled.is_pending() => {
@@ -56,7 +69,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Counted<T> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.inner).poll_write(context, bytes);
         if let Poll::Ready(Ok(written)) = &polled {
-            self.metrics.sent(*written);
+            self.count(0, *written);
         }
         polled
     }
@@ -64,7 +77,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Counted<T> {
     fn poll_write_vectored(mut self: Pin<&mut Self>, context: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.inner).poll_write_vectored(context, slices);
         if let Poll::Ready(Ok(written)) = &polled {
-            self.metrics.sent(*written);
+            self.count(0, *written);
         }
         polled
     }

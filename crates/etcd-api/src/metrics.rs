@@ -148,12 +148,10 @@ impl Metrics {
         Self { methods, sent, received, healthy, unhealthy, census: watch::Sender::default(), counting: Arc::new(Semaphore::new(1)) }
     }
 
-    pub fn sent(&self, bytes: usize) {
-        self.sent.add(bytes as u64);
-    }
-
-    pub fn received(&self, bytes: usize) {
-        self.received.add(bytes as u64);
+    /// Notes bytes from and to a client.
+    pub fn passed(&self, received: usize, sent: usize) {
+        self.received.add(received as u64);
+        self.sent.add(sent as u64);
     }
 
     /// Notes a call by its path; the number is for [`Self::handled`].
@@ -232,35 +230,35 @@ impl Metrics {
     }
 
     fn call_metrics(&self, text: &mut Text) {
-        let called = || METHODS.iter().zip(&self.methods).filter(|(_, method)| method.started.get() > 0);
+        // Zeros too: nothing can be subtracted from a series that is missing, and its first rise would not show.
+        let all = || METHODS.iter().zip(&self.methods);
         let labels =
             |(service, name, kind): &(&str, &str, &str)| format!("grpc_method=\"{name}\",grpc_service=\"{service}\",grpc_type=\"{kind}\"");
         text.head("grpc_server_started_total", "counter", "Calls begun.");
-        for (names, method) in called() {
+        for (names, method) in all() {
             text.sample("grpc_server_started_total", &labels(names), method.started.get());
         }
         text.head("grpc_server_handled_total", "counter", "Calls answered, by code.");
-        for (names, method) in called() {
-            // Zeros too: nothing can be subtracted from a series that is missing, and its first rise would not show.
+        for (names, method) in all() {
             for (code, counter) in CODES.iter().zip(&method.handled) {
                 text.sample("grpc_server_handled_total", &format!("grpc_code=\"{code}\",{}", labels(names)), counter.get());
             }
         }
         text.head("grpc_server_msg_received_total", "counter", "Messages from clients.");
-        for (names, method) in called() {
+        for (names, method) in all() {
             let count = if names.2 == "bidi_stream" { &method.streamed_in } else { &method.started };
             text.sample("grpc_server_msg_received_total", &labels(names), count.get());
         }
         text.head("grpc_server_msg_sent_total", "counter", "Messages to clients.");
-        for (names, method @ Method { handled: [answered, ..], .. }) in called() {
+        for (names, method @ Method { handled: [answered, ..], .. }) in all() {
             let count = if names.2 == "unary" { answered } else { &method.streamed_out };
             text.sample("grpc_server_msg_sent_total", &labels(names), count.get());
         }
         text.head("grpc_server_handling_seconds", "histogram", "Time until a call was answered, or its stream ended.");
-        for (names, method) in called().filter(|((_, name, _), _)| !SLOW_BY_DESIGN.contains(name)) {
+        for (names, method) in all().filter(|((_, name, _), method)| method.started.get() > 0 && !SLOW_BY_DESIGN.contains(name)) {
             method.times(text, "grpc_server_handling_seconds", &labels(names));
         }
-        for ((_, call, _), method) in METHODS.iter().zip(&self.methods) {
+        for ((_, call, _), method) in all() {
             if let Some((_, name)) = TIMED.iter().find(|(timed, _)| timed == call) {
                 text.head(name, "histogram", &format!("Time until a call of {call} was answered."));
                 method.times(text, name, "");
@@ -312,14 +310,18 @@ fn peer_metrics(text: &mut Text, me: u64, peers: &BTreeMap<u64, Peer>) {
     text.head(name, "counter", "Times that it has ceased to.");
     peers.iter().for_each(|(member, peer)| text.sample(name, &between(member), peer.disconnections));
     let name = "etcd_network_peer_sent_failures_total";
-    text.head(name, "counter", "Probes and heartbeats that got no answer in time.");
-    peers.iter().for_each(|(member, peer)| text.sample(name, &to(member), peer.missed_probes + peer.missed_heartbeats));
+    text.head(name, "counter", "Probes that got no answer in time.");
+    peers.iter().for_each(|(member, peer)| text.sample(name, &to(member), peer.missed_probes));
     let name = "etcd_network_peer_round_trip_time_seconds";
     text.head(name, "histogram", "Probes and their answers.");
     peers.iter().for_each(|(member, peer)| text.timing(name, &to(member), &peer.round_trips));
     let name = "tricorn_store_heartbeats_total";
     text.head(name, "counter", "Heartbeats that were answered.");
     peers.iter().for_each(|(member, peer)| text.sample(name, &to(member), peer.heartbeats));
+    // Not among etcd's failures: its alert would call a member down that pauses for half a second now and then.
+    let name = "tricorn_store_missed_heartbeats_total";
+    text.head(name, "counter", "Those that were not, in time.");
+    peers.iter().for_each(|(member, peer)| text.sample(name, &to(member), peer.missed_heartbeats));
     let name = "tricorn_store_peer_distance_seconds";
     text.head(name, "gauge", "The quickest of the last probes; 0 below a millisecond, and for one that does not answer.");
     peers.iter().for_each(|(member, peer)| text.sample(name, &to(member), peer.distance.as_secs_f64()));
@@ -337,6 +339,12 @@ fn counts(text: &mut Text, counters: &Counters) {
         ("etcd_mvcc_txn_total", "Transactions read or applied here.", &counters.txns),
         ("etcd_network_peer_received_bytes_total", "Bytes received from other members.", &counters.peer_received_bytes),
         ("etcd_network_peer_sent_bytes_total", "Bytes sent to other members.", &counters.peer_sent_bytes),
+        ("etcd_network_snapshot_receive_failures", "States of a leader that were not taken.", &counters.snapshots_received.failures),
+        ("etcd_network_snapshot_receive_success", "Those that were.", &counters.snapshots_received.successes),
+        ("etcd_network_snapshot_send_failures", "States that a follower did not take.", &counters.snapshots_sent.failures),
+        ("etcd_network_snapshot_send_success", "Those that it did.", &counters.snapshots_sent.successes),
+        ("etcd_server_learner_promote_failures", "Promotions that failed while this member led.", &counters.promotions.failures),
+        ("etcd_server_learner_promote_successes", "Those that did not.", &counters.promotions.successes),
         ("tricorn_store_scrubs_total", "Scrubs that have read all files of the state and the log, or found damage.", &counters.scrubs),
         ("tricorn_store_scrubbed_bytes_total", "Bytes that were read for that.", &counters.scrubbed_bytes),
         ("tricorn_store_damaged_logs_total", "Scrubs that have found the log damaged.", &counters.damaged_logs),
@@ -409,6 +417,7 @@ mod tests {
         assert!(!text.0.contains("grpc_server_handling_seconds_count{grpc_method=\"Lock\""));
         for line in [
             "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Lock\",grpc_service=\"v3lockpb.Lock\",grpc_type=\"unary\"} 0",
+            "grpc_server_started_total{grpc_method=\"Txn\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 0",
             "grpc_server_started_total{grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 1",
             "grpc_server_handled_total{grpc_code=\"InvalidArgument\",grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 1",
             "grpc_type=\"unary\",le=\"0.005\"} 0",

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::Deref;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -369,7 +370,9 @@ impl Door {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let (stream, postman) = outbox(Counted::new(stream, self.metrics.clone(), HANDSHAKE));
+        let stream = Counted::new(stream, self.metrics.clone(), HANDSHAKE);
+        let has_called = stream.has_called.clone();
+        let (stream, postman) = outbox(stream);
         let mut builder = Builder::new(TokioExecutor::new());
         builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE);
         builder
@@ -385,6 +388,9 @@ impl Door {
             .keep_alive_timeout(self.config.ping_timeout);
         let (door, (sequel, mut sequels)) = (self.clone(), mpsc::channel(1));
         let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
+            if request.method() == Method::POST || gateway::owns(request.uri().path()) {
+                has_called.store(true, Ordering::Relaxed);
+            }
             if let Some(name) = &name {
                 request.extensions_mut().insert(name.clone());
             }

@@ -50,6 +50,8 @@ pub fn check_command(command: &Command, limits: Limits) -> Result<()> {
         Some(Op::Put(put)) => check_put(put)?,
         Some(Op::DeleteRange(delete)) => check_delete(delete)?,
         Some(Op::Txn(txn)) => check_txn(txn, limits.txn_ops)?,
+        // The leader's own: limits are for clients.
+        Some(Op::LeaseCheckpoint(_)) => return Ok(()),
         _ => {}
     }
     // What is put must fit into an etcd with the same limit, which counts a few bytes more.

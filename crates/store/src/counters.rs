@@ -49,6 +49,23 @@ impl Drop for OneMore<'_> {
     }
 }
 
+/// How often something has gone well, and how often not.
+#[derive(Debug, Default)]
+pub struct Outcomes {
+    /// Well.
+    pub successes: Counter,
+    /// Not.
+    pub failures: Counter,
+}
+
+impl Outcomes {
+    /// Counts one, and hands it on.
+    pub fn count<T, E>(&self, outcome: Result<T, E>) -> Result<T, E> {
+        if outcome.is_ok() { &self.successes } else { &self.failures }.add(1);
+        outcome
+    }
+}
+
 /// How long something took: totals and etcd's exponential buckets.
 #[derive(Debug, Default)]
 pub struct Timing {
@@ -101,7 +118,7 @@ pub struct Counters {
     pub fsync: Timing,
     /// Batches written to the state.
     pub commit: Timing,
-    /// Times a new leader was seen.
+    /// Times a leader was seen after another, or after none.
     pub leader_changes: Counter,
     /// Bytes of the commands that were applied.
     pub applied_bytes: Counter,
@@ -113,6 +130,12 @@ pub struct Counters {
     pub peer_sent_bytes: Counter,
     /// Bytes of requests received from other members.
     pub peer_received_bytes: Counter,
+    /// Whole states that this member has sent as leader.
+    pub snapshots_sent: Outcomes,
+    /// Those that a leader has sent it.
+    pub snapshots_received: Outcomes,
+    /// Learners that it was to make voters as leader.
+    pub promotions: Outcomes,
     /// Ranges that were read here, also in transactions, and each page by itself.
     pub ranges: Counter,
     /// Puts that were applied, also in transactions.

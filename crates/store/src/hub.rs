@@ -5,7 +5,7 @@
 
 use crate::counters::Counters;
 use crate::events::Events;
-use crate::interests::{Group, Interests, Keys};
+use crate::interests::{Interests, Keys};
 use crate::lately::Lately;
 use crate::mutation::{Mutation, active};
 use crate::past::Past;
@@ -322,8 +322,7 @@ impl Hub {
     }
 
     pub fn watchers(&self) -> usize {
-        let inner = self.inner.lock();
-        inner.feeds.groups().map(Group::len).sum()
+        self.inner.lock().feeds.len()
     }
 
     /// Hands out what has been applied, in order.
@@ -335,7 +334,7 @@ impl Hub {
         let mut sleepers = Sleepers::default();
         if !inner.feeds.is_empty() {
             let (Inner { feeds, laden, .. }, mut bytes) = (&mut *inner, 0);
-            feeds.concerned(&by_key(batch), |group, inside| {
+            feeds.concerned(&by_key(batch), &mut |group, inside| {
                 let news = news(batch, inside);
                 bytes += news.iter().map(|(_, events)| events.weight()).sum::<usize>();
                 for feed in group.values() {
@@ -359,7 +358,7 @@ impl Hub {
         if active(Mutation::WatchMissesSnapshot) {
             return;
         }
-        for feed in inner.feeds.groups().flat_map(Group::values) {
+        for feed in inner.feeds.values() {
             let mut queue = feed.queue.lock();
             if queue.live {
                 queue.next = queue.next.max(before + 1);
@@ -374,7 +373,7 @@ impl Hub {
         let mut sleepers = Sleepers::default();
         let mut inner = self.inner.lock();
         inner.closed = true;
-        for feed in inner.feeds.groups().flat_map(Group::values) {
+        for feed in inner.feeds.values() {
             let mut queue = feed.queue.lock();
             queue.closed = true;
             sleepers.0.extend(queue.sleeper.take());

@@ -62,7 +62,7 @@ pub(crate) async fn follow(node: Arc<Node>) {
     let mut metrics = node.standing.clone();
     let mut applied = node.state.applied.subscribe();
     let mut heard = node.heard.subscribe();
-    let (mut last_leader, mut elected) = (None, None);
+    let mut elected = None;
     loop {
         let seen = metrics.borrow_and_update().clone();
         let silent_at = *heard.borrow_and_update() + node.election_timeout * SILENCE;
@@ -78,10 +78,8 @@ pub(crate) async fn follow(node: Arc<Node>) {
             node.state.lessor.resume();
         }
         if now != (Leadership { is_stalled: false, ..before }) {
-            if now.leader.is_some() && now.leader != last_leader {
-                node.counters.leader_changes.add(1);
-                last_leader = now.leader;
-            }
+            // The same one after none counts too, as in etcd: a quorum that comes and goes shows nowhere else.
+            node.counters.leader_changes.add(u64::from(now.leader.is_some() && now.leader != before.leader));
             tracing::info!(member = node.id, leader = ?now.leader, name = %now.leader_name, term = now.term, leading = now.is_leader, "leadership");
             node.leadership.send_modify(|known| *known = Leadership { is_stalled: known.is_stalled, ..now.clone() });
         }

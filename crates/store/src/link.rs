@@ -98,6 +98,8 @@ struct Known {
     urls: Vec<String>,
     /// Where it was before, until it has answered at `urls`. It is told to move before it does, and may be needed for the quorum that says so.
     former: Vec<String>,
+    /// Times that it has answered there only.
+    misses: u32,
     lanes: HashMap<Lane, Arc<dyn Link>>,
 }
 
@@ -128,7 +130,7 @@ impl Links {
         if there.urls != urls {
             let mut former = std::mem::take(if there.former.is_empty() { &mut there.urls } else { &mut there.former });
             former.retain(|url| !urls.contains(url));
-            *there = Known { urls: urls.to_vec(), former, lanes: HashMap::new() };
+            *there = Known { urls: urls.to_vec(), former, ..Known::default() };
         }
     }
 
@@ -154,6 +156,14 @@ impl Links {
         if let Some(there) = self.known.lock().get_mut(&id).filter(|there| there.urls == urls) {
             *there = Known { urls, ..Known::default() };
         }
+    }
+
+    /// A member has not answered where it is said to be. How often that has been so.
+    pub fn miss_at(&self, id: u64) -> u32 {
+        let mut known = self.known.lock();
+        let there = known.entry(id).or_default();
+        there.misses = there.misses.wrapping_add(1);
+        there.misses
     }
 
     /// A link for a question or two, to a member that is known by hearsay only.

@@ -7,8 +7,10 @@ use crate::node::Node;
 use crate::store::Store;
 use crate::ticks::Ticks;
 use futures::future::{join, join_all};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -18,6 +20,8 @@ use tokio::time::Instant;
 const PERIOD: Duration = Duration::from_secs(1);
 /// The quickest of so many is the distance. What the others took longer, they waited for a busy member.
 const PROBES: usize = 30;
+/// A member that is to move is warned of each time that it has been missed so often where it should be.
+const MISSES: u32 = 60;
 /// Less is no distance: the two members' own work takes nearly as long.
 const NEAR: Duration = Duration::from_millis(1);
 
@@ -123,13 +127,24 @@ impl Peers {
     }
 }
 
-/// Probes the other members, until this one stops.
+/// Probes the other members, until this one stops. Each by itself: one that is silent is waited for longer than a period.
 pub(crate) async fn drive(node: Arc<Node>) {
-    let mut ticks = Ticks::every(PERIOD, &node.stop);
-    while ticks.next().await {
-        let others = node.others();
-        node.stop.run_until_cancelled(join_all(others.iter().map(|id| join(probe(&node, *id), look_for(&node, *id))))).await;
-        let voters: Vec<u64> = node.raft.voter_ids().collect();
+    let (mut ticks, mut asked, mut under_way) = (Ticks::every(PERIOD, &node.stop), BTreeSet::new(), FuturesUnordered::new());
+    loop {
+        tokio::select! {
+            biased;
+            Some(id) = under_way.next() => {
+                asked.remove(&id);
+            }
+            is_running = ticks.next() => {
+                if !is_running {
+                    return;
+                }
+                let due = node.others().into_iter().filter(|id| asked.insert(*id));
+                under_way.extend(due.map(|id| join(probe(&node, id), look_for(&node, id)).map(move |_| id)));
+            }
+        }
+        let (others, voters) = (node.others(), Vec::from_iter(node.raft.voter_ids()));
         let mut known = node.links.peers.known.lock();
         known.peers.retain(|id, _| others.contains(id));
         known.find_quorum(node.id, &voters);
@@ -150,6 +165,13 @@ async fn look_for(node: &Node, member: u64) {
     let links: Vec<_> = urls.chunks(1).map(|url| node.links.once(member, url)).collect();
     if join_all(links.iter().map(|link| time(node, link.as_ref()))).await.iter().any(Option::is_some) {
         node.links.found_at(member, urls);
+    } else if node.links.peers.is_active(member) && node.links.miss_at(member).is_multiple_of(MISSES) {
+        tracing::warn!(
+            peer = format!("{member:x}"),
+            ?urls,
+            "a member does not answer at the peer URLs that it is listed with, only where it was before, which is forgotten at a restart: \
+             move it, or list it where it is with `etcdctl member update`"
+        );
     }
 }
 

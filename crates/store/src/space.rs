@@ -89,29 +89,43 @@ async fn take_back_for_the_absent(node: &Node) {
     }
 }
 
-/// Defragments after a compaction where room is getting short: merges that come by themselves may leave many times what lives.
-pub(crate) async fn reclaim_in_need(node: Arc<Node>) {
-    let reclaim = async {
+/// Defragments after a compaction where room is getting short: merges that come by themselves may leave many times what lives. And raises the
+/// alarm where writes that came through other members have filled the quota of this one.
+pub(crate) async fn keep_room(node: Arc<Node>) {
+    let keep = async {
         // The last compaction that was seen to, and the size after it.
-        let (mut swept, mut done, mut left) = (node.state.swept.subscribe(), 0, 0);
-        while let Ok(due) = swept.wait_for(|at| *at > done).await.map(|at| *at) {
-            let (lacks_room, quota) = (node.lacks_room(), node.quota());
-            let now = if lacks_room || quota != 0 { size(&node).await } else { 0 };
+        let (mut done, mut left) = (0, 0);
+        let (mut ticks, mut puts) = (Ticks::every(LOOK, &node.stop), node.counters.puts.get());
+        while ticks.next().await {
+            let (swept, lacks_room, quota) = (*node.state.swept.borrow(), node.lacks_room(), node.quota());
+            let mut now = if lacks_room || quota != 0 { size(&node).await } else { 0 };
             left = now.min(left);
             // Not again and again where most of it lives; unless nothing can grow any more.
-            let is_worth_it = now - left > now / 10 || node.state.room().alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Nospace);
-            if (lacks_room || now > quota / 5 * 4) && is_worth_it {
+            let is_worth_it = now - left > now / 10 || is_full(&node.state.room());
+            if swept > done && (lacks_room || now > quota / 5 * 4) && is_worth_it {
                 let _place = node.defragmenting.acquire().await;
                 tracing::info!(size = now, "room is getting short: defragmenting");
                 if let Err(error) = node.reclaim().await {
                     tracing::warn!(%error, "no room was given back");
                 }
-                (done, left) = (due, size(&node).await);
+                now = size(&node).await;
+                (done, left) = (swept, now);
             }
-            tokio::time::sleep(LOOK).await;
+            let has_grown = std::mem::replace(&mut puts, node.counters.puts.get()) != puts;
+            if has_grown && quota != 0 && now > quota {
+                // One that was away goes through times that the others have left behind: first it drops what they have compacted.
+                node.catch_up().await;
+                if node.state.compacted() <= swept && !is_full(&node.state.room()) {
+                    let _told = node.check_quota(0).await;
+                }
+            }
         }
     };
-    node.stop.run_until_cancelled(reclaim).await;
+    node.stop.run_until_cancelled(keep).await;
+}
+
+fn is_full(room: &Room) -> bool {
+    room.alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Nospace)
 }
 
 async fn size(node: &Node) -> u64 {
@@ -133,14 +147,21 @@ impl Node {
 
     /// Refuses what would make a full database larger, and raises the alarm that has every other member refuse it too.
     pub async fn admit_growth(&self, op: &Op) -> Result<()> {
-        if !tricorn_mvcc::takes_space(Some(op)) || !self.exceeds(self.quota(), op) {
+        let quota = self.quota();
+        if quota == 0 || !tricorn_mvcc::takes_space(Some(op)) || !self.exceeds(quota, op.encoded_len()) {
             return Ok(());
         }
-        // The quota may just have been raised. That takes alarms back, and they must not be raised anew by the old one: both are read at once.
+        // The quota may just have been raised.
         self.catch_up().await;
+        self.check_quota(op.encoded_len()).await
+    }
+
+    /// Raises the alarm and fails unless there is room for so many bytes more.
+    async fn check_quota(&self, more: usize) -> Result<()> {
+        // A new quota takes alarms back, and they must not be raised anew by the old one: both are read at once.
         let room = self.state.room();
         let quota = room.quota.unwrap_or(self.quota_bytes);
-        if !self.exceeds(quota, op) {
+        if !self.exceeds(quota, more) {
             return Ok(());
         }
         let reason = format!("the database has reached its quota of {quota} bytes: writes that make it larger are refused");
@@ -148,8 +169,8 @@ impl Node {
         Err(tricorn_mvcc::Error::NoSpace.into())
     }
 
-    fn exceeds(&self, quota: u64, op: &Op) -> bool {
-        quota != 0 && quota.checked_sub(op.encoded_len() as u64).is_none_or(|left| self.state.size(left) > left)
+    fn exceeds(&self, quota: u64, more: usize) -> bool {
+        quota != 0 && quota.checked_sub(more as u64).is_none_or(|left| self.state.size(left) > left)
     }
 
     /// Returns once the rows that a compaction at this revision has done away with are dropped here.

@@ -441,7 +441,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     tasks.push(vital(&node, node.log.clone().keep_committed(stop.clone())));
     tasks.push(vital(&node, leases::drive(node.clone())));
     tasks.push(vital(&node, space::watch_disk(node.clone())));
-    tasks.push(vital(&node, space::reclaim_in_need(node.clone())));
+    tasks.push(vital(&node, space::keep_room(node.clone())));
     tasks.push(vital(&node, trim::drive(node.clone(), config.timing)));
     if config.auto_compaction != AutoCompaction::Off {
         tasks.push(vital(&node, compactor::drive(node.clone(), config.auto_compaction)));

@@ -120,13 +120,13 @@ impl Store {
         dir.join(identity::FILE).exists()
     }
 
-    /// The cluster of the member that is in a directory, if there is one. Blocks.
-    pub fn cluster_in(dir: &Path) -> Result<Option<u64>> {
+    /// The ids of the cluster and of the member that is in a directory, if there is one. Blocks.
+    pub fn ids_in(dir: &Path) -> Result<Option<(u64, u64)>> {
         if !Self::has_begun(dir) {
             return Ok(None);
         }
         let disk = crate::RocksDisk::new(dir.to_owned(), crate::RocksOptions::default());
-        Ok(identity::Identity::read(&disk)?.map(|identity| identity.cluster_id))
+        Ok(identity::Identity::read(&disk)?.map(|identity| (identity.cluster_id, identity.member_id)))
     }
 
     /// Whether it has begun, and not before `file` was last written.

@@ -19,6 +19,9 @@ pub struct JoinServer {
     pub name: String,
     /// Where other members will reach it.
     pub peer_url: String,
+    /// Who its store is, if an earlier try has come so far.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member_id: Option<u64>,
 }
 
 /// All that makes a server one of the cluster's. Holds every secret there is: it travels over TLS to a bearer of a server's token only.

@@ -90,6 +90,11 @@ async fn calls_that_were_given_up_before_they_were_read_do_not_end_their_connect
 #[tokio::test]
 async fn http_shares_the_port() {
     let ours = Ours::start(|config| config.metrics_listen = vec![Address::Tcp(SocketAddr::from(([127, 0, 0, 1], 0)))]).await;
+    get(ours.address, "/health").await;
+    let (_, unused) = get(ours.address, "/metrics").await;
+    for way in ["sent", "received"] {
+        assert!(unused.contains(&format!("\netcd_network_client_grpc_{way}_bytes_total 0\n")), "probes are no clients:\n{unused}");
+    }
     ours.clients().await.kv.put(PutRequest { key: "k".into(), ..PutRequest::default() }).await.unwrap();
     for address in [ours.address, ours.metrics_address()] {
         assert_eq!(get(address, "/health").await, (200, r#"{"health":"true","reason":""}"#.to_owned()));

@@ -390,6 +390,8 @@ fn requests_are_checked_before_they_are_proposed() {
     assert_eq!(check(Op::Put(PutRequest { ignore_lease: true, lease: 1, ..put("a", "x") })), Err(Error::LeaseProvided));
     assert_eq!(check(Op::DeleteRange(delete("", ""))), Err(Error::EmptyKey));
     assert_eq!(check(Op::Put(put("a", &"x".repeat(100)))), Err(Error::RequestTooLarge));
+    let checkpoints = vec![LeaseCheckpoint { id: i64::MAX, remaining_ttl: 1 }; 1000];
+    assert_eq!(check(Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints })), Ok(()), "no client's");
     assert_eq!(check_range(&range("", "")), Err(Error::EmptyKey));
     assert_eq!(check_range(&RangeRequest { sort_order: 7, ..range("a", "") }), Err(Error::InvalidSortOption));
     let puts = |keys: &[&str]| keys.iter().map(|key| op(Request::RequestPut(put(key, "")))).collect::<Vec<_>>();

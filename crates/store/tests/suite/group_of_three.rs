@@ -166,6 +166,8 @@ async fn a_member_left_far_behind_is_sent_a_snapshot() {
     assert_eq!(within(store.range(count)).await.unwrap().count, 3000);
     let hash = group.store(leader).hash_kv(0).await.unwrap();
     assert_eq!(store.hash_kv(0).await.unwrap(), hash);
+    let sent = || (0..3).map(|n| group.store(n).counters().snapshots_sent.successes.get()).sum::<u64>();
+    until("both have counted it", async || sent() > 0 && store.counters().snapshots_received.successes.get() > 0).await;
     // And it still watches and writes.
     let mut watch = store.watch(WatchOptions { key: "new".into(), ..WatchOptions::default() });
     within(store.put(put("new", "x"), None)).await.unwrap();
@@ -229,8 +231,10 @@ async fn a_leader_that_hears_no_quorum_is_none_until_it_hears_one_again() {
     group.kill(other);
     within(seen.wait_for(|now| now.leader.is_none() && !now.is_leader)).await.unwrap();
     assert!(matches!(within(group.store(leader).put(put("k", "v"), None)).await, Err(Error::NoLeader)));
+    let changes = group.store(leader).counters().leader_changes.get();
     group.revive(one).await;
     within(seen.wait_for(|now| now.leader.is_some())).await.unwrap();
+    assert!(group.store(leader).counters().leader_changes.get() > changes, "whoever it is");
     within(group.store(leader).put(put("k", "v"), None)).await.unwrap();
     group.shutdown().await;
 }

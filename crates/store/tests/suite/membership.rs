@@ -28,6 +28,7 @@ async fn one_member_becomes_seven_and_one_again() {
             assert_eq!(value(group.store(n), &key).await.unwrap(), "v", "{key} at {n}");
         }
     }
+    until("that is counted", async || (0..7).map(|n| group.store(n).counters().promotions.successes.get()).sum::<u64>() > 0).await;
     // With seven of them three may be gone.
     for n in 4..7 {
         group.kill(n);

@@ -96,6 +96,21 @@ async fn a_full_member_has_every_other_refuse_too_until_it_is_cured() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_quota_holds_for_what_is_written_through_other_members() {
+    let mut group = Group::of_three(false, calm()).await;
+    let leader = group.leader().await;
+    let small = (leader + 1) % 3;
+    group.stop(small).await;
+    let config = group.config(small, PeerListen::Addresses(vec![group.seats[small].port.address()]));
+    let bounded = within(Store::start(StoreConfig { quota_bytes: 4096, ..config })).await.unwrap();
+    let large = "v".repeat(1024);
+    until("writes are refused", async || is_full(&within(group.store(leader).put(put("k", &large), None)).await)).await;
+    assert_eq!(Vec::from_iter(group.store(leader).alarms().iter().map(|alarm| alarm.member_id)), [bounded.member_id()]);
+    within(bounded.shutdown()).await.unwrap();
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_larger_quota_makes_room_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = StoreConfig::new("a", dir.path());

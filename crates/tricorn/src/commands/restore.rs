@@ -122,7 +122,8 @@ impl Args {
         let name = server.name().to_owned();
         let members = vec![InitialMember { name: name.clone(), peer_urls: peers }];
         let info = self.fill(dir, name, members, self.bump_revision.map_or_else(|| bump(revision, now), i64::from), true)?;
-        server.founding(Store::cluster_in(dir)?.context("the restored store is gone")?).write(dir)?;
+        let (cluster_id, _) = Store::ids_in(dir)?.context("the restored store is gone")?;
+        server.founding(cluster_id).write(dir)?;
         Ok(info)
     }
 

@@ -291,7 +291,7 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
             );
         };
         // Its founder would begin an empty cluster, which workers and clients trust as they do the real one.
-        let Some(stored) = Store::cluster_in(&config.data_dir)? else {
+        let Some((stored, _)) = Store::ids_in(&config.data_dir)? else {
             bail!(
                 "the data directory {} is a server's and has lost its store: `tricorn snapshot restore` into it, or `tricorn member remove` this \
                  server, empty the directory and join again",
@@ -317,11 +317,12 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
             bail!("the join token is for workers: a server needs one of `tricorn token create --role server`");
         }
         // Its keys would be replaced, and its data served to the other cluster's clients.
-        if Store::has_begun(&config.data_dir) {
+        let member_id = Store::ids_in(&config.data_dir)?.map(|(_, member_id)| member_id);
+        if member_id.is_some() {
             let authority = Trust::load(&pki)?.map(|trust| trust.ca.hash()).unwrap_or_default();
             check_directory(&config.data_dir, &authority, config.token.as_deref(), config.token_file.as_deref())?;
         }
-        let wish = JoinServer { name: config.name.clone(), peer_url: config.peer_url() };
+        let wish = JoinServer { name: config.name.clone(), peer_url: config.peer_url(), member_id };
         let kit: Option<ServerKit> = join(&config.join, &token, "/tricorn/v1/join/server", &wish, stop).await?;
         let Some(kit) = kit else { return Ok(None) };
         let trust = Trust::from_kit(&kit)?;

@@ -222,6 +222,11 @@ async fn join_server(State(desk): Shared, Extension(user): Extension<UserInfo>, 
     need(&user, &[SERVER_JOINERS], "join as a server")?;
     check_name(&wish.name)?;
     let members = desk.store.members(true).await?;
+    // It cannot take another id: a member that was added for it would be listed, and never come.
+    if let Some(id) = wish.member_id.filter(|id| members.iter().all(|one| one.id != *id)) {
+        let text = format!("server {} has the data of member {id:x}, which is not in the cluster: empty its data directory", wish.name);
+        return Err(Refusal(StatusCode::CONFLICT, text));
+    }
     let known = members.iter().find(|one| one.member.name == wish.name || one.member.peer_urls.contains(&wish.peer_url));
     match known {
         // Asked twice: an earlier try was cut off before its end.
