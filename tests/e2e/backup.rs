@@ -192,12 +192,16 @@ async fn the_keys_of_a_cluster_are_used_with_its_data_only() {
     bring("server.json", &data).await;
     run(binary(), rebuilt.arguments(), &[]).await.fails(1, &["server.json beside it", "tricorn snapshot restore"]);
     for _again in 0..3 {
-        run(binary(), &["snapshot", "restore", &snapshot, "--data-dir", &data.display().to_string()], &[]).await.ok();
+        run(binary(), &["snapshot", "restore", &snapshot, "--data-dir", &data.display().to_string(), "--bump-revision=1000"], &[])
+            .await
+            .ok();
     }
     rebuilt.restart(&[]).await;
     // With the token that lies there.
     let second = rebuilt.follower().await;
-    assert_eq!(second.store().await.get("/real", None).await.unwrap().count(), 1);
+    let found = second.store().await.get("/real", None).await.unwrap();
+    assert_eq!(found.count(), 1);
+    assert!(found.header().unwrap().revision() > 1 << 50, "an earlier restore may have gone so far");
 }
 
 async fn version(lab: &Lab, name: &str) -> i64 {

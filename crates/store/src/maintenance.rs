@@ -161,6 +161,12 @@ impl Store {
         self.node().state.room().alarms.clone()
     }
 
+    /// Whether one of them is `NOSPACE`: nothing can be put then, and anything deleted.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.node().state.room().is_full()
+    }
+
     /// Bytes that the state may take on every member from now on, whatever their configurations say; 0 for no bound. Alarms about space
     /// are taken back.
     pub async fn set_quota(&self, bytes: u64) -> Result<()> {

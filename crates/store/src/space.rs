@@ -101,7 +101,7 @@ pub(crate) async fn keep_room(node: Arc<Node>) {
             let mut now = if lacks_room || quota != 0 { size(&node).await } else { 0 };
             left = now.min(left);
             // Not again and again where most of it lives; unless nothing can grow any more.
-            let is_worth_it = now - left > now / 10 || is_full(&node.state.room());
+            let is_worth_it = now - left > now / 10 || node.state.room().is_full();
             if swept > done && (lacks_room || now > quota / 5 * 4) && is_worth_it {
                 let _place = node.defragmenting.acquire().await;
                 tracing::info!(size = now, "room is getting short: defragmenting");
@@ -115,7 +115,7 @@ pub(crate) async fn keep_room(node: Arc<Node>) {
             if has_grown && quota != 0 && now > quota {
                 // One that was away goes through times that the others have left behind: first it drops what they have compacted.
                 node.catch_up().await;
-                if node.state.compacted() <= swept && !is_full(&node.state.room()) {
+                if node.state.compacted() <= swept && !node.state.room().is_full() {
                     let _told = node.check_quota(0).await;
                 }
             }
@@ -124,13 +124,15 @@ pub(crate) async fn keep_room(node: Arc<Node>) {
     node.stop.run_until_cancelled(keep).await;
 }
 
-fn is_full(room: &Room) -> bool {
-    room.alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Nospace)
-}
-
 async fn size(node: &Node) -> u64 {
     let engine = node.state.engine();
     host::blocking(move || engine.size()).await.unwrap_or(0)
+}
+
+impl Room {
+    pub fn is_full(&self) -> bool {
+        self.alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Nospace)
+    }
 }
 
 impl Node {

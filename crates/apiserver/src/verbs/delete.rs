@@ -71,6 +71,8 @@ pub(crate) fn delete_object<'a>(
             server.validate_admission(context, &mut request).await?;
             let step = match plan(endpoint, &endpoint.as_read(old.value()), parameters) {
                 Step::Delete => server.end(target, &old).await?,
+                // There is no room to tell first, and there may be none for as long as such pods are there.
+                Step::Put(told) if is_pod(endpoint) && stamp::may_vanish(&told) && server.registry.store().is_full() => Step::Delete,
                 step => step,
             };
             *last.lock() = Some(old);
@@ -319,6 +321,23 @@ mod tests {
         assert_eq!(world.get(one, "").await.0, 200);
         world.delete(&format!("{one}?gracePeriodSeconds=0")).await;
         assert_eq!(world.get(one, "").await.0, 404);
+        world.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn pods_that_have_no_grace_leave_a_full_store() {
+        let world = World::start().await;
+        world.create("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await;
+        let pods = "/api/v1/namespaces/default/pods";
+        for (name, node) in [("running", "n"), ("waiting", "")] {
+            let spec = json!({"nodeName": node, "containers": [{"name": "c", "image": "i"}]});
+            world.create(pods, &json!({"metadata": {"name": name}, "spec": spec})).await;
+        }
+        assert!(world.server.registry.store().set_quota(1).await.is_ok());
+        for (asked, code) in [("running", 500), ("running?gracePeriodSeconds=0", 200), ("waiting", 200)] {
+            assert_eq!(world.delete(&format!("{pods}/{asked}")).await.0, code, "{asked}");
+        }
+        assert_eq!(world.get(pods, "").await.1["items"], json!([]));
         world.stop().await;
     }
 

@@ -11,7 +11,7 @@ use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
-use tricorn_client::{Change, Context as _, RequestError, Shared};
+use tricorn_client::{Change, RequestError, Shared};
 
 use super::{Wake, plan, since};
 use crate::discovery;
@@ -56,7 +56,11 @@ impl Counted {
         if let Some(version) = version {
             // One object, and how many more there are.
             let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &resource);
-            let page = api.list_metadata(&since(version).limit(1)).await.context("count", || plural.to_owned())?;
+            let page = api.list_metadata(&since(version).limit(1)).await;
+            // One that cannot be decrypted must not keep all else from being counted.
+            let Ok(page) = page.inspect_err(|error| tracing::warn!(%error, plural, namespace, "a quota keeps its old count")) else {
+                return Ok(None);
+            };
             let more = page.metadata.remaining_item_count.and_then(|more| usize::try_from(more).ok()).unwrap_or(0);
             return Ok(Some(page.items.len() + more));
         }

@@ -43,7 +43,7 @@ pub struct Args {
     /// Where other members reach this one [default: for a server, port 2380 of its address]
     #[arg(long, value_delimiter = ',')]
     initial_advertise_peer_urls: Vec<String>,
-    /// How far revisions begin behind the snapshot's, so that none is given twice [default: 0; for a server, up to the microseconds since 1970]
+    /// How far revisions begin behind the snapshot's, so that none is given twice [default: 0]. A server's go on no sooner than at the microseconds since 1970
     #[arg(long)]
     bump_revision: Option<u32>,
     /// Make history unreadable, so that clients that watch begin anew; a server always does
@@ -121,7 +121,9 @@ impl Args {
         self.initial_cluster_token = rand::random::<u64>().to_string();
         let name = server.name().to_owned();
         let members = vec![InitialMember { name: name.clone(), peer_urls: peers }];
-        let info = self.fill(dir, name, members, self.bump_revision.map_or_else(|| bump(revision, now), i64::from), true)?;
+        // Who follows etcd's guide asks for a billion, which is too little after an earlier restore.
+        let by = bump(revision, now).max(self.bump_revision.map_or(0, i64::from));
+        let info = self.fill(dir, name, members, by, true)?;
         let (cluster_id, _) = Store::ids_in(dir)?.context("the restored store is gone")?;
         server.founding(cluster_id).write(dir)?;
         Ok(info)
