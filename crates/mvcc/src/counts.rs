@@ -2,16 +2,16 @@
 //!
 //! Each page of a long list says how many keys are left, and whoever counts them anew each time reads the list once for every page. What a
 //! revision holds never changes: the count of an earlier page, less the keys since, is that of this one. And who
-//! counts the same range again later, or begins to list it again, reads only what has changed since.
+//! counts the same range again later, or lists it at whatever revision is the newest, reads only what has changed since.
 
 use crate::Result;
 use crate::read::Reader;
 use crate::record::{LogRow, Record, Revision, log_key};
 use crate::span::{Ends, Span};
-use crate::table::Table;
+use crate::table::{Cursor, Table};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 use tricorn_proto::etcdserverpb::RangeRequest;
 
 /// Counts that are kept: two for each list that is being read, and some to spare.
@@ -34,20 +34,18 @@ struct Counted {
 }
 
 impl Counts {
-    /// The shortest range that ends as this one does and begins no later. It need not be the page before: clients take members in turns.
-    fn around(&self, request: &RangeRequest, revision: i64) -> Option<Counted> {
+    /// The shortest range that ends as this one does and begins no later: at the last of some `revisions` if there is one, and else at any.
+    /// It need not be the page before: clients take members in turns.
+    fn around(&self, request: &RangeRequest, revisions: RangeInclusive<i64>) -> Option<Counted> {
         let holds = |known: &&Counted| {
-            known.census.revision == revision && known.ends.range_end == request.range_end && known.ends.key <= request.key
+            revisions.contains(&known.census.revision) && known.ends.range_end == request.range_end && known.ends.key <= request.key
         };
-        self.0.lock().iter().filter(holds).max_by_key(|known| &known.ends.key).cloned()
-    }
-
-    /// The last count of this very range before a revision.
-    fn before(&self, request: &RangeRequest, revision: i64) -> Option<Counted> {
-        let holds = |known: &&Counted| {
-            known.census.revision < revision && known.ends.range_end == request.range_end && known.ends.key == request.key
-        };
-        self.0.lock().iter().filter(holds).max_by_key(|known| known.census.revision).cloned()
+        let kept = self.0.lock();
+        let best = kept
+            .iter()
+            .filter(holds)
+            .max_by_key(|Counted { census, ends, .. }| (census.revision == *revisions.end(), &ends.key, census.revision));
+        best.cloned()
     }
 
     /// Keeps a count in the place of the one that it went by, so that a long list does not push out those of others. That of its first page stays.
@@ -128,31 +126,66 @@ impl<'v> Reader<'v> {
         if request.range_end.is_empty() {
             return Ok(1);
         }
-        let around = self.counts.and_then(|counts| counts.around(request, at));
-        let earlier = self.counts.filter(|_| around.is_none() && at == self.revision).and_then(|counts| counts.before(request, at));
-        let carried = self.carried(Span::new(&request.key, &request.range_end), earlier.as_ref().map(|earlier| earlier.census))?;
-        let keys = match (&around, carried) {
-            (Some(around), _) => around.census.keys - self.keys_at(Span::Until(&around.ends.key, &request.key), at)?,
-            (None, Some(keys)) => keys,
-            (None, None) => shown + self.keys_at(Span::new(&rest, &request.range_end), at)?,
+        let rest = Span::new(&rest, &request.range_end);
+        let since = if at == self.revision { self.compacted } else { at };
+        let source = self.counts.and_then(|counts| counts.around(request, since..=at));
+        let known = match &source {
+            Some(source) => self.counted_by(source, request, shown, rest)?,
+            None => None,
         };
+        let keys = known.map_or_else(|| self.keys_at(rest, at).map(|rest| shown + rest), Ok)?;
         if let Some(counts) = self.counts {
-            counts.keep(request, Census { revision: at, keys }, around.or(earlier).as_ref());
+            // More may happen at a revision that is being written: what is kept is of the one before.
+            let revision = if self.is_writing { at.min(self.revision - 1) } else { at };
+            let since = if revision < at { self.gained(Span::new(&request.key, &request.range_end), revision, keys)? } else { Some(0) };
+            if let Some(since) = since {
+                counts.keep(request, Census { revision, keys: keys - since }, source.as_ref());
+            }
         }
         Ok(keys)
     }
 
+    /// The keys of a Range, of which so many were `shown` before its `rest`, as those of a longer one less the keys in front. None where
+    /// too much has changed since that was counted.
+    fn counted_by(&self, source: &Counted, request: &RangeRequest, shown: i64, rest: Span<'_>) -> Result<Option<i64>> {
+        let (at, whole) = (self.resolve(request.revision)?, Span::new(&source.ends.key, &request.range_end));
+        let all = if source.census.revision == at { Some(source.census.keys) } else { self.carried(whole, Some(source.census))? };
+        let front = Span::Until(&source.ends.key, &request.key);
+        let Some(all) = all.filter(|_| !front.is_empty()) else { return Ok(all) };
+        // Nobody knows whether the front is shorter than the rest, once it is longer than a page: both are walked until one ends.
+        let (mut ahead, mut behind) = (self.walk(front)?, self.walk(rest)?);
+        let mut steps = 0;
+        while ahead.row().is_some() {
+            self.still_wanted()?;
+            if steps >= shown {
+                if behind.row().is_none() {
+                    return Ok(Some(shown + self.keys_then(rest, at, steps - shown)?));
+                }
+                behind.advance()?;
+            }
+            ahead.advance()?;
+            steps += 1;
+        }
+        Ok(Some(all - self.keys_then(front, at, steps)?))
+    }
+
+    fn walk(&self, span: Span<'_>) -> Result<Box<dyn Cursor + 'v>> {
+        self.view.scan(Table::CURRENT, span.start(), span.end())
+    }
+
     /// How many keys an interval had at a revision.
     fn keys_at(&self, span: Span<'_>, at: i64) -> Result<i64> {
-        if span.is_empty() {
-            return Ok(0);
-        }
-        let (mut cursor, mut now) = (self.view.scan(Table::CURRENT, span.start(), span.end())?, 0);
+        let (mut cursor, mut now) = (self.walk(span)?, 0);
         while cursor.row().is_some() {
             self.still_wanted()?;
             now += 1;
             cursor.advance()?;
         }
+        self.keys_then(span, at, now)
+    }
+
+    /// The same of one that has so many `now`.
+    fn keys_then(&self, span: Span<'_>, at: i64, now: i64) -> Result<i64> {
         if let Some(gained) = self.gained(span, at, now * CHANGES_A_KEY)? {
             return Ok(now - gained);
         }
@@ -191,9 +224,13 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::tests::{Nothing, delete, put, run};
-    use crate::{Machine, Pending};
+    use crate::{Machine, Pending, Place};
     use proptest::collection::vec;
     use proptest::prelude::*;
+    use tricorn_proto::etcdserverpb::request_op::Request;
+    use tricorn_proto::etcdserverpb::{RequestOp, TxnRequest};
+    use tricorn_proto::peer::Command;
+    use tricorn_proto::peer::command::Op;
 
     fn page(key: u8, range_end: u8, limit: i64, revision: i64) -> RangeRequest {
         RangeRequest { key: vec![key].into(), range_end: vec![range_end].into(), limit, revision, ..RangeRequest::default() }
@@ -208,6 +245,39 @@ mod tests {
         let (reader, third) = (Reader::open(&rows).unwrap(), page(21, 0, 10, 101));
         assert_eq!(reader.range(&third).unwrap().count, 79);
         assert_eq!(reader.counting(&counts).range(&third).unwrap().count, 80);
+    }
+
+    #[test]
+    fn a_page_of_a_later_revision_reads_the_keys_before_it_or_those_behind_whichever_are_fewer() {
+        // Only who reads the keys behind misses the key 90.
+        for (first, expected) in [(21, 81), (81, 20)] {
+            let (mut rows, mut machine, counts) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap(), Counts::default());
+            (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
+            Reader::open(&rows).unwrap().counting(&counts).range(&page(1, 0, 2, 0)).unwrap();
+            [delete(5), put(200, Vec::new())].into_iter().for_each(|change| run(&mut machine, &mut rows, change));
+            rows.delete(Table::CURRENT, vec![90].into());
+            assert_eq!(Reader::open(&rows).unwrap().counting(&counts).range(&page(first, 0, 2, 0)).unwrap().count, expected);
+        }
+    }
+
+    /// Counts, changes keys, and counts again, in one transaction.
+    fn counting_txn(changes: Vec<Op>, range: &RangeRequest) -> Op {
+        let changes = changes.into_iter().filter_map(|change| match change {
+            Op::Put(put) => Some(Request::RequestPut(put)),
+            Op::DeleteRange(delete) => Some(Request::RequestDeleteRange(delete)),
+            _ => None,
+        });
+        let requests = changes.flat_map(|change| [Request::RequestRange(range.clone()), change]);
+        Op::Txn(TxnRequest { success: requests.map(|request| RequestOp { request: Some(request) }).collect(), ..TxnRequest::default() })
+    }
+
+    #[test]
+    fn a_transaction_that_writes_keeps_the_count_of_the_revision_before_it() {
+        let counts = Counts::default();
+        let (mut rows, mut machine) = (Pending::new(&Nothing).counting(&counts), Machine::load(&Nothing).unwrap());
+        (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
+        run(&mut machine, &mut rows, counting_txn(vec![delete(1), delete(2)], &page(1, 0, 2, 0)));
+        assert_eq!(Vec::from_iter(counts.0.lock().iter().map(|known| known.census)), [Census { revision: 101, keys: 100 }]);
     }
 
     #[test]
@@ -267,6 +337,23 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn what_has_been_counted_before_changes_no_answer_of_a_write(
+            txns in vec((vec((1..12_u8, 0..3_u8), 0..4), 1..12_u8, prop::sample::select(&[0, 8][..]), 1..3_i64, 0..3_i64), 0..40),
+        ) {
+            let counts = Counts::default();
+            let mut both = [Pending::new(&Nothing), Pending::new(&Nothing).counting(&counts)].map(|rows| (Machine::load(&Nothing).unwrap(), rows));
+            for (changes, key, range_end, limit, back) in txns {
+                let changes = changes.into_iter().map(|(key, what)| if what > 0 { put(key, Vec::new()) } else { delete(key) }).collect();
+                let range = page(key, range_end, limit, if back == 0 { 0 } else { both[0].0.revision() - back + 1 });
+                let command = Command { op: Some(counting_txn(changes, &range)), ..Command::default() };
+                let [plain, counted] = both.each_mut().map(|(machine, rows)| machine.apply(rows, &command, Place { term: 1, index: 1 }).answer);
+                prop_assert_eq!(plain, counted);
+                let reader = Reader::open(&both[1].1).unwrap();
+                prop_assert_eq!(reader.counting(&counts).range(&range), reader.range(&range));
+            }
+        }
+
         #[test]
         fn what_has_been_counted_before_changes_no_answer(
             steps in vec((1..12_u8, any::<bool>(), vec((1..12_u8, prop::sample::select(&[0, 8][..]), 0..4_i64, 0..3_i64, 0..8_u8), 0..8)), 0..40),

@@ -1,5 +1,6 @@
 //! Rows that have been written but not stored yet: later reads see them, and the host stores them all at once.
 
+use crate::counts::Counts;
 use crate::record::{Record, Revision, Value, log_key, old_key};
 use crate::table::{Cursor, Table, View};
 use crate::{Error, Result};
@@ -142,6 +143,7 @@ pub struct Pending<'v> {
     most_copied: usize,
     apart_from: usize,
     recalls: bool,
+    pub(crate) counts: Option<&'v Counts>,
 }
 
 impl<'v> Pending<'v> {
@@ -158,6 +160,7 @@ impl<'v> Pending<'v> {
             most_copied: COPIED_BYTES,
             apart_from: APART_BYTES,
             recalls: true,
+            counts: None,
         }
     }
 
@@ -183,6 +186,12 @@ impl<'v> Pending<'v> {
     #[must_use]
     pub fn recalling(self, recalls: bool) -> Self {
         Self { recalls, ..self }
+    }
+
+    /// Has ranges within writes go by what has been counted before, and add to that. All that is written here must be stored then.
+    #[must_use]
+    pub fn counting(self, counts: &'v Counts) -> Self {
+        Self { counts: Some(counts), ..self }
     }
 
     /// Room for the entry at `index` to write the value of a key once more.

@@ -53,6 +53,8 @@ pub struct Reader<'v> {
     pub(crate) view: &'v dyn View,
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
+    /// It reads within a transaction that has written at `revision`, and may go on.
+    pub(crate) is_writing: bool,
     /// Bytes of rows that are held while they are sorted.
     pub(crate) held: usize,
     /// Bytes of a piece of an encoded range.
@@ -84,6 +86,7 @@ impl<'v> Reader<'v> {
             view,
             revision,
             compacted,
+            is_writing: false,
             held: HELD_BYTES,
             piece_bytes: PIECE_BYTES,
             counts: None,

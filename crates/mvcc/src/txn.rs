@@ -134,7 +134,8 @@ impl Writer<'_, '_> {
         if self.too_large.is_some() {
             return Ok(RangeResponse::default());
         }
-        let reader = Reader::new(&*self.pending, self.revision(), self.compacted);
+        let (counts, is_writing) = (self.pending.counts, self.revision() > self.begin);
+        let reader = Reader { counts, is_writing, ..Reader::new(&*self.pending, self.revision(), self.compacted) };
         match reader.range_within(request, &mut self.room) {
             Err(error @ Error::AnswerTooLarge { .. }) => {
                 self.too_large = Some(error);

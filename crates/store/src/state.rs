@@ -378,7 +378,8 @@ impl Applier {
         recent.borrow_mut().is_thrifty = engine.is_thrifty();
         let rows = Remembered { base: view.as_ref(), recent: &recent };
         let recalls = self.state.hub.recalling.load(Ordering::Relaxed) > 0;
-        let mut pending = Pending::new(&rows).apart_from(engine.apart_from()).recalling(recalls);
+        let state = self.state.clone();
+        let mut pending = Pending::new(&rows).apart_from(engine.apart_from()).recalling(recalls).counting(&state.counts);
         let mut effects = Effects::default();
         let mut answers = Vec::new();
         while pending.bytes() < BATCH_BYTES {

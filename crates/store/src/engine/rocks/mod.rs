@@ -4,6 +4,7 @@ mod blobs;
 mod brake;
 mod disk;
 mod effort;
+mod gaps;
 mod haste;
 mod headroom;
 mod hooks;
@@ -22,6 +23,7 @@ use super::{Engine, Steps};
 use brake::Brake;
 use bytes::Bytes;
 use disk::merged_together;
+use gaps::Gaps;
 use hooks::Hooks;
 use litter::Litter;
 use mover::Mover;
@@ -75,6 +77,10 @@ struct RocksEngine {
     brake: Brake,
     hooks: Arc<Hooks>,
     thrift: Thrift,
+    /// Of [`Table::CURRENT`].
+    gaps: Mutex<Gaps>,
+    /// Held from when those hear of a write until it is done.
+    writing: Mutex<()>,
     /// See [`Litter`]: both are of [`Table::CURRENT`].
     read: AtomicU64,
     written: AtomicU64,
@@ -103,6 +109,8 @@ impl RocksEngine {
             brake: Brake::default(),
             hooks: disk.hooks.clone(),
             thrift: Thrift::new(disk.options, disk.cache.clone()),
+            gaps: Mutex::default(),
+            writing: Mutex::default(),
             read: AtomicU64::new(0),
             // Nobody knows what the last run has left.
             written: AtomicU64::new(u64::from(u32::MAX)),
@@ -136,7 +144,8 @@ impl RocksEngine {
         Ok(batch)
     }
 
-    fn commit(&self, batch: WriteBatch) -> io::Result<()> {
+    /// Writes a batch, which has no puts but those among `changes`.
+    fn commit(&self, batch: WriteBatch, changes: &[Change]) -> io::Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         let bytes = batch.size_in_bytes() as u64;
@@ -150,6 +159,9 @@ impl RocksEngine {
         if let Err(error) = self.look() {
             tracing::warn!(%error, "the state's options stay as they were, though others would suit it better");
         }
+        let _turn = self.writing.lock();
+        let puts = changes.iter().filter(|change| change.table == Table::CURRENT && change.value.is_some());
+        self.gaps.lock().put(self.db.latest_sequence_number(), puts.map(|put| &put.key));
         self.db.write_opt(batch, &options).map_err(failed)
     }
 
@@ -266,20 +278,20 @@ impl Engine for RocksEngine {
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
         let batch = self.batch(&changes)?;
         self.hooks.pace.lock().written(Instant::now(), batch.size_in_bytes() as u64);
-        self.commit(batch)?;
+        self.commit(batch, &changes)?;
         if sync { self.flush() } else { Ok(()) }
     }
 
     /// The pace does not hear of it: a compaction would pass for many clients, and have tables made in a hurry beside the few that there are.
     fn keep_house(&self, changes: Vec<Change>) -> io::Result<()> {
-        self.commit(self.batch(&changes)?)
+        self.commit(self.batch(&changes)?, &changes)
     }
 
     fn delete_range(&self, table: Table, start: &[u8], end: &[u8]) -> io::Result<()> {
         let family = self.family(table)?;
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(family, start, end);
-        self.commit(batch)
+        self.commit(batch, &[])
     }
 
     fn flush(&self) -> io::Result<()> {

@@ -1,6 +1,6 @@
 //! Reading RocksDB as it stood at one moment.
 
-use super::{RocksEngine, haste, is_lost};
+use super::{RocksEngine, gaps, haste, is_lost};
 use bytes::Bytes;
 use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 use std::cell::Cell;
@@ -8,6 +8,14 @@ use tricorn_mvcc::{Cursor, Error, Result, Table, View};
 
 /// So many rows are walked past sooner than a place is searched in every file.
 const NEAR_ROWS: usize = 4;
+
+/// So many deleted rows are walked past sooner than it is asked whether they lie in a gap.
+const DEAD_ROWS: u64 = 128;
+
+/// Whether an iterator has stopped for those. RocksDB tells that in words only.
+fn has_given_up(error: &rocksdb::Error) -> bool {
+    error.kind() == ErrorKind::Incomplete && error.as_ref().contains("Too many internal keys skipped")
+}
 
 fn unreadable(error: rocksdb::Error) -> Error {
     match error.kind() {
@@ -40,6 +48,40 @@ impl<'a> RocksView<'a> {
         for_one_row.set_snapshot(&snapshot);
         Self { engine, reach, for_one_row, snapshot, read: Cell::new(0) }
     }
+
+    fn iterator(&self, table: Table, end: Option<&[u8]>, mut options: ReadOptions) -> Result<DBRawIterator<'_>> {
+        if self.reach == Reach::Memory {
+            // An iterator reads ahead, too: it is kept from files altogether.
+            options.set_read_tier(ReadTier::BlockCache);
+        }
+        if let Some(end) = end {
+            options.set_iterate_upper_bound(end);
+        }
+        Ok(self.snapshot.raw_iterator_cf_opt(self.engine.family(table)?, options))
+    }
+
+    /// The first living key from `start` on and before `end`. Only what is not known as a gap is walked through, and is known afterwards.
+    fn first_living(&self, start: &[u8], end: Option<&[u8]>) -> Result<Option<Bytes>> {
+        let (moment, mut at) = (self.snapshot.sequence_number(), Bytes::copy_from_slice(start));
+        let living = loop {
+            if end.is_some_and(|end| *end <= *at) {
+                break None;
+            }
+            let gap = self.engine.gaps.lock().next(&at, moment).filter(|gap| end.is_none_or(|end| *gap.start < *end));
+            if gap.as_ref().is_none_or(|gap| gap.start > at) {
+                let mut iterator = self.iterator(Table::CURRENT, gap.as_ref().map(|gap| &gap.start[..]).or(end), ReadOptions::default())?;
+                iterator.seek(&at);
+                iterator.status().map_err(unreadable)?;
+                if let Some(key) = iterator.key() {
+                    break Some(Bytes::copy_from_slice(key));
+                }
+            }
+            let Some(gap) = gap else { break None };
+            at = gap.end;
+        };
+        self.engine.gaps.lock().found(start, living.as_deref().or(end).unwrap_or(gaps::FAR), moment);
+        Ok(living)
+    }
 }
 
 impl Drop for RocksView<'_> {
@@ -62,17 +104,14 @@ impl View for RocksView<'_> {
     fn scan<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
         // A whole table would push out of the cache what clients read.
         let is_whole = start.is_empty() && end.is_none();
+        let is_range = table == Table::CURRENT && !is_whole;
         let mut options = ReadOptions::default();
-        if self.reach == Reach::Memory {
-            // An iterator reads ahead, too: it is kept from files altogether.
-            options.set_read_tier(ReadTier::BlockCache);
-        }
         options.fill_cache(!is_whole);
-        if let Some(end) = end {
-            options.set_iterate_upper_bound(end);
+        if is_range {
+            options.set_max_skippable_internal_keys(DEAD_ROWS);
         }
-        let iterator = self.snapshot.raw_iterator_cf_opt(self.engine.family(table)?, options);
-        let mut rows = Rows { iterator, steps: (table == Table::CURRENT && !is_whole).then_some(&self.read) };
+        let range = is_range.then(|| Ranging { view: self, from: Vec::new(), end: end.map(<[u8]>::to_vec) });
+        let mut rows = Rows { iterator: self.iterator(table, end, options)?, range };
         rows.seek(start)?;
         Ok(Box::new(rows))
     }
@@ -81,19 +120,41 @@ impl View for RocksView<'_> {
 /// A place among the rows of a view.
 struct Rows<'a> {
     iterator: DBRawIterator<'a>,
-    /// Counts each step from one row to the next.
-    steps: Option<&'a Cell<u64>>,
+    range: Option<Ranging<'a>>,
+}
+
+/// Of a walk through a part of [`Table::CURRENT`], whose iterator gives up among many deleted rows.
+struct Ranging<'a> {
+    view: &'a RocksView<'a>,
+    /// The first key that the last move could have come to.
+    from: Vec<u8>,
+    end: Option<Vec<u8>>,
+}
+
+impl Ranging<'_> {
+    fn moves_from(&mut self, parts: [&[u8]; 2]) {
+        self.from.clear();
+        parts.into_iter().for_each(|part| self.from.extend_from_slice(part));
+    }
 }
 
 impl Rows<'_> {
     fn seek(&mut self, key: &[u8]) -> Result<()> {
+        if let Some(range) = &mut self.range {
+            range.moves_from([key, &[]]);
+        }
         self.iterator.seek(key);
-        self.arrived()
+        self.arrive()
     }
 
-    /// Tells the end of the rows from one that cannot be read.
-    fn arrived(&self) -> Result<()> {
-        if self.iterator.valid() { Ok(()) } else { self.iterator.status().map_err(unreadable) }
+    /// Goes on where the iterator has given up, and tells the end of the rows from one that cannot be read.
+    fn arrive(&mut self) -> Result<()> {
+        let Some(error) = (!self.iterator.valid()).then(|| self.iterator.status().err()).flatten() else { return Ok(()) };
+        let Some(range) = self.range.as_ref().filter(|_| has_given_up(&error)) else { return Err(unreadable(error)) };
+        let Some(living) = range.view.first_living(&range.from, range.end.as_deref())? else { return Ok(()) };
+        // Nothing lies before it that a view could give up at: newer rows of the same key are not looked at.
+        self.iterator.seek(living);
+        self.iterator.status().map_err(unreadable)
     }
 }
 
@@ -103,11 +164,13 @@ impl Cursor for Rows<'_> {
     }
 
     fn advance(&mut self) -> Result<()> {
-        self.iterator.next();
-        if let Some(steps) = self.steps {
-            steps.set(steps.get() + 1);
+        let Some(key) = self.iterator.key() else { return Ok(()) };
+        if let Some(range) = &mut self.range {
+            range.moves_from([key, &[0]]);
+            range.view.read.set(range.view.read.get() + 1);
         }
-        self.arrived()
+        self.iterator.next();
+        self.arrive()
     }
 
     fn skip_to(&mut self, key: &[u8]) -> Result<()> {
