@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -13,10 +13,12 @@ use tonic::transport::Channel;
 use tricorn_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use tricorn_proto::etcdserverpb::kv_client::KvClient;
 use tricorn_proto::etcdserverpb::lease_client::LeaseClient;
+use tricorn_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use tricorn_proto::etcdserverpb::request_op::Request as Op;
 use tricorn_proto::etcdserverpb::response_op::Response as Answer;
 use tricorn_proto::etcdserverpb::{
-    Compare, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest,
 };
 
 use crate::measure::{Measurement, Run, Tally};
@@ -43,11 +45,13 @@ pub enum Workload {
     LeaseKeepAlive,
     /// Deliver every write to many watches
     Watch,
+    /// Try a lock that all want and give it up, by a new key each time, as etcd's Mutex does
+    Mutex,
 }
 
 impl Workload {
     /// All of them, in the order in which they make sense.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Put,
         Self::Range,
         Self::RangeSerializable,
@@ -57,6 +61,7 @@ impl Workload {
         Self::RangeLargeAnew,
         Self::LeaseKeepAlive,
         Self::Watch,
+        Self::Mutex,
     ];
 
     /// The name in reports.
@@ -71,6 +76,7 @@ impl Workload {
             Self::RangeLargeAnew => "range-large-anew",
             Self::LeaseKeepAlive => "lease-keep-alive",
             Self::Watch => "watch",
+            Self::Mutex => "mutex",
         }
     }
 
@@ -298,6 +304,7 @@ impl Own {
                     return Err(Status::not_found("keys that were written before are not there"));
                 }
             }
+            Workload::Mutex => self.try_lock().await?,
             Workload::Txn | Workload::Watch | Workload::LeaseKeepAlive => self.update(value).await?,
         }
         Ok(())
@@ -309,6 +316,19 @@ impl Own {
             return Err(Status::not_found("a key that was written before is not there"));
         }
         Ok(())
+    }
+
+    /// Queues up, looks who is first, and leaves. The keys sort by their times, as those of leases do.
+    async fn try_lock(&mut self) -> Result<(), Status> {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
+        let key = Bytes::from([format!("bench-mutex/{now}/").as_bytes(), &self.key].concat());
+        let put = PutRequest { key: key.clone(), ..PutRequest::default() };
+        let mut first = RangeRequest { key: "bench-mutex/".into(), range_end: "bench-mutex0".into(), limit: 1, ..RangeRequest::default() };
+        first.set_sort_target(SortTarget::Create);
+        first.set_sort_order(SortOrder::Ascend);
+        let success = [Op::RequestPut(put), Op::RequestRange(first)].map(|op| RequestOp { request: Some(op) }).into();
+        self.kv.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
+        self.kv.delete_range(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }).await.map(drop)
     }
 
     /// Writes the own key if nobody has changed it; learns its revision when that is not known.

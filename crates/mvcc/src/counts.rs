@@ -31,14 +31,17 @@ struct Counted {
     ends: Ends,
     /// It has come of the count of a longer range.
     is_rest: bool,
+    /// It was asked for by its revision: the next page will be, too.
+    is_pinned: bool,
 }
 
 impl Counts {
     /// The shortest range that ends as this one does and begins no later: at the last of some `revisions` if there is one, and else at any.
     /// It need not be the page before: clients take members in turns.
     fn around(&self, request: &RangeRequest, revisions: RangeInclusive<i64>) -> Option<Counted> {
-        let holds = |known: &&Counted| {
-            revisions.contains(&known.census.revision) && known.ends.range_end == request.range_end && known.ends.key <= request.key
+        let holds = |Counted { census, ends, is_rest, is_pinned }: &&Counted| {
+            let in_time = if *is_rest && *is_pinned { census.revision == *revisions.end() } else { revisions.contains(&census.revision) };
+            in_time && ends.range_end == request.range_end && ends.key <= request.key
         };
         let kept = self.0.lock();
         let best = kept
@@ -54,7 +57,7 @@ impl Counts {
             return;
         }
         let is_shorter = source.is_some_and(|source| source.ends.key != request.key);
-        let counted = Counted { census, ends: Ends::of(request), is_rest: is_shorter };
+        let counted = Counted { census, ends: Ends::of(request), is_rest: is_shorter, is_pinned: request.revision > 0 };
         let mut kept = self.0.lock();
         if let Some(source) = source.filter(|source| source.is_rest || !is_shorter) {
             kept.retain(|known| known != source);
@@ -148,25 +151,27 @@ impl<'v> Reader<'v> {
     /// The keys of a Range, of which so many were `shown` before its `rest`, as those of a longer one less the keys in front. None where
     /// too much has changed since that was counted.
     fn counted_by(&self, source: &Counted, request: &RangeRequest, shown: i64, rest: Span<'_>) -> Result<Option<i64>> {
-        let (at, whole) = (self.resolve(request.revision)?, Span::new(&source.ends.key, &request.range_end));
-        let all = if source.census.revision == at { Some(source.census.keys) } else { self.carried(whole, Some(source.census))? };
-        let front = Span::Until(&source.ends.key, &request.key);
-        let Some(all) = all.filter(|_| !front.is_empty()) else { return Ok(all) };
-        // Nobody knows whether the front is shorter than the rest, once it is longer than a page: both are walked until one ends.
-        let (mut ahead, mut behind) = (self.walk(front)?, self.walk(rest)?);
-        let mut steps = 0;
-        while ahead.row().is_some() {
-            self.still_wanted()?;
-            if steps >= shown {
-                if behind.row().is_none() {
-                    return Ok(Some(shown + self.keys_then(rest, at, steps - shown)?));
+        let (at, front) = (self.resolve(request.revision)?, Span::Until(&source.ends.key, &request.key));
+        let mut in_front = 0;
+        if !front.is_empty() {
+            // Nobody knows whether the front is shorter than the rest, once it is longer than a page: both are walked until one ends.
+            let (mut ahead, mut behind) = (self.walk(front)?, self.walk(rest)?);
+            while ahead.row().is_some() {
+                self.still_wanted()?;
+                if in_front >= shown {
+                    if behind.row().is_none() {
+                        return Ok(Some(shown + self.keys_then(rest, at, in_front - shown)?));
+                    }
+                    behind.advance()?;
                 }
-                behind.advance()?;
+                ahead.advance()?;
+                in_front += 1;
             }
-            ahead.advance()?;
-            steps += 1;
+            in_front = self.keys_then(front, at, in_front)?;
         }
-        Ok(Some(all - self.keys_then(front, at, steps)?))
+        let whole = Span::new(&source.ends.key, &request.range_end);
+        let all = if source.census.revision == at { Some(source.census.keys) } else { self.carried(whole, Some(source.census))? };
+        Ok(all.map(|all| all - in_front))
     }
 
     fn walk(&self, span: Span<'_>) -> Result<Box<dyn Cursor + 'v>> {
@@ -301,6 +306,17 @@ mod tests {
             assert_eq!(Reader::open(&rows).unwrap().counting(&counts).range(&page(key, 0, 1, 101)).unwrap().count, 101 - i64::from(key));
         }
         assert_eq!(counts.0.lock().len(), 2);
+    }
+
+    #[test]
+    fn a_list_at_one_revision_keeps_its_place_beside_one_at_the_newest() {
+        let (mut rows, mut machine, counts) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap(), Counts::default());
+        (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
+        for (key, revision) in [(1, 0), (11, 101), (15, 0)] {
+            Reader::open(&rows).unwrap().counting(&counts).range(&page(key, 0, 10, revision)).unwrap();
+            run(&mut machine, &mut rows, put(key, Vec::new()));
+        }
+        assert_eq!(counts.around(&page(21, 0, 10, 101), 101..=101).unwrap().census.keys, 90);
     }
 
     #[test]

@@ -171,16 +171,17 @@ impl<'p, 'v> Writer<'p, 'v> {
         if held != lease && lease != 0 {
             self.pending.put(Table::LEASE_KEY, attached_key(lease, key).into(), Bytes::new());
         }
+        if row.is_none() {
+            // First, as it sorts: the rows of a deleted range then come in their order.
+            self.pending.put(Table::OLD, old_key(key, revision).into(), Bytes::new());
+        }
         let is_held = old.zip(before).is_some_and(|(old, row)| self.pending.supersede(key, &old, row));
         let (previous, was_apart) = old.map(|old| (old.modified, old.value.is_apart())).unwrap_or_default();
         let logged = LogRow { deleted: row.is_none(), previous, was_apart, key };
         self.pending.put(Table::LOG, Bytes::copy_from_slice(&log_key(revision)), logged.encode());
         match row {
             Some(row) => self.pending.put(Table::CURRENT, key.clone(), row),
-            None => {
-                self.pending.put(Table::OLD, old_key(key, revision).into(), Bytes::new());
-                self.pending.delete(Table::CURRENT, key.clone());
-            }
+            None => self.pending.delete(Table::CURRENT, key.clone()),
         }
         Ok(is_held)
     }

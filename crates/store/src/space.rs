@@ -112,12 +112,10 @@ pub(crate) async fn keep_room(node: Arc<Node>) {
                 (done, left) = (swept, now);
             }
             let has_grown = std::mem::replace(&mut puts, node.counters.puts.get()) != puts;
-            if has_grown && quota != 0 && now > quota {
-                // One that was away goes through times that the others have left behind: first it drops what they have compacted.
-                node.catch_up().await;
-                if node.state.compacted() <= swept && !node.state.room().is_full() {
-                    let _told = node.check_quota(0).await;
-                }
+            // One that was away goes through times that the others have left behind: first it catches up, and drops what they have compacted.
+            let is_current = async || node.read_barrier().await.is_ok() && node.state.compacted() <= swept;
+            if has_grown && quota != 0 && now > quota && is_current().await && !node.state.room().is_full() {
+                let _told = node.check_quota(0).await;
             }
         }
     };

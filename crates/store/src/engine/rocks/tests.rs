@@ -255,7 +255,7 @@ fn ranges_among_many_deleted_keys_miss_no_living_one() {
         let lives = |key: &u32| view.get(Table::CURRENT, &key.to_be_bytes()).unwrap().is_some();
         assert_eq!(keys(view, start, end), Vec::from_iter((start..end.unwrap_or(KEYS)).filter(lives)));
     };
-    engine.write((0..KEYS).map(|key| current(key, false)).collect(), false).unwrap();
+    engine.write((0..KEYS).map(|key| current(key, (600..640).contains(&key))).collect(), false).unwrap();
     std::thread::scope(|threads| {
         let reader = threads.spawn(|| (0..100).for_each(|_| read(engine.view().unwrap().as_ref())));
         let (mut living, mut views) = (std::collections::VecDeque::new(), Vec::new());

@@ -11,6 +11,8 @@ const NEAR_ROWS: usize = 4;
 
 /// So many deleted rows are walked past sooner than it is asked whether they lie in a gap.
 const DEAD_ROWS: u64 = 128;
+/// A range notes the key of one in so many rows. To note each would take a tenth of its time.
+const MARKED_ROWS: usize = 16;
 
 /// Whether an iterator has stopped for those. RocksDB tells that in words only.
 fn has_given_up(error: &rocksdb::Error) -> bool {
@@ -110,7 +112,7 @@ impl View for RocksView<'_> {
         if is_range {
             options.set_max_skippable_internal_keys(DEAD_ROWS);
         }
-        let range = is_range.then(|| Ranging { view: self, from: Vec::new(), end: end.map(<[u8]>::to_vec) });
+        let range = is_range.then(|| Ranging { view: self, mark: Vec::new(), steps: 0, end: end.map(<[u8]>::to_vec) });
         let mut rows = Rows { iterator: self.iterator(table, end, options)?, range };
         rows.seek(start)?;
         Ok(Box::new(rows))
@@ -126,33 +128,49 @@ struct Rows<'a> {
 /// Of a walk through a part of [`Table::CURRENT`], whose iterator gives up among many deleted rows.
 struct Ranging<'a> {
     view: &'a RocksView<'a>,
-    /// The first key that the last move could have come to.
-    from: Vec<u8>,
+    /// Where it has been, and how many rows it has left behind since: an iterator that has given up tells of no key.
+    mark: Vec<u8>,
+    steps: usize,
     end: Option<Vec<u8>>,
 }
 
 impl Ranging<'_> {
-    fn moves_from(&mut self, parts: [&[u8]; 2]) {
-        self.from.clear();
-        parts.into_iter().for_each(|part| self.from.extend_from_slice(part));
+    fn mark(&mut self, key: &[u8]) {
+        key.clone_into(&mut self.mark);
+        self.steps = 0;
+    }
+
+    /// The key that the last move should have come to.
+    fn next_living(&self) -> Result<Option<Bytes>> {
+        let end = self.end.as_deref();
+        if self.steps == 0 {
+            return self.view.first_living(&self.mark, end);
+        }
+        let mut again = self.view.iterator(Table::CURRENT, end, ReadOptions::default())?;
+        again.seek(&self.mark);
+        (1..self.steps).for_each(|_| again.next());
+        again.status().map_err(unreadable)?;
+        let last = again.key().ok_or_else(|| Error::State("a row has gone from a view".into()))?;
+        self.view.first_living(&[last, &[0]].concat(), end)
     }
 }
 
 impl Rows<'_> {
     fn seek(&mut self, key: &[u8]) -> Result<()> {
         if let Some(range) = &mut self.range {
-            range.moves_from([key, &[]]);
+            range.mark(key);
         }
         self.iterator.seek(key);
-        self.arrive()
+        if self.iterator.valid() { Ok(()) } else { self.go_on() }
     }
 
-    /// Goes on where the iterator has given up, and tells the end of the rows from one that cannot be read.
-    fn arrive(&mut self) -> Result<()> {
-        let Some(error) = (!self.iterator.valid()).then(|| self.iterator.status().err()).flatten() else { return Ok(()) };
-        let Some(range) = self.range.as_ref().filter(|_| has_given_up(&error)) else { return Err(unreadable(error)) };
-        let Some(living) = range.view.first_living(&range.from, range.end.as_deref())? else { return Ok(()) };
-        // Nothing lies before it that a view could give up at: newer rows of the same key are not looked at.
+    /// Tells the end of the rows from one that cannot be read, and from an iterator that has given up.
+    fn go_on(&mut self) -> Result<()> {
+        let Err(error) = self.iterator.status() else { return Ok(()) };
+        let Some(range) = self.range.as_mut().filter(|_| has_given_up(&error)) else { return Err(unreadable(error)) };
+        let Some(living) = range.next_living()? else { return Ok(()) };
+        range.mark(&living);
+        // Nothing lies before it to give up at: newer rows of the same key are not looked at.
         self.iterator.seek(living);
         self.iterator.status().map_err(unreadable)
     }
@@ -164,13 +182,18 @@ impl Cursor for Rows<'_> {
     }
 
     fn advance(&mut self) -> Result<()> {
-        let Some(key) = self.iterator.key() else { return Ok(()) };
+        if !self.iterator.valid() {
+            return Ok(());
+        }
         if let Some(range) = &mut self.range {
-            range.moves_from([key, &[0]]);
+            if range.steps == MARKED_ROWS {
+                range.mark(self.iterator.key().unwrap_or_default());
+            }
+            range.steps += 1;
             range.view.read.set(range.view.read.get() + 1);
         }
         self.iterator.next();
-        self.arrive()
+        if self.iterator.valid() { Ok(()) } else { self.go_on() }
     }
 
     fn skip_to(&mut self, key: &[u8]) -> Result<()> {
