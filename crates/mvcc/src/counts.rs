@@ -6,6 +6,7 @@
 
 use crate::Result;
 use crate::read::Reader;
+use crate::recent::CHANGES_A_KEY;
 use crate::record::{LogRow, Record, Revision, log_key};
 use crate::span::{Ends, Span};
 use crate::table::{Cursor, Table};
@@ -18,8 +19,6 @@ use tricorn_proto::etcdserverpb::RangeRequest;
 const KEPT: usize = 256;
 /// Bytes of the two ends of a range whose count is kept, at most.
 const ENDS_BYTES: usize = 4 << 10;
-/// So many changes, of any keys, are looked at sooner than one key's record and past.
-const CHANGES_A_KEY: i64 = 4;
 
 /// The latest counts of ranges that had more keys than were wanted. They are true of one store, whichever view of it they were taken in.
 #[derive(Debug, Default)]

@@ -23,6 +23,7 @@ mod ordered;
 mod page;
 mod pending;
 mod read;
+mod recent;
 mod record;
 mod span;
 mod table;

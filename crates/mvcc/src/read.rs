@@ -1,4 +1,5 @@
-//! Reads: the latest records are one scan; an older revision is that scan merged with what has been superseded since.
+//! Reads: the latest records are one scan; an older revision is that scan merged with what has been superseded since. Of a recent one the
+//! log tells that: see `recent`.
 
 use crate::answers::Answers;
 use crate::counts::{Counts, Then};
@@ -38,7 +39,11 @@ impl Room {
 
     /// Room for a key with its value.
     pub fn take(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        self.taken = self.taken.saturating_add(weight(key, value));
+        self.grow(weight(key, value))
+    }
+
+    fn grow(&mut self, bytes: usize) -> Result<()> {
+        self.taken = self.taken.saturating_add(bytes);
         if self.taken > self.most { Err(Error::AnswerTooLarge { bytes: self.taken, most: self.most }) } else { Ok(()) }
     }
 }
@@ -167,7 +172,10 @@ impl<'v> Reader<'v> {
             return self.visit_one(key, at, visit);
         }
         if at < self.revision {
-            return self.visit_history(span.start(), span.end(), at, visit);
+            return match self.changed_since(span, at)? {
+                Some(changed) => self.visit_recent(span, changed, visit),
+                None => self.visit_history(span.start(), span.end(), at, visit),
+            };
         }
         let mut cursor = self.view.scan(Table::CURRENT, span.start(), span.end())?;
         while let Some((key, row)) = cursor.row() {
@@ -262,9 +270,13 @@ impl<'v> Reader<'v> {
         let plan = Plan::new(request)?;
         // Who sorts by values needs them, even if they are not shown.
         let keys_only = request.keys_only && plan.target != SortTarget::Value;
-        let mut found = Vec::new();
+        // Values that lie apart are read only for the keys that are left after sorting.
+        let may_wait = !keys_only && plan.limit.saturating_add(1) < plan.reach && plan.target != SortTarget::Value;
+        let (mut found, mut have_waited) = (Vec::new(), false);
         let mut response = self.find(&plan, |key, record| {
-            let next = record.or_bare(keys_only).to_key_value(key, self.view)?;
+            let waits = may_wait && record.value.is_apart();
+            have_waited |= waits;
+            let next = record.or_bare(keys_only || waits).to_key_value(key, self.view)?;
             room.take(&next.key, &next.value)?;
             self.afford(room.taken)?;
             found.push(next);
@@ -276,6 +288,14 @@ impl<'v> Reader<'v> {
         })?;
         plan.sort(&mut found);
         found.truncate(plan.limit);
+        for KeyValue { key, value, .. } in found.iter_mut().filter(|found| have_waited && found.value.is_empty()) {
+            self.visit_one(key, self.resolve(request.revision)?, &mut |_, record| {
+                *value = record.read_value(self.view)?.into_owned().into();
+                Ok(ControlFlow::Break(()))
+            })?;
+            room.grow(value.len())?;
+            self.afford(room.taken)?;
+        }
         // Nobody is charged for the room of those that were sorted out. A short list is not worth moving.
         found.shrink_to(found.len() * 2 + 4);
         if request.keys_only {

@@ -101,18 +101,22 @@ fn a_page_ends_with_its_limit_or_its_bytes_and_only_the_limit_has_the_rest_count
 
 #[test]
 fn the_first_of_many_are_the_same_as_of_all() {
-    let mut host = Host::new();
-    for n in 0..3000_u64 {
-        host.put(&format!("{n:04}"), &format!("{}", n.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 54));
+    // Values of three digits and more lie apart.
+    let mut host = Host { apart: Some(3), ..Host::new() };
+    for n in (0..3000_u64).chain([0, 2999]) {
+        host.put(
+            &format!("{n:04}"),
+            &format!("{}", (n + host.reader().revision().cast_unsigned()).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 54),
+        );
     }
     for target in [SortTarget::Key, SortTarget::Value, SortTarget::Mod, SortTarget::Version] {
-        for order in [SortOrder::Ascend, SortOrder::Descend] {
+        for (order, revision) in [(SortOrder::Ascend, 0), (SortOrder::Descend, 0), (SortOrder::Descend, 3001)] {
             let sorted = |limit| {
-                let all = RangeRequest { sort_target: target.into(), sort_order: order.into(), limit, ..range("0", "\0") };
+                let all = RangeRequest { sort_target: target.into(), sort_order: order.into(), limit, revision, ..range("0", "\0") };
                 host.reader().range(&all).unwrap()
             };
             let (all, some) = (sorted(0), sorted(7));
-            assert_eq!((&some.kvs[..], some.more, some.count), (&all.kvs[..7], true, 3000), "{target:?} {order:?}");
+            assert_eq!((&some.kvs[..], some.more, some.count), (&all.kvs[..7], true, 3000), "{target:?} {order:?} {revision}");
         }
     }
 }

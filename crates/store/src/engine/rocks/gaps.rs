@@ -13,6 +13,8 @@ use std::ops::Range;
 const MOST: usize = 1024;
 /// Puts that are remembered for readers that are under way. One that has missed more has found nothing for others.
 const PUTS: usize = 1024;
+/// After so many puts in which no reader has needed any, they are forgotten: writes are cheaper without them.
+const UNUSED: usize = 64 << 10;
 /// Nothing is kept of a longer key.
 const KEY_BYTES: usize = 1024;
 /// Stands for the end of a table. The keys behind it are too long to be kept.
@@ -27,19 +29,22 @@ pub(super) struct Gaps {
     puts: Option<VecDeque<(u64, Bytes)>>,
     /// A view of this moment or a later one has missed no other put.
     complete_from: u64,
+    /// Puts since a reader has last told of one.
+    unused: usize,
 }
 
 impl Gaps {
     /// Hears of keys that are put by a write which begins `now`. No other write may be under way until it has ended.
     pub fn put<'a>(&mut self, now: u64, keys: impl Iterator<Item = &'a Bytes>) {
         for key in keys {
-            let Some(puts) = self.puts.as_mut().filter(|_| key.len() <= KEY_BYTES) else {
+            let Some(puts) = self.puts.as_mut().filter(|_| key.len() <= KEY_BYTES && self.unused < UNUSED) else {
                 *self = Self { complete_from: now + 1, ..Self::default() };
                 return;
             };
             if let Some((forgotten, _)) = (puts.len() == PUTS).then(|| puts.pop_front()).flatten() {
                 self.complete_from = forgotten + 1;
             }
+            self.unused += 1;
             // It may be a part of a larger buffer.
             puts.push_back((now, Bytes::copy_from_slice(key)));
             cut_key(&mut self.known, key);
@@ -58,6 +63,7 @@ impl Gaps {
     pub fn found(&mut self, start: &[u8], end: &[u8], moment: u64) {
         // Noted anew, it would be of no use to earlier views.
         let is_known = self.next(start, moment).is_some_and(|gap| *gap.start <= *start && *end <= *gap.end);
+        self.unused = 0;
         let puts = self.puts.get_or_insert_default();
         if is_known || moment < self.complete_from || start >= end || start.len().max(end.len()) > KEY_BYTES + 1 {
             return;
@@ -139,11 +145,13 @@ mod tests {
     }
 
     #[test]
-    fn they_stay_few() {
+    fn they_stay_few_and_go_when_nobody_needs_them() {
         let mut gaps = Gaps::default();
         gaps.found(b"", FAR, 0);
         gaps.put(0, Vec::from_iter((0..MOST * 2).map(|number| key(&number.to_string()))).iter());
-        assert!(gaps.known.len() <= MOST);
+        assert!(gaps.known.len() <= MOST && gaps.puts.is_some());
+        gaps.put(1, std::iter::repeat_n(&key("x"), UNUSED));
+        assert!(gaps.puts.is_none());
     }
 
     proptest! {

@@ -77,8 +77,8 @@ struct RocksEngine {
     brake: Brake,
     hooks: Arc<Hooks>,
     thrift: Thrift,
-    /// Of [`Table::CURRENT`].
-    gaps: Mutex<Gaps>,
+    /// Of the tables whose deleted rows lie among the living ones that clients ask for.
+    gaps: [(Table, Mutex<Gaps>); 3],
     /// Held from when those hear of a write until it is done.
     writing: Mutex<()>,
     /// See [`Litter`]: both are of [`Table::CURRENT`].
@@ -109,7 +109,7 @@ impl RocksEngine {
             brake: Brake::default(),
             hooks: disk.hooks.clone(),
             thrift: Thrift::new(disk.options, disk.cache.clone()),
-            gaps: Mutex::default(),
+            gaps: [Table::CURRENT, Table::OLD, Table::LEASE_KEY].map(|table| (table, Mutex::default())),
             writing: Mutex::default(),
             read: AtomicU64::new(0),
             // Nobody knows what the last run has left.
@@ -160,8 +160,10 @@ impl RocksEngine {
             tracing::warn!(%error, "the state's options stay as they were, though others would suit it better");
         }
         let _turn = self.writing.lock();
-        let puts = changes.iter().filter(|change| change.table == Table::CURRENT && change.value.is_some());
-        self.gaps.lock().put(self.db.latest_sequence_number(), puts.map(|put| &put.key));
+        let now = self.db.latest_sequence_number();
+        for (table, gaps) in &self.gaps {
+            gaps.lock().put(now, changes.iter().filter(|change| change.table == *table && change.value.is_some()).map(|put| &put.key));
+        }
         self.db.write_opt(batch, &options).map_err(failed)
     }
 

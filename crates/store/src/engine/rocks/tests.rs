@@ -216,13 +216,13 @@ async fn many_keys_that_are_deleted_at_once_leave_nothing_for_ranges_to_go_throu
     until_small(engine.as_ref()).await;
 }
 
-fn current(key: u32, lives: bool) -> Change {
-    Change { table: Table::CURRENT, key: key.to_be_bytes().to_vec().into(), value: lives.then(Bytes::new) }
+fn bare(table: Table, key: u32, lives: bool) -> Change {
+    Change { table, key: key.to_be_bytes().to_vec().into(), value: lives.then(Bytes::new) }
 }
 
-fn keys(view: &dyn View, start: u32, end: Option<u32>) -> Vec<u32> {
+fn keys(view: &dyn View, table: Table, start: u32, end: Option<u32>) -> Vec<u32> {
     let end = end.map(u32::to_be_bytes);
-    let (mut cursor, mut keys) = (view.scan(Table::CURRENT, &start.to_be_bytes(), end.as_ref().map(|end| &end[..])).unwrap(), Vec::new());
+    let (mut cursor, mut keys) = (view.scan(table, &start.to_be_bytes(), end.as_ref().map(|end| &end[..])).unwrap(), Vec::new());
     while let Some((key, _)) = cursor.row() {
         keys.push(u32::from_be_bytes(key.try_into().unwrap()));
         cursor.advance().unwrap();
@@ -234,26 +234,29 @@ fn keys(view: &dyn View, start: u32, end: Option<u32>) -> Vec<u32> {
 fn a_range_jumps_over_the_deleted_keys_that_an_earlier_one_has_gone_through() {
     let dir = tempfile::tempdir().unwrap();
     let engine = opened(&RocksDisk::new(dir.path(), RocksOptions::default()));
-    engine.write((0..3000).map(|key| current(key, key == 1000)).collect(), false).unwrap();
-    assert_eq!(keys(engine.view().unwrap().as_ref(), 0, None), [1000]);
-    // Behind its back: only who goes through them finds these.
-    for key in [700_u32, 2700] {
-        engine.db.put_cf(engine.family(Table::CURRENT).unwrap(), key.to_be_bytes(), []).unwrap();
+    for table in [Table::CURRENT, Table::OLD, Table::LEASE_KEY] {
+        engine.write((0..3000).map(|key| bare(table, key, key == 1000)).collect(), false).unwrap();
+        assert_eq!(keys(engine.view().unwrap().as_ref(), table, 0, None), [1000]);
+        // Behind its back: only who goes through them finds these.
+        for key in [700_u32, 2700] {
+            engine.db.put_cf(engine.family(table).unwrap(), key.to_be_bytes(), []).unwrap();
+        }
+        engine.write(vec![bare(table, 500, true), bare(table, 1000, false), bare(table, 2000, true)], false).unwrap();
+        assert_eq!(keys(engine.view().unwrap().as_ref(), table, 0, None), [500, 2000]);
     }
-    engine.write(vec![current(500, true), current(1000, false), current(2000, true)], false).unwrap();
-    assert_eq!(keys(engine.view().unwrap().as_ref(), 0, None), [500, 2000]);
 }
 
 /// Stretches die, single keys come back, and views of all ages read beside that.
 #[test]
 fn ranges_among_many_deleted_keys_miss_no_living_one() {
     const KEYS: u32 = 2000;
+    let current = |key, lives| bare(Table::CURRENT, key, lives);
     let dir = tempfile::tempdir().unwrap();
     let engine = opened(&RocksDisk::new(dir.path(), RocksOptions::default()));
     let read = |view: &dyn View| {
         let (start, end) = (rand::random_range(0..KEYS / 2), rand::random::<bool>().then(|| rand::random_range(KEYS / 2..KEYS)));
         let lives = |key: &u32| view.get(Table::CURRENT, &key.to_be_bytes()).unwrap().is_some();
-        assert_eq!(keys(view, start, end), Vec::from_iter((start..end.unwrap_or(KEYS)).filter(lives)));
+        assert_eq!(keys(view, Table::CURRENT, start, end), Vec::from_iter((start..end.unwrap_or(KEYS)).filter(lives)));
     };
     engine.write((0..KEYS).map(|key| current(key, (600..640).contains(&key))).collect(), false).unwrap();
     std::thread::scope(|threads| {

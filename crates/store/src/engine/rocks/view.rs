@@ -1,7 +1,9 @@
 //! Reading RocksDB as it stood at one moment.
 
-use super::{RocksEngine, gaps, haste, is_lost};
+use super::gaps::{self, Gaps};
+use super::{RocksEngine, haste, is_lost};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 use std::cell::Cell;
 use tricorn_mvcc::{Cursor, Error, Result, Table, View};
@@ -61,29 +63,6 @@ impl<'a> RocksView<'a> {
         }
         Ok(self.snapshot.raw_iterator_cf_opt(self.engine.family(table)?, options))
     }
-
-    /// The first living key from `start` on and before `end`. Only what is not known as a gap is walked through, and is known afterwards.
-    fn first_living(&self, start: &[u8], end: Option<&[u8]>) -> Result<Option<Bytes>> {
-        let (moment, mut at) = (self.snapshot.sequence_number(), Bytes::copy_from_slice(start));
-        let living = loop {
-            if end.is_some_and(|end| *end <= *at) {
-                break None;
-            }
-            let gap = self.engine.gaps.lock().next(&at, moment).filter(|gap| end.is_none_or(|end| *gap.start < *end));
-            if gap.as_ref().is_none_or(|gap| gap.start > at) {
-                let mut iterator = self.iterator(Table::CURRENT, gap.as_ref().map(|gap| &gap.start[..]).or(end), ReadOptions::default())?;
-                iterator.seek(&at);
-                iterator.status().map_err(unreadable)?;
-                if let Some(key) = iterator.key() {
-                    break Some(Bytes::copy_from_slice(key));
-                }
-            }
-            let Some(gap) = gap else { break None };
-            at = gap.end;
-        };
-        self.engine.gaps.lock().found(start, living.as_deref().or(end).unwrap_or(gaps::FAR), moment);
-        Ok(living)
-    }
 }
 
 impl Drop for RocksView<'_> {
@@ -106,13 +85,13 @@ impl View for RocksView<'_> {
     fn scan<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
         // A whole table would push out of the cache what clients read.
         let is_whole = start.is_empty() && end.is_none();
-        let is_range = table == Table::CURRENT && !is_whole;
+        let gaps = self.engine.gaps.iter().find(|(of, _)| *of == table && !is_whole);
         let mut options = ReadOptions::default();
         options.fill_cache(!is_whole);
-        if is_range {
+        if gaps.is_some() {
             options.set_max_skippable_internal_keys(DEAD_ROWS);
         }
-        let range = is_range.then(|| Ranging { view: self, mark: Vec::new(), steps: 0, end: end.map(<[u8]>::to_vec) });
+        let range = gaps.map(|(_, gaps)| Ranging { view: self, table, gaps, mark: Vec::new(), steps: 0, end: end.map(<[u8]>::to_vec) });
         let mut rows = Rows { iterator: self.iterator(table, end, options)?, range };
         rows.seek(start)?;
         Ok(Box::new(rows))
@@ -125,9 +104,11 @@ struct Rows<'a> {
     range: Option<Ranging<'a>>,
 }
 
-/// Of a walk through a part of [`Table::CURRENT`], whose iterator gives up among many deleted rows.
+/// Of a walk through a part of a table with gaps, whose iterator gives up among many deleted rows.
 struct Ranging<'a> {
     view: &'a RocksView<'a>,
+    table: Table,
+    gaps: &'a Mutex<Gaps>,
     /// Where it has been, and how many rows it has left behind since: an iterator that has given up tells of no key.
     mark: Vec<u8>,
     steps: usize,
@@ -142,16 +123,39 @@ impl Ranging<'_> {
 
     /// The key that the last move should have come to.
     fn next_living(&self) -> Result<Option<Bytes>> {
-        let end = self.end.as_deref();
         if self.steps == 0 {
-            return self.view.first_living(&self.mark, end);
+            return self.first_living(&self.mark);
         }
-        let mut again = self.view.iterator(Table::CURRENT, end, ReadOptions::default())?;
+        let mut again = self.view.iterator(self.table, self.end.as_deref(), ReadOptions::default())?;
         again.seek(&self.mark);
         (1..self.steps).for_each(|_| again.next());
         again.status().map_err(unreadable)?;
         let last = again.key().ok_or_else(|| Error::State("a row has gone from a view".into()))?;
-        self.view.first_living(&[last, &[0]].concat(), end)
+        self.first_living(&[last, &[0]].concat())
+    }
+
+    /// The first living key from `start` on. Only what is not known as a gap is walked through, and is known afterwards.
+    fn first_living(&self, start: &[u8]) -> Result<Option<Bytes>> {
+        let (moment, end, mut at) = (self.view.snapshot.sequence_number(), self.end.as_deref(), Bytes::copy_from_slice(start));
+        let living = loop {
+            if end.is_some_and(|end| *end <= *at) {
+                break None;
+            }
+            let gap = self.gaps.lock().next(&at, moment).filter(|gap| end.is_none_or(|end| *gap.start < *end));
+            if gap.as_ref().is_none_or(|gap| gap.start > at) {
+                let mut iterator =
+                    self.view.iterator(self.table, gap.as_ref().map(|gap| &gap.start[..]).or(end), ReadOptions::default())?;
+                iterator.seek(&at);
+                iterator.status().map_err(unreadable)?;
+                if let Some(key) = iterator.key() {
+                    break Some(Bytes::copy_from_slice(key));
+                }
+            }
+            let Some(gap) = gap else { break None };
+            at = gap.end;
+        };
+        self.gaps.lock().found(start, living.as_deref().or(end).unwrap_or(gaps::FAR), moment);
+        Ok(living)
     }
 }
 
@@ -162,6 +166,19 @@ impl Rows<'_> {
         }
         self.iterator.seek(key);
         if self.iterator.valid() { Ok(()) } else { self.go_on() }
+    }
+
+    /// Leaves the row that is here. Whether it has come to another.
+    fn step(&mut self) -> bool {
+        if let Some(range) = &mut self.range {
+            if range.steps == MARKED_ROWS {
+                range.mark(self.iterator.key().unwrap_or_default());
+            }
+            range.steps += 1;
+            range.view.read.set(range.view.read.get() + u64::from(range.table == Table::CURRENT));
+        }
+        self.iterator.next();
+        self.iterator.valid()
     }
 
     /// Tells the end of the rows from one that cannot be read, and from an iterator that has given up.
@@ -182,24 +199,15 @@ impl Cursor for Rows<'_> {
     }
 
     fn advance(&mut self) -> Result<()> {
-        if !self.iterator.valid() {
-            return Ok(());
-        }
-        if let Some(range) = &mut self.range {
-            if range.steps == MARKED_ROWS {
-                range.mark(self.iterator.key().unwrap_or_default());
-            }
-            range.steps += 1;
-            range.view.read.set(range.view.read.get() + 1);
-        }
-        self.iterator.next();
-        if self.iterator.valid() { Ok(()) } else { self.go_on() }
+        if !self.iterator.valid() || self.step() { Ok(()) } else { self.go_on() }
     }
 
     fn skip_to(&mut self, key: &[u8]) -> Result<()> {
         let mut steps = 0;
         while self.row().is_some_and(|(here, _)| here < key) {
-            if steps < NEAR_ROWS { self.advance() } else { self.seek(key) }?;
+            if steps == NEAR_ROWS || !self.step() {
+                return self.seek(key);
+            }
             steps += 1;
         }
         Ok(())
