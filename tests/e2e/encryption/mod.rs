@@ -203,3 +203,26 @@ async fn a_server_with_a_wrong_file_makes_nothing() {
         assert!(!data.exists(), "{flags}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quota_is_counted_beside_a_secret_that_cannot_be_decrypted() {
+    const HOME: &str = "/api/v1/namespaces/default";
+    let server = LoneServer::start().await;
+    let client = server.client().await;
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"count/podtemplates": "1", "secrets": "5"}}});
+    ask(&client, "POST", &format!("{HOME}/resourcequotas"), &quota).await.unwrap();
+    let has_room = async || {
+        until("no template is counted", SOON, async || {
+            let used = ask(&client, "GET", &format!("{HOME}/resourcequotas/q"), &Value::Null).await.unwrap()["status"]["used"].take();
+            if used["count/podtemplates"] == "0" && used["secrets"].is_string() { Ok(()) } else { Err(used) }
+        })
+        .await;
+    };
+    has_room().await;
+    server.store().await.put("/registry/secrets/default/lost", "k8s:enc:aescbc:v1:gone:0123456789abcdef", None).await.unwrap();
+    let template = json!({"metadata": {"name": "t"}, "template": {"spec": {"containers": [{"name": "c", "image": "i"}]}}});
+    until("it is admitted", SOON, async || ask(&client, "POST", &format!("{HOME}/podtemplates"), &template).await).await;
+    ask(&client, "DELETE", &format!("{HOME}/podtemplates/t"), &Value::Null).await.unwrap();
+    has_room().await;
+    assert!(server.log().contains("a quota keeps its old count"));
+}

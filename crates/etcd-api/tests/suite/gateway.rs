@@ -287,10 +287,11 @@ async fn requests_have_limits() {
     let (status, text) = send(&address, head, "{}").await.whole().await;
     assert_eq!((status, text.contains(r#"{"error":{"grpc_code":4,"http_code":504"#)), (504, true), "{text}");
     let (_, metrics) = send(&address, "GET /metrics HTTP/1.1", "").await.whole().await;
-    assert!(!metrics.contains(r#"grpc_method="Txn""#), "what is refused here is no call");
+    let has_counted = |metrics: &str, labels: &str| metrics.lines().any(|line| line.contains(labels) && !line.ends_with(" 0"));
+    assert!(!has_counted(&metrics, r#"grpc_method="Txn""#), "what is refused here is no call");
     post(&address, "/v3/kv/range", r#"{"key":"aw=="}"#).await.whole().await;
     let (_, metrics) = send(&address, "GET /metrics HTTP/1.1", "").await.whole().await;
-    assert!(metrics.contains(r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Range""#), "{metrics}");
+    assert!(has_counted(&metrics, r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Range""#), "{metrics}");
     ours.stop().await;
 }
 

@@ -111,7 +111,7 @@ async fn http_shares_the_port() {
         let (_, metrics) = get(address, "/metrics").await;
         for line in [
             "\netcd_server_has_leader 1\n",
-            "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Put\"",
+            "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 1\n",
             "grpc_server_msg_sent_total{grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 1\n",
             "\netcd_server_health_failures 0\n",
             "\netcd_disk_defrag_inflight 0\n",

@@ -4,7 +4,7 @@ use crate::group::{Group, calm, put, until, value, within};
 use futures::future::try_join_all;
 use std::time::Duration;
 use tricorn_proto::etcdserverpb::LeaseGrantRequest;
-use tricorn_store::Timing;
+use tricorn_store::{Peer, Timing};
 
 /// A heartbeat was given up when the next was due, so no answer ever counted: nothing could be written, or leaders came and went.
 #[tokio::test(flavor = "multi_thread")]
@@ -49,5 +49,26 @@ async fn a_follower_too_knows_who_answers_and_forgets_who_is_removed() {
     until("it is back", async || known() == Some((true, 1))).await;
     within(store.member_remove(id)).await.unwrap();
     until("it is forgotten", async || known().is_none()).await;
+    group.shutdown().await;
+}
+
+/// All were asked together, and again when the last had answered or been given up.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_is_silent_holds_up_no_probe_of_another() {
+    // A probe is waited for twice as long.
+    let timing = Timing { election: (Duration::from_secs(1), Duration::from_secs(2)), ..calm() };
+    let mut group = Group::of_three(false, timing).await;
+    let leader = group.leader().await;
+    let (store, away) = (group.store(leader).clone(), (leader + 1) % 3);
+    let [silent, other] = [away, (leader + 2) % 3].map(|n| group.store(n).member_id());
+    until("both are known", async || store.peers().values().filter(|peer| peer.is_active).count() == 2).await;
+    group.stop(away).await;
+    let _accepts_nobody = std::net::TcpListener::bind(group.seats[away].port.address()).unwrap();
+    let ahead = || {
+        let asked = |peer: &Peer| peer.round_trips.count + peer.missed_probes;
+        let peers = store.peers();
+        asked(&peers[&other]).saturating_sub(asked(&peers[&silent]))
+    };
+    until("the other has been asked more often", async || ahead() > 2).await;
     group.shutdown().await;
 }
