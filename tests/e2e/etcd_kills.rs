@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_client::{Client, Error, GetOptions, PutOptions};
@@ -30,7 +30,7 @@ struct Known {
 }
 
 /// Counts up in its own key, through whichever member answers, until it is told to stop. Each write must replace the one before.
-async fn count(endpoints: Vec<String>, writer: usize, stop: Arc<AtomicBool>) -> Known {
+async fn count(endpoints: Vec<String>, writer: usize, stop: Arc<AtomicBool>, answers: Arc<AtomicUsize>) -> Known {
     let mut known = Known::default();
     let (mut turn, mut unanswered) = (writer, BTreeSet::new());
     while !stop.load(Ordering::Relaxed) {
@@ -49,6 +49,7 @@ async fn count(endpoints: Vec<String>, writer: usize, stop: Arc<AtomicBool>) -> 
             let is_explained = before == known.acknowledged || unanswered.remove(&before);
             assert!(is_explained, "writer {writer} finds {before}, knows {known:?}");
             known.acknowledged = known.sent;
+            answers.fetch_add(1, Ordering::Relaxed);
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -75,15 +76,16 @@ async fn nothing_acknowledged_is_lost_to_kills() {
         group.healthy(member).await;
     }
     let endpoints: Vec<String> = (0..3).map(|member| group.endpoint(member).to_owned()).collect();
-    let stop = Arc::new(AtomicBool::new(false));
+    let (stop, answers) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
-        let (endpoints, stop) = (endpoints.clone(), stop.clone());
-        writers.spawn(async move { (writer, count(endpoints, writer, stop).await) });
+        let (endpoints, stop, answers) = (endpoints.clone(), stop.clone(), answers.clone());
+        writers.spawn(async move { (writer, count(endpoints, writer, stop, answers).await) });
     }
-    let mut dice = Dice(0x9E37_79B9_7F4A_7C15);
+    let (mut dice, mut under_load) = (Dice(0x9E37_79B9_7F4A_7C15), 0);
     for _ in 0..rounds {
         tokio::time::sleep(Duration::from_millis(dice.below(700))).await;
+        under_load += usize::from(answers.swap(0, Ordering::Relaxed) > 0);
         let first = usize::try_from(dice.below(3)).unwrap();
         // Mostly one; now and then a majority, or all at once.
         let victims = match dice.below(8) {
@@ -107,8 +109,7 @@ async fn nothing_acknowledged_is_lost_to_kills() {
     tokio::time::sleep(Duration::from_millis(500)).await;
     stop.store(true, Ordering::Relaxed);
     let known: BTreeMap<usize, Known> = writers.join_all().await.into_iter().collect();
-    let written: u64 = known.values().map(|known| known.acknowledged).sum();
-    assert!(written > 50 * rounds as u64 / 10, "hardly anything was written: {known:?}");
+    assert!(under_load >= rounds / 10, "writes were acknowledged before only {under_load} of {rounds} kills: {known:?}");
 
     for endpoint in &endpoints {
         let mut client = Client::connect([endpoint], None).await.unwrap();

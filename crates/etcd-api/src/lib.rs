@@ -17,6 +17,7 @@ mod error;
 mod es512;
 mod gateway;
 mod http;
+mod inspect;
 mod jwt;
 mod kv;
 mod lease;
@@ -37,6 +38,7 @@ mod watch;
 
 pub use config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, EtcdApiConfig};
 pub use error::{ServeError, status_of};
+pub use inspect::{inspect_grpc, inspect_json};
 pub use jwt::SignedTokens;
 pub use listener::Address;
 pub use server::{EtcdApi, serve};

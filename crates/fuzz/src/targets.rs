@@ -21,7 +21,7 @@ use tricorn_store::{
     restore_etcd,
 };
 
-use crate::{credentials, custom, seeds};
+use crate::{credentials, custom, door, seeds};
 
 /// A reader of bytes.
 pub struct Target {
@@ -43,6 +43,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "log-batches", seeds: seeds::log_files, read: log_batches },
     Target { name: "command", seeds: seeds::commands, read: command },
     Target { name: "etcd-requests", seeds: seeds::requests, read: requests },
+    Target { name: "etcd-json", seeds: door::jsons, read: door::json },
+    Target { name: "grpc-frames", seeds: door::bodies, read: door::frames },
     Target { name: "kubernetes-protobuf", seeds: seeds::protobufs, read: |bytes| protobuf::decode(bytes).is_ok() },
     Target { name: "json", seeds: seeds::jsons, read: |bytes| read_object("application/json", bytes).is_ok() },
     Target { name: "yaml", seeds: seeds::yamls, read: |bytes| read_object("application/yaml", bytes).is_ok() },

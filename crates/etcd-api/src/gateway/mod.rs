@@ -3,7 +3,7 @@
 
 mod answer;
 mod headers;
-mod json;
+pub(crate) mod json;
 pub(crate) mod pages;
 mod raw;
 mod refusal;

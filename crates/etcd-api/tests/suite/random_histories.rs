@@ -8,13 +8,16 @@ use std::time::Duration;
 
 use crate::support::{Clients, Ours, Theirs};
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestRng, TestRunner};
 use tonic::{Response, Status};
 use tricorn_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use tricorn_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use tricorn_proto::etcdserverpb::request_op::Request as Op;
+use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
 use tricorn_proto::etcdserverpb::*;
+use tricorn_proto::mvccpb::Event;
 
 /// How many histories, how many requests each has, and how far its revisions go, about. Most differences show soon; some need a long past.
 const HISTORIES: [(u32, Range<usize>, i64); 2] = [(8, 200..400, 60), (1, 2000..3000, 2000)];
@@ -35,6 +38,8 @@ enum Step {
     Revoke(i64),
     Leased(i64),
     Hash(i64),
+    /// All events since, or since the last compaction.
+    Watch(i64),
 }
 
 fn key() -> impl Strategy<Value = Bytes> {
@@ -89,7 +94,7 @@ fn last() -> Step {
 }
 
 fn range(newest: i64) -> impl Strategy<Value = RangeRequest> {
-    let bounds = (0..4_u8, 0..newest);
+    let bounds = (0..6_u8, 0..newest);
     (span(), 0..5_i64, 0..3_i32, 0..5_i32, any::<[bool; 3]>(), bounds).prop_map(|(span, limit, order, target, flags, (bound, revision))| {
         let mut request = RangeRequest {
             key: span.0,
@@ -105,6 +110,8 @@ fn range(newest: i64) -> impl Strategy<Value = RangeRequest> {
         match bound {
             0 => request.min_mod_revision = revision,
             1 => request.max_create_revision = revision,
+            2 => request.max_mod_revision = revision,
+            3 => request.min_create_revision = revision,
             _ => {}
         }
         request
@@ -158,6 +165,7 @@ fn step(newest: i64) -> impl Strategy<Value = Step> {
         2 => (1..4_i64).prop_map(Step::Revoke),
         2 => (1..4_i64).prop_map(Step::Leased),
         4 => (0..12_i64).prop_map(Step::Hash),
+        1 => (0..60_i64).prop_map(Step::Watch),
     ]
 }
 
@@ -225,7 +233,25 @@ async fn perform(c: &mut Clients, step: Step) -> String {
                 answer => said(answer.map(|answer| Response::new((answer.hash, answer.compact_revision)))),
             }
         }
+        Step::Watch(back) => format!("{:?}", events(c, back).await),
     }
+}
+
+/// What a watch of all keys is told, with what they were before. Of the revision of a compaction itself, releases of etcd tell different things.
+async fn events(c: &mut Clients, back: i64) -> Vec<Event> {
+    let now = c.maintenance.hash_kv(HashKvRequest::default()).await.unwrap().into_inner();
+    let newest = now.header.unwrap().revision;
+    let (start_revision, mut events) = ((newest - back).max(now.compact_revision + 1).max(2), Vec::<Event>::new());
+    if start_revision > newest {
+        return events;
+    }
+    let all = WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), start_revision, prev_kv: true, ..Default::default() };
+    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(all)) };
+    let mut told = c.watch.watch(stream::iter([create]).chain(stream::pending())).await.unwrap().into_inner();
+    while events.last().and_then(|event| event.kv.as_ref()).is_none_or(|kv| kv.mod_revision < newest) {
+        events.extend(told.message().await.unwrap().unwrap().events);
+    }
+    events
 }
 
 async fn both(steps: Vec<Step>) -> Result<(), String> {
@@ -234,7 +260,7 @@ async fn both(steps: Vec<Step>) -> Result<(), String> {
     let ours = Ours::start(|_| {}).await;
     let (mut their_clients, mut our_clients) = (theirs.clients().await, ours.clients().await);
     let compared = async {
-        for step in [last()].into_iter().chain(steps).chain([Step::Hash(0)]) {
+        for step in [last()].into_iter().chain(steps).chain([Step::Hash(0), Step::Watch(1000)]) {
             let expected = perform(&mut their_clients, step.clone()).await;
             let found = perform(&mut our_clients, step.clone()).await;
             if expected != found {
