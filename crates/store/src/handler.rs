@@ -38,10 +38,14 @@ fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
+fn is_only_voter(node: &Node) -> bool {
+    node.raft.voter_ids().eq([node.id])
+}
+
 /// Whether somebody leads beside a member that leads as the only voter: nobody can be elected without that one's vote.
 fn is_another_leader(node: &Node, vote: &VoteOf) -> bool {
     let leads = node.leadership.borrow().is_leader;
-    leads && vote.committed && vote.leader_id.term >= node.term() && node.raft.voter_ids().all(|voter| voter == node.id)
+    leads && vote.committed && vote.leader_id.term >= node.term() && is_only_voter(node)
 }
 
 /// Counts what comes, and takes entries no faster than [`Intake`] allows.
@@ -102,6 +106,14 @@ impl Handler {
     pub async fn vote(&self, request: peer::VoteRequest) -> io::Result<peer::VoteReply> {
         let vote = vote_from_wire(request.vote.ok_or_else(|| invalid("a vote request without a vote"))?);
         let mut ask = VoteRequest::new(vote, request.last.map(from_wire));
+        if is_only_voter(&self.node) {
+            // Once it leads, nobody has later entries: unless they are of a group that it has forgotten, and that can elect nobody without it.
+            let leads = self.node.leadership.borrow().is_leader;
+            if leads && ask.last_log_id > self.node.log.last() {
+                identity::disown(&self.node, BEGUN_ANEW);
+            }
+            return Err(io::Error::other("this member is the only voter of its group"));
+        }
         ask.leadership_transfer_from = request.transfer_from.map(vote_from_wire).or_else(|| {
             // Only the leader of the term before can have handed over.
             let own = self.node.standing.borrow().vote;
@@ -185,7 +197,8 @@ impl Handler {
     pub fn time_left(&self, lease: i64) -> peer::LeaseReply {
         let election_timeout_millis = u64::try_from(self.node.election_timeout.as_millis()).unwrap_or(u64::MAX);
         let reply = peer::LeaseReply { election_timeout_millis, ..peer::LeaseReply::default() };
-        if !self.node.leadership.borrow().is_leader {
+        let leadership = self.node.leadership.borrow().clone();
+        if !self.node.keeps_time(&leadership) {
             return peer::LeaseReply { failure: Some(Error::NotLeader.to_failure()), ..reply };
         }
         let (granted, remaining) = self.node.state.lessor.time_left(lease).unwrap_or((0, 0));

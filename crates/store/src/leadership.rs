@@ -71,6 +71,9 @@ pub(crate) async fn follow(node: Arc<Node>) {
         let silent = elected.map_or_else(|| Instant::now() >= silent_at, |(_, at)| is_cut_off(&node, at));
         let (now, leads) = observe(&node, &seen, silent);
         let before = node.leadership.borrow().clone();
+        if now.leader.is_some() || leads {
+            node.state.lessor.is_led(now.term);
+        }
         if !leads {
             node.state.lessor.follow();
         } else if !node.state.lessor.lead(now.term) && now.is_leader && !before.is_leader {

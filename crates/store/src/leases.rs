@@ -2,6 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::host;
+use crate::leadership::Leadership;
 use crate::lessor::Renewal;
 use crate::link::Lane;
 use crate::members::is_quorum;
@@ -177,8 +178,7 @@ impl Node {
     /// Renews a lease on the leader: its seconds, or 0 if there is none. What was written down of its end is cleared before anybody hears of the renewal.
     pub async fn renew_here(self: &Arc<Self>, id: i64) -> Result<i64> {
         let leadership = self.leadership.borrow().clone();
-        let leads = leadership.is_leader && self.heard_of_lately() && self.handed_over.load(Ordering::SeqCst) != leadership.term;
-        if !leads && !active(Mutation::DeposedRenews) {
+        if !self.keeps_time(&leadership) && !active(Mutation::DeposedRenews) {
             return Err(Error::NotLeader);
         }
         let (lease, marked) = match self.state.lessor.renew(id) {
@@ -203,6 +203,11 @@ impl Node {
         }
         self.counters.renewed_leases.add(1);
         Ok(lease.granted)
+    }
+
+    /// Whether what this member knows of leases is true: it leads, and no other can yet.
+    pub fn keeps_time(&self, now: &Leadership) -> bool {
+        now.is_leader && self.heard_of_lately() && self.handed_over.load(Ordering::SeqCst) != now.term
     }
 
     /// Whether a quorum has confirmed this leader, each within its election timeout, and so elects no other yet: a deposed one must not renew.
@@ -258,7 +263,7 @@ impl Node {
         loop {
             let now = leadership.borrow_and_update().clone();
             match now.leader {
-                Some(leader) if leader == self.id && now.is_leader => return Ok(self.state.lessor.time_left(id)),
+                Some(leader) if leader == self.id && self.keeps_time(&now) => return Ok(self.state.lessor.time_left(id)),
                 Some(leader) if leader != self.id => {
                     let within = deadline.saturating_duration_since(Instant::now()).min(self.election_timeout * 2);
                     let asked = match self.links.get(leader, Lane::Control) {
@@ -301,6 +306,17 @@ mod tests {
         let ended = tokio::time::timeout(Duration::from_secs(30), applied.wait_for(|_| lessor.ids() == [1])).await.is_ok();
         assert!(ended);
         drop(left_alone);
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn who_has_handed_over_says_nothing_of_leases() {
+        let store = alone().await;
+        store.lease_grant(LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
+        let node = store.node();
+        node.handed_over.store(node.term(), Ordering::SeqCst);
+        // The next leader may have granted it.
+        assert!(node.lease_time(2).now_or_never().is_none() && store.handler().time_left(2).failure.is_some());
         store.shutdown().await.unwrap();
     }
 

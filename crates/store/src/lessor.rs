@@ -8,9 +8,9 @@ use tokio::time::Instant;
 use tricorn_mvcc::{Lease, LeaseChange};
 
 /// Seconds of a lease's life that are written down even if that is less than half of it.
-const MARK_SECONDS: i64 = 5;
+const MARK_SECONDS: u16 = 5;
 /// And those that are written down however long it is.
-const MARK_SECONDS_MOST: i64 = 300;
+const MARK_SECONDS_MOST: u16 = 300;
 
 /// How far the end of a lease has come under this leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,11 +30,13 @@ struct Kept {
     end: End,
     /// A rest shorter than its full time is written down, or on its way to be.
     marked: bool,
+    /// No more seconds of its life than these go by before they are written down.
+    patience: u16,
 }
 
 impl From<Lease> for Kept {
     fn from(lease: Lease) -> Self {
-        Self { lease, deadline: None, end: End::Open, marked: lease.remaining > 0 }
+        Self { lease, deadline: None, end: End::Open, marked: lease.remaining > 0, patience: MARK_SECONDS_MOST }
     }
 }
 
@@ -46,7 +48,7 @@ impl Kept {
 
     /// When it will be much further on than the log knows, unless it ends before that.
     fn mark_at(&self) -> Option<Instant> {
-        let left = self.lease.left() - MARK_SECONDS.max(self.lease.granted / 2).min(MARK_SECONDS_MOST) - 1;
+        let left = self.lease.left() - (self.lease.granted / 2).min(self.patience.into()).max(MARK_SECONDS.into()) - 1;
         self.deadline.filter(|_| left > 0)?.checked_sub(seconds(left))
     }
 }
@@ -72,6 +74,10 @@ struct Inner {
     marks: Agenda,
     /// The term in which this member leads.
     leading: Option<u64>,
+    /// The last term that is known to have had a leader, and since when.
+    led: Option<(u64, Instant)>,
+    /// How long the one before that has lasted, if this member has seen it.
+    tenure: Option<Duration>,
     /// Rests are being written down: nobody knows yet whether they will be.
     marking: bool,
 }
@@ -130,9 +136,20 @@ impl Lessor {
                 }
                 LeaseChange::Marked(lease) => {
                     let marking = inner.marking;
-                    inner.change(lease.id, |kept| (kept.lease, kept.marked) = (*lease, lease.remaining > 0 || (kept.marked && marking)));
+                    inner.change(lease.id, |kept| {
+                        (kept.lease, kept.marked) = (*lease, lease.remaining > 0 || (kept.marked && marking));
+                        kept.patience = MARK_SECONDS_MOST;
+                    });
                 }
             }
+        }
+    }
+
+    /// Hears that somebody leads in a term.
+    pub fn is_led(&self, term: u64) {
+        let mut inner = self.inner.lock();
+        if inner.led.is_none_or(|(known, _)| known != term) {
+            inner.tenure = inner.led.replace((term, Instant::now())).map(|(_, since)| since.elapsed());
         }
     }
 
@@ -172,7 +189,7 @@ impl Lessor {
             if kept.end != End::Open {
                 return Renewal::Ending;
             }
-            kept.deadline = Some(Instant::now() + seconds(kept.lease.granted));
+            (kept.deadline, kept.patience) = (Some(Instant::now() + seconds(kept.lease.granted)), MARK_SECONDS_MOST);
             Renewal::Renewed { lease: kept.lease, marked: kept.marked }
         };
         self.inner.lock().change(id, renew).unwrap_or(Renewal::Gone)
@@ -248,7 +265,12 @@ impl Inner {
     /// Has the time of all leases begin with what the log knows of them, or be kept by somebody else.
     fn begin(&mut self) {
         let now = self.leading.map(|_| Instant::now());
-        self.change_all(|kept| (kept.end, kept.deadline) = (End::Open, now.map(|now| now + seconds(kept.lease.left()))));
+        // This leader may last no longer than the one before. If none of them wrote anything down, a lease that nobody renews would never end.
+        let half = self.tenure.and_then(|tenure| u16::try_from(tenure.as_secs() / 2).ok());
+        let patience = half.map_or(MARK_SECONDS_MOST, |half| half.min(MARK_SECONDS_MOST));
+        self.change_all(|kept| {
+            (kept.end, kept.deadline, kept.patience) = (End::Open, now.map(|now| now + seconds(kept.lease.left())), patience);
+        });
     }
 
     /// Changes a lease, if it is there, and when it is due.
@@ -334,6 +356,28 @@ mod tests {
             next.lead(2);
             assert_eq!(next.time_left(7), Some((60, 20)));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_ends_under_leaders_that_last_less_than_half_of_it_and_one_that_is_renewed_costs_no_write() {
+        let lessor = Lessor::default();
+        lessor.changed(&[7, 8].map(|id| LeaseChange::Granted(Lease { id, granted: 600, remaining: 0, grant: 1 })));
+        let (mut written, mut ended) = (Vec::new(), Vec::new());
+        // A leader a minute.
+        for second in 0..1200 {
+            lessor.is_led(second / 60);
+            lessor.lead(second / 60);
+            if second % 20 == 0 {
+                lessor.renew(8);
+            }
+            tokio::time::advance(Duration::from_secs(1)).await;
+            for lease in lessor.marks(10) {
+                lessor.changed(&[LeaseChange::Marked(lease)]);
+                written.push(lease.id);
+            }
+            ended.extend(lessor.take_expired(10).iter().map(|lease| lease.id));
+        }
+        assert_eq!((ended, written), (vec![7], vec![7; 19]), "once for each leader but the first");
     }
 
     #[tokio::test(start_paused = true)]

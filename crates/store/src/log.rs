@@ -187,6 +187,11 @@ impl Log {
         self.inner.lock().committed.map_or(0, |committed| committed.index)
     }
 
+    /// The index up to which it is on the disk.
+    pub fn persisted_index(&self) -> u64 {
+        self.inner.lock().persisted
+    }
+
     /// The last entry.
     pub fn last(&self) -> Option<LogId> {
         self.inner.lock().last

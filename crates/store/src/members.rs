@@ -297,11 +297,11 @@ impl Node {
         if voters.is_empty() {
             return Err(Error::LastVoter);
         }
-        // One whose disk hangs still answers, and would hold up every write.
-        let mut others: FuturesUnordered<_> = voters.iter().filter(|voter| **voter != self.id).map(|voter| self.is_level(*voter)).collect();
-        let (mut left, quorum) = (usize::from(voters.contains(&self.id)), voters.len() / 2 + 1);
+        // One whose disk hangs still answers, or even leads, and would hold up every write.
+        let mut asked: FuturesUnordered<_> = voters.iter().map(|voter| self.is_level(*voter)).collect();
+        let (mut left, quorum) = (0, voters.len() / 2 + 1);
         while left < quorum
-            && let Some(is_level) = others.next().await
+            && let Some(is_level) = asked.next().await
         {
             left += usize::from(is_level);
         }
@@ -430,12 +430,16 @@ impl Node {
         self.follower(id).is_some_and(|one| one.is_reachable && one.has > 0 && one.has + IN_SYNC >= self.last_index())
     }
 
-    /// Whether a member answers from now on, and soon has all that this one has now. What it has said before, it may have said last.
+    /// Whether a member answers from now on, and soon has on its disk and has applied all that this one has now. What it has said before, it
+    /// may have said last. It may be this one, whose log is committed without its disk.
     async fn is_level(&self, id: u64) -> bool {
-        let (begun, last) = (Instant::now(), self.last_index());
+        let (begun, last, applied) = (Instant::now(), self.last_index(), self.state.applied.borrow().index);
+        let own = || Follower { id, has: self.log.persisted_index(), silent: Duration::ZERO, is_reachable: true };
+        // One that applies nothing takes entries for a while, and then no more.
+        let applies = async || id == self.id || self.group_of(id, self.election_timeout).await.is_some_and(|told| told.applied >= applied);
         loop {
-            let (waited, Some(one)) = (begun.elapsed(), self.follower(id)) else { return false };
-            if one.silent < waited && one.has >= last {
+            let (waited, Some(one)) = (begun.elapsed(), if id == self.id { Some(own()) } else { self.follower(id) }) else { return false };
+            if one.silent < waited && one.has >= last && applies().await {
                 return true;
             }
             // Who has just begun to lead has not heard of everybody yet.

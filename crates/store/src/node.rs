@@ -18,7 +18,7 @@ use futures::future::join_all;
 use openraft::errors::{ClientWriteError, RaftError};
 use prost::Message;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::time::Duration;
 use tokio::sync::{Mutex, RwLock, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -60,6 +60,10 @@ pub(crate) struct Node {
     pub has_caught_up: AtomicBool,
     /// What its disk let the state grow by at the last look: see [`crate::Engine::headroom`].
     pub headroom: AtomicU64,
+    /// The last compaction that it has defragmented after, for lack of room, since it was started.
+    pub reclaimed: AtomicI64,
+    /// Bytes of the largest write that its quota has refused without an alarm, until somebody has looked whether there should be one.
+    pub refused: AtomicUsize,
     /// The last term that this member has handed over; 0 for none.
     pub handed_over: AtomicU64,
     /// Up to this index the log is to go as soon as it can: it lies in damaged files, or its disk is nearly full.

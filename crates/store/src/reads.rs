@@ -107,12 +107,11 @@ impl Node {
         queued(&self.barriers, self.deadline(), |waiter| waiter).await
     }
 
-    /// The same for what must be done without a leader, too: it is tried for a moment, if there is one.
-    pub fn catch_up(&self) -> BoxFuture<'_, ()> {
+    /// The same for what must be done without a leader, too: it is tried for a moment, if there is one. Says whether that was enough.
+    pub fn catch_up(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            if self.leadership.borrow().leader.is_some() {
-                let _maybe_behind = tokio::time::timeout(self.election_timeout * 2, self.read_barrier()).await;
-            }
+            let is_led = self.leadership.borrow().leader.is_some();
+            is_led && matches!(tokio::time::timeout(self.election_timeout * 2, self.read_barrier()).await, Ok(Ok(())))
         })
     }
 

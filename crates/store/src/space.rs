@@ -17,7 +17,7 @@ use tricorn_proto::peer::command::Op;
 
 /// How long it is waited for compacted rows to go: they go slowly, so that nobody else notices.
 const SWEEP: Duration = Duration::from_secs(600);
-/// Has something in it while an alarm is this member's to take back, also after a restart on a larger disk.
+/// Is there while an alarm is this member's to take back, also after a restart on a larger disk.
 const RAISED: &str = "nospace";
 /// Bytes that the log keeps on a disk that is nearly full.
 const SHORT_LOG: u64 = 16 << 20;
@@ -30,11 +30,11 @@ const LOOK: Duration = Duration::from_secs(1);
 pub(crate) async fn watch_disk(node: Arc<Node>) {
     let alarm = AlarmMember { member_id: node.id, alarm: AlarmType::Nospace.into() };
     let disk = node.state.disk.clone();
-    let mut has_raised = host::blocking_io(move || disk.read(RAISED)).await.is_ok_and(|noted| noted.is_some_and(|noted| !noted.is_empty()));
+    let mut has_raised = host::blocking_io(move || disk.read(RAISED)).await.is_ok_and(|noted| noted.is_some());
     let mut is_noted = has_raised;
-    let note = async |text: &'static str| {
+    let note = async |is_raised: bool| {
         let disk = node.state.disk.clone();
-        host::blocking_io(move || disk.replace(RAISED, text.as_bytes())).await.is_ok()
+        host::blocking_io(move || if is_raised { disk.touch(RAISED) } else { disk.replace(RAISED, &[]) }).await.is_ok()
     };
     let mut ticks = Ticks::every(LOOK, &node.stop);
     while ticks.next().await {
@@ -54,15 +54,18 @@ pub(crate) async fn watch_disk(node: Arc<Node>) {
         let room = node.state.room();
         let is_bound = room.quota.unwrap_or(node.quota_bytes) == 0;
         // What does not vote is never needed for a quorum.
-        if is_bound && lacks_room && node.raft.voter_ids().any(|voter| voter == node.id) && !quorum_has_room(&node).await {
+        let may_be_missed = is_bound && lacks_room && node.raft.voter_ids().any(|voter| voter == node.id);
+        // What a member that is cut off proposes would be committed when it is no longer true.
+        let Some(is_enough) = (if may_be_missed { quorum_has_room(&node).await } else { Some(true) }) else { continue };
+        if !is_enough {
             // First, or a crash would leave an alarm that is nobody's.
-            is_noted = is_noted || note("This member has raised NOSPACE for its disk.\n").await;
+            is_noted = is_noted || note(true).await;
             has_raised = true;
             let why = "the disks are nearly full: writes that make the database larger are refused";
             node.raise(&room, AlarmType::Nospace, node.id, why).await;
         } else if has_raised && node.set_alarm(AlarmAction::Deactivate, alarm).await.is_ok() {
             tracing::info!("there is room again: this member's alarm NOSPACE is taken back");
-            (has_raised, is_noted) = (false, !note("").await);
+            (has_raised, is_noted) = (false, !note(false).await);
         }
         if is_bound && node.leadership.borrow().is_leader {
             take_back_for_the_absent(&node).await;
@@ -70,10 +73,11 @@ pub(crate) async fn watch_disk(node: Arc<Node>) {
     }
 }
 
-/// Whether the voters that answer and have room are a quorum. This member is one of the voters.
-async fn quorum_has_room(node: &Node) -> bool {
-    let others = node.ask_voters().await.iter().filter(|(_, group)| !group.lacks_room).count();
-    (others + usize::from(!node.lacks_room())) * 2 > node.raft.voter_ids().count()
+/// Whether the voters that answer and have room are a quorum. This member is one of the voters. None where too few answer to be one at all.
+async fn quorum_has_room(node: &Node) -> Option<bool> {
+    let lacks: Vec<bool> = node.ask_voters().await.iter().map(|(_, group)| group.lacks_room).chain([node.lacks_room()]).collect();
+    let is_quorum = |voters: usize| voters * 2 > node.raft.voter_ids().count();
+    is_quorum(lacks.len()).then(|| is_quorum(lacks.iter().filter(|lacks| !**lacks).count()))
 }
 
 /// A member that has ended for its full disk, or has been replaced, cannot take its alarm back. One that names no member is left to whoever set it.
@@ -81,7 +85,7 @@ async fn take_back_for_the_absent(node: &Node) {
     let room = node.state.room();
     for alarm in room.alarms.iter().filter(|alarm| alarm.alarm() == AlarmType::Nospace && ![0, node.id].contains(&alarm.member_id)) {
         if node.group_of(alarm.member_id, node.election_timeout * 2).await.is_none()
-            && quorum_has_room(node).await
+            && quorum_has_room(node).await == Some(true)
             && node.set_alarm(AlarmAction::Deactivate, *alarm).await.is_ok()
         {
             tracing::info!(member = alarm.member_id, "a quorum has room: the alarm NOSPACE of one that is not there is taken back");
@@ -90,32 +94,35 @@ async fn take_back_for_the_absent(node: &Node) {
 }
 
 /// Defragments after a compaction where room is getting short: merges that come by themselves may leave many times what lives. And raises the
-/// alarm where writes that came through other members have filled the quota of this one.
+/// alarm where the quota is used up even so, also by writes that came through other members.
 pub(crate) async fn keep_room(node: Arc<Node>) {
     let keep = async {
-        // The last compaction that was seen to, and the size after it.
-        let (mut done, mut left) = (0, 0);
+        // The size after the last defragmentation.
+        let mut left = 0;
         let (mut ticks, mut puts) = (Ticks::every(LOOK, &node.stop), node.counters.puts.get());
         while ticks.next().await {
             let (swept, lacks_room, quota) = (*node.state.swept.borrow(), node.lacks_room(), node.quota());
+            let refused = node.refused.swap(0, Ordering::Relaxed);
             let mut now = if lacks_room || quota != 0 { size(&node).await } else { 0 };
             left = now.min(left);
+            let is_over = |size| quota != 0 && size > quota;
             // Not again and again where most of it lives; unless nothing can grow any more.
-            let is_worth_it = now - left > now / 10 || node.state.room().is_full();
-            if swept > done && (lacks_room || now > quota / 5 * 4) && is_worth_it {
+            let is_worth_it = now - left > now / 10 || node.state.room().is_full() || refused > 0 || is_over(now);
+            if swept > node.reclaimed.load(Ordering::Relaxed) && (lacks_room || now > quota / 5 * 4) && is_worth_it {
                 let _place = node.defragmenting.acquire().await;
                 tracing::info!(size = now, "room is getting short: defragmenting");
                 if let Err(error) = node.reclaim().await {
                     tracing::warn!(%error, "no room was given back");
                 }
                 now = size(&node).await;
-                (done, left) = (swept, now);
+                left = now;
+                node.reclaimed.store(swept, Ordering::Relaxed);
             }
             let has_grown = std::mem::replace(&mut puts, node.counters.puts.get()) != puts;
             // One that was away goes through times that the others have left behind: first it catches up, and drops what they have compacted.
             let is_current = async || node.read_barrier().await.is_ok() && node.state.compacted() <= swept;
-            if has_grown && quota != 0 && now > quota && is_current().await && !node.state.room().is_full() {
-                let _told = node.check_quota(0).await;
+            if (refused > 0 || (has_grown && is_over(now))) && is_current().await && !node.state.room().is_full() {
+                let _told = node.check_quota(refused).await;
             }
         }
     };
@@ -152,8 +159,15 @@ impl Node {
             return Ok(());
         }
         // The quota may just have been raised.
-        self.catch_up().await;
-        self.check_quota(op.encoded_len()).await
+        if self.catch_up().await && self.state.compacted() <= self.reclaimed.load(Ordering::Relaxed) {
+            return self.check_quota(op.encoded_len()).await;
+        }
+        if !self.exceeds(self.quota(), op.encoded_len()) {
+            return Ok(());
+        }
+        // An alarm stays until somebody takes it back, and room may be about to come: `keep_room` decides.
+        self.refused.fetch_max(op.encoded_len(), Ordering::Relaxed);
+        Err(tricorn_mvcc::Error::NoSpace.into())
     }
 
     /// Raises the alarm and fails unless there is room for so many bytes more.

@@ -28,12 +28,11 @@ use crate::{
     takeover, trim, watchdog,
 };
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
 use ring::digest::{Context, SHA256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -396,6 +395,8 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         told: AtomicI64::new(0),
         has_caught_up: AtomicBool::new(false),
         headroom: AtomicU64::new(u64::MAX),
+        reclaimed: AtomicI64::new(0),
+        refused: AtomicUsize::new(0),
         handed_over: AtomicU64::new(0),
         doomed: AtomicU64::new(0),
         own: Member { name: config.name, client_urls: config.client_urls, ..Member::default() },
@@ -419,11 +420,12 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         if config.stays_put {
             node.check_place(&config.peer_urls).await?;
         }
-        tasks = grpc::serve(listeners, config.peer_tls.as_ref(), grpc::member(handler.clone()), spares, &stop).tasks;
-        match founders.filter(|_| pristine) {
-            Some(founders) => found(&node, founders).await,
-            None => Ok(()),
+        // First: a founder that has lost its data would vote for any candidate while it knows of no group.
+        if let Some(founders) = founders.filter(|_| pristine) {
+            found(&node, founders).await?;
         }
+        tasks = grpc::serve(listeners, config.peer_tls.as_ref(), grpc::member(handler.clone()), spares, &stop).tasks;
+        Ok(())
     };
     if let Err(error) = enter.await {
         let _it_failed_before = Store::new(node, handler, tasks, workers).shutdown().await;
@@ -468,11 +470,7 @@ async fn found(node: &Node, founders: BTreeMap<u64, Member>) -> Result<()> {
         let what = "was begun with another name, or other initial peer URLs or token, and holds no data yet: give those, or empty it";
         return Err(Error::DataDir { path: node.state.disk.location(), reason: what.into() });
     }
-    match node.raft.initialize(founders).await {
-        // Another founder was faster and has asked for a vote already: the group reaches this member from there.
-        Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-        Err(error) => Err(Error::Raft(format!("found the group: {error}"))),
-    }
+    node.raft.initialize(founders).await.map_err(|error| Error::Raft(format!("found the group: {error}")))
 }
 
 fn vital(node: &Node, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {

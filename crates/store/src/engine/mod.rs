@@ -120,6 +120,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Replaces a small file, whole and synced; with nothing, removes it.
     fn replace(&self, file: &str, content: &[u8]) -> io::Result<()>;
 
+    /// Sees to it that a small file is there, whatever it holds. That is to work on a full disk, too.
+    fn touch(&self, file: &str) -> io::Result<()> {
+        self.replace(file, b"\n")
+    }
+
     /// Where it is, for people.
     fn location(&self) -> String;
 }

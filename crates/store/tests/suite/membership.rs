@@ -5,7 +5,7 @@ use futures::FutureExt;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tricorn_bench::Port;
-use tricorn_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
+use tricorn_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest, RangeRequest};
 use tricorn_store::{End, Error, MemoryDisk, PeerListen, Store, StoreConfig, Timing};
 
 /// So many heartbeats, ten a second, take longer than it does to notice that somebody does not answer.
@@ -364,6 +364,22 @@ async fn who_has_just_died_is_given_neither_the_lead_nor_a_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn who_begins_alone_again_ends_also_when_those_who_are_left_can_elect_nobody() {
+    let mut group = Group::of(1, false, calm()).await;
+    group.leader().await;
+    let other = group.join(0).await;
+    within(group.store(other).put(put("k", "v"), None)).await.unwrap();
+    group.kill(0);
+    group.set_disk(0, &MemoryDisk::default());
+    group.revive(0).await;
+    assert!(matches!(within(group.store(0).failure()).await, End::Disowned(why) if why.contains("has lost its data")));
+    group.kill(0);
+    let kept = within(group.store(other).range(RangeRequest { serializable: true, ..get("k") })).await.unwrap();
+    assert_eq!(kept.kvs.len(), 1);
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn who_began_alone_and_does_so_again_ends_when_its_group_finds_it() {
     let mut group = Group::of(1, false, calm()).await;
     group.leader().await;
@@ -371,10 +387,14 @@ async fn who_began_alone_and_does_so_again_ends_when_its_group_finds_it() {
     // One change waits for the other: the last promotion is whole when this one is done.
     within(group.store(0).member_update(group.store(0).member_id(), vec![group.url(0)])).await.unwrap();
     within(group.store(1).put(put("k", "v"), None)).await.unwrap();
+    let group_had = group.store(1).status().last_index + 10;
     (0..3).for_each(|n| group.kill(n));
     group.set_disk(0, &MemoryDisk::default());
     group.revive(0).await;
-    within(group.store(0).put(put("k", "of nobody else"), None)).await.unwrap();
+    // More than the others have, so that only a leader of theirs can tell it.
+    for _ in 0..=group_had {
+        within(group.store(0).put(put("k", "of nobody else"), None)).await.unwrap();
+    }
     group.revive(others[0]).await;
     // It is without a leader for as long as a read waits, and asks several times whether it has been removed.
     assert!(matches!(within(group.store(others[0]).read_index()).await, Err(Error::NoLeader | Error::Timeout)));

@@ -1,7 +1,7 @@
 //! More than a member can do at once, and disks that do not keep up: what waits has a bound, and who cannot wait is told so.
 
 use crate::damage::files;
-use crate::group::disk::{Hands, Trouble};
+use crate::group::disk::{Hand, Hands, Trouble};
 use crate::group::{Group, calm, get, put, until, value, within};
 use futures::StreamExt;
 use std::future::ready;
@@ -286,14 +286,24 @@ async fn a_leader_whose_disk_hangs_makes_way_for_a_member_whose_disk_does_not() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_is_not_removed_if_the_quorum_would_need_one_whose_disk_hangs() {
+    tokio::join!(
+        refuses_a_removal_beside(1, |hands| &hands.log),
+        refuses_a_removal_beside(1, |hands| &hands.state),
+        // The others commit without it, so that it goes on leading.
+        refuses_a_removal_beside(0, |hands| &hands.log),
+    );
+}
+
+/// A member whose seat is so far behind the leader's, and one of whose disks hangs.
+async fn refuses_a_removal_beside(seat: usize, disk: fn(&Hands) -> &Hand) {
     let group = Group::of_three(false, calm()).await;
     let leader = group.leader().await;
-    let (stuck, sound) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (stuck, sound) = ((leader + seat) % 3, (leader + 2) % 3);
     within(group.store(stuck).settled()).await;
     // With all that has been written, and nothing is after it.
     within(group.store(leader).put(put("k", "v"), None)).await.unwrap();
     within(group.store(stuck).read_index()).await.unwrap();
-    group.seats[stuck].hands.log.set(Some(Trouble::Stuck));
+    disk(&group.seats[stuck].hands).set(Some(Trouble::Stuck));
     let refused = within(group.store(leader).member_remove(group.store(sound).member_id())).await.unwrap_err().to_string();
     assert!(refused.contains("only 1 of 2 voters would be reachable"), "{refused}");
     within(group.store(leader).put(put("k", "w"), None)).await.unwrap();

@@ -111,6 +111,28 @@ async fn a_quota_holds_for_what_is_written_through_other_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_alarm_is_raised_for_room_that_is_about_to_come_back() {
+    const SMALL: u64 = 100_000;
+    let group = Group::of(1, false, calm()).await;
+    let store = group.store(group.leader().await);
+    within(store.set_quota(SMALL)).await.unwrap();
+    let large = async |key: &str| within(store.put(put(key, &"v".repeat(30_000)), None)).await;
+    let compact = async || within(store.compact(CompactionRequest { revision: store.revision(), physical: true })).await.unwrap();
+    large("a").await.unwrap();
+    large("b").await.unwrap();
+    compact().await;
+    // As a member that was away: it has not defragmented when the others have.
+    group.seats[0].hands.state.dead.store(SMALL, Ordering::Relaxed);
+    until("there is room", async || large("c").await.is_ok()).await;
+    assert_eq!(store.alarms(), []);
+    // What lives does raise it, though the write that is refused would be the first beyond the quota.
+    compact().await;
+    assert!(is_full(&large("d").await));
+    until("the alarm is on", async || !store.alarms().is_empty()).await;
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_larger_quota_makes_room_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = StoreConfig::new("a", dir.path());
@@ -307,6 +329,20 @@ async fn nothing_grows_while_a_quorum_needs_a_disk_that_is_nearly_full() {
     until("it is raised again", async || group.store(2).alarms().len() == 2).await;
     within(group.store(2).set_quota(QUOTA)).await.unwrap();
     assert!(!is_refused().await, "who sets a quota says how much there may be");
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_nobody_answers_raises_no_alarm_for_its_disk() {
+    let mut group = Group::of_three(false, calm()).await;
+    group.leader().await;
+    group.stop(1).await;
+    group.stop(2).await;
+    let hand = &group.seats[0].hands.state;
+    hand.lacks_room.store(true, Ordering::Relaxed);
+    let looks = hand.looks.load(Ordering::Relaxed);
+    until("it has come to an end with a look", async || hand.looks.load(Ordering::Relaxed) >= looks + 3).await;
+    assert_eq!(group.seats[0].memory.as_ref().unwrap().read("nospace").unwrap(), None);
     group.shutdown().await;
 }
 

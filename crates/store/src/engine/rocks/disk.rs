@@ -319,6 +319,12 @@ impl Disk for RocksDisk {
         sync_dir(&self.root)
     }
 
+    /// An empty file takes no block.
+    fn touch(&self, file: &str) -> io::Result<()> {
+        File::create(self.root.join(file))?.sync_all()?;
+        sync_dir(&self.root)
+    }
+
     fn location(&self) -> String {
         self.root.display().to_string()
     }

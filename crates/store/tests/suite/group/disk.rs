@@ -3,7 +3,7 @@
 use parking_lot::{Condvar, Mutex};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tricorn_store::mvcc::{Change, Table, View};
 use tricorn_store::{Disk, Engine, MemoryDisk, Purpose, Storage};
 
@@ -31,6 +31,10 @@ pub struct Hand {
     pub has_held: AtomicBool,
     /// The disk is said to be nearly full.
     pub lacks_room: AtomicBool,
+    /// How often that has been asked.
+    pub looks: AtomicU64,
+    /// Bytes that are said to be taken beside the rows, until space is given back.
+    pub dead: AtomicU64,
 }
 
 impl Hand {
@@ -154,14 +158,16 @@ impl Engine for HeldEngine {
     }
 
     fn size(&self) -> u64 {
-        self.engine.size()
+        self.engine.size() + self.hand.dead.load(Ordering::Relaxed)
     }
 
     fn headroom(&self) -> u64 {
+        self.hand.looks.fetch_add(1, Ordering::Relaxed);
         if self.hand.lacks_room.load(Ordering::Relaxed) { 0 } else { 1 << 30 }
     }
 
     fn reclaim(&self) -> io::Result<()> {
+        self.hand.dead.store(0, Ordering::Relaxed);
         self.engine.reclaim()
     }
 }
