@@ -102,25 +102,29 @@ pub(crate) async fn keep_room(node: Arc<Node>) {
         let (mut ticks, mut puts) = (Ticks::every(LOOK, &node.stop), node.counters.puts.get());
         while ticks.next().await {
             let (swept, lacks_room, quota) = (*node.state.swept.borrow(), node.lacks_room(), node.quota());
-            let refused = node.refused.swap(0, Ordering::Relaxed);
+            let mut refused = node.refused.swap(0, Ordering::Relaxed);
             let mut now = if lacks_room || quota != 0 { size(&node).await } else { 0 };
             left = now.min(left);
             let is_over = |size| quota != 0 && size > quota;
             // Not again and again where most of it lives; unless nothing can grow any more.
             let is_worth_it = now - left > now / 10 || node.state.room().is_full() || refused > 0 || is_over(now);
+            // The alarm waits for one defragmentation, not for those that become due meanwhile: that might be for ever.
+            let mut has_waited = false;
             if swept > node.reclaimed.load(Ordering::Relaxed) && (lacks_room || now > quota / 5 * 4) && is_worth_it {
                 let _place = node.defragmenting.acquire().await;
                 tracing::info!(size = now, "room is getting short: defragmenting");
+                has_waited = node.catch_up().await;
                 if let Err(error) = node.reclaim().await {
                     tracing::warn!(%error, "no room was given back");
                 }
                 now = size(&node).await;
                 left = now;
                 node.reclaimed.store(swept, Ordering::Relaxed);
+                refused = refused.max(node.refused.swap(0, Ordering::Relaxed));
             }
             let has_grown = std::mem::replace(&mut puts, node.counters.puts.get()) != puts;
             // One that was away goes through times that the others have left behind: first it catches up, and drops what they have compacted.
-            let is_current = async || node.read_barrier().await.is_ok() && node.state.compacted() <= swept;
+            let is_current = async || node.read_barrier().await.is_ok() && (has_waited || node.state.compacted() <= swept);
             if (refused > 0 || (has_grown && is_over(now))) && is_current().await && !node.state.room().is_full() {
                 let _told = node.check_quota(refused).await;
             }

@@ -369,6 +369,7 @@ async fn who_begins_alone_again_ends_also_when_those_who_are_left_can_elect_nobo
     group.leader().await;
     let other = group.join(0).await;
     within(group.store(other).put(put("k", "v"), None)).await.unwrap();
+    within(group.store(other).read_index()).await.unwrap();
     group.kill(0);
     group.set_disk(0, &MemoryDisk::default());
     group.revive(0).await;

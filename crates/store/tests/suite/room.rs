@@ -116,19 +116,29 @@ async fn no_alarm_is_raised_for_room_that_is_about_to_come_back() {
     let group = Group::of(1, false, calm()).await;
     let store = group.store(group.leader().await);
     within(store.set_quota(SMALL)).await.unwrap();
-    let large = async |key: &str| within(store.put(put(key, &"v".repeat(30_000)), None)).await;
+    let write = async |key: &str, bytes: usize| within(store.put(put(key, &"v".repeat(bytes)), None)).await;
     let compact = async || within(store.compact(CompactionRequest { revision: store.revision(), physical: true })).await.unwrap();
-    large("a").await.unwrap();
-    large("b").await.unwrap();
+    let hands = &group.seats[0].hands;
+    write("a", 70_000).await.unwrap();
     compact().await;
     // As a member that was away: it has not defragmented when the others have.
-    group.seats[0].hands.state.dead.store(SMALL, Ordering::Relaxed);
-    until("there is room", async || large("c").await.is_ok()).await;
+    hands.state.dead.store(SMALL, Ordering::Relaxed);
+    until("there is room", async || write("b", 1).await.is_ok()).await;
     assert_eq!(store.alarms(), []);
-    // What lives does raise it, though the write that is refused would be the first beyond the quota.
+
+    // What lives does raise it, though the next compaction has come before the defragmentation is done.
+    hands.reclaims.set(Some(Trouble::Stuck));
     compact().await;
-    assert!(is_full(&large("d").await));
+    write("b", 1).await.unwrap();
+    within(store.set_quota(SMALL / 2)).await.unwrap();
+    until("it defragments", async || is_full(&write("b", 1).await) && hands.reclaims.has_held.load(Ordering::Relaxed)).await;
+    compact().await;
+    hands.state.dead.store(1, Ordering::Relaxed);
+    hands.let_go();
+    until("it has done so", async || hands.state.dead.load(Ordering::Relaxed) == 0).await;
+    hands.reclaims.set(Some(Trouble::Stuck));
     until("the alarm is on", async || !store.alarms().is_empty()).await;
+    hands.let_go();
     group.shutdown().await;
 }
 

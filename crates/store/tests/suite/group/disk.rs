@@ -76,6 +76,8 @@ pub struct Hands {
     pub state: Arc<Hand>,
     /// While this has trouble, nothing of the state is in memory.
     pub reads: Arc<Hand>,
+    /// On the state's defragmentations.
+    pub reclaims: Arc<Hand>,
 }
 
 impl Hands {
@@ -89,6 +91,7 @@ impl Hands {
         self.log.set(None);
         self.state.set(None);
         self.reads.set(None);
+        self.reclaims.set(None);
     }
 }
 
@@ -99,11 +102,11 @@ struct HeldDisk {
 
 impl Disk for HeldDisk {
     fn open(&self, name: &str, purpose: Purpose) -> io::Result<Arc<dyn Engine>> {
-        let (hand, reads) = match purpose {
-            Purpose::Log => (self.hands.log.clone(), Arc::default()),
-            Purpose::State => (self.hands.state.clone(), self.hands.reads.clone()),
+        let (hand, reads, reclaims) = match purpose {
+            Purpose::Log => (self.hands.log.clone(), Arc::default(), Arc::default()),
+            Purpose::State => (self.hands.state.clone(), self.hands.reads.clone(), self.hands.reclaims.clone()),
         };
-        Ok(Arc::new(HeldEngine { engine: self.disk.open(name, purpose)?, hand, reads }))
+        Ok(Arc::new(HeldEngine { engine: self.disk.open(name, purpose)?, hand, reads, reclaims }))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -131,6 +134,7 @@ struct HeldEngine {
     engine: Arc<dyn Engine>,
     hand: Arc<Hand>,
     reads: Arc<Hand>,
+    reclaims: Arc<Hand>,
 }
 
 impl Engine for HeldEngine {
@@ -167,6 +171,7 @@ impl Engine for HeldEngine {
     }
 
     fn reclaim(&self) -> io::Result<()> {
+        self.reclaims.pass(false)?;
         self.hand.dead.store(0, Ordering::Relaxed);
         self.engine.reclaim()
     }
