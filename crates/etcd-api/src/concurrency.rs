@@ -208,8 +208,10 @@ impl<'a> Place<'a> {
             ..created_at(&self.prefix, self.revision - 1)
         };
         let failure = vec![op(Op::RequestTxn(resignation(&self.key, self.revision)))];
-        if let Err(status) = self.caller.txn(TxnRequest { compare: vec![none_older], success: Vec::new(), failure }).await {
-            tracing::debug!(%status, "a key of one who no longer waits is left to its lease");
+        // Not in the client's name: it might write the key when it came, and its token may have ended since.
+        if let Err(error) = self.caller.shared.store.txn(TxnRequest { compare: vec![none_older], success: Vec::new(), failure }, None).await
+        {
+            tracing::debug!(%error, "a key of one who no longer waits is left to its lease");
         }
     }
 }

@@ -57,11 +57,12 @@ impl TokenMode {
     pub(crate) fn read(&self, store: &Store, token: &str) -> Result<Credential> {
         match self {
             Self::Simple => Ok(Credential::Token(token.to_owned())),
-            Self::Signed(_) if !store.auth_state().enabled => Ok(Credential::Nobody),
-            Self::Signed(signed) => {
-                let (caller, until) = signed.verify(token).ok_or(Error::Refused(mvcc::Error::InvalidAuthToken))?;
-                Ok(Credential::Signed(caller, until))
-            }
+            Self::Signed(signed) => match signed.verify(token) {
+                // Also while it is off here: this member may be behind, and a stream keeps what is said now.
+                Some((caller, until)) => Ok(Credential::Signed(caller, until)),
+                None if store.auth_state().enabled => Err(Error::Refused(mvcc::Error::InvalidAuthToken)),
+                None => Ok(Credential::Nobody),
+            },
         }
     }
 }

@@ -118,9 +118,10 @@ impl Store {
             let unknown = || Error::from(tricorn_mvcc::Error::InvalidAuthToken);
             let index: u64 = token.rsplit_once('.').and_then(|(_, index)| index.parse().ok()).ok_or_else(unknown)?;
             let mut applied = node.state.applied.subscribe();
-            // Anybody can make up a number that is far ahead, so the wait is short; a client logs in again.
-            let come = tokio::time::timeout(node.election_timeout * 2, applied.wait_for(|at| at.index >= index)).await;
-            come.map_err(|_| unknown())?.map_err(|_| Error::Stopped)?;
+            // Anybody can make up a number that is far ahead, so the wait is short. Only a member that is not behind may say that it was.
+            if !matches!(tokio::time::timeout(node.election_timeout * 2, applied.wait_for(|at| at.index >= index)).await, Ok(Ok(_))) {
+                node.read_barrier().await?;
+            }
             known().ok_or_else(unknown)
         })
     }

@@ -244,6 +244,9 @@ impl Store {
         let place = tokio::time::timeout_at(self.node().deadline(), self.node().snapshots.clone().acquire_owned()).await;
         let place = place.map_err(|_| Error::TooManyRequests)?.map_err(|_| Error::Stopped)?;
         if let Err(error) = self.node().read_barrier().await {
+            if self.node().leadership.borrow().leader.is_some() {
+                return Err(error);
+            }
             tracing::warn!(%error, "a snapshot is sent though this member may be behind its group");
         }
         let sent = snapshot::send(&self.node().state, self.node().cluster_id, snapshot::Receiver::Client { form, _place: place }).await;

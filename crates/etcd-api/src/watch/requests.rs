@@ -35,12 +35,17 @@ pub(crate) fn requests(store: Store, incoming: Streaming<WatchRequest>) -> BoxSt
     let next = async |(mut requests, is_first): (Box<Requests>, bool)| {
         // What is done now and then is boxed: a stream that waits would have room for it all the time.
         if is_first {
-            // On "no leader" Go's client would close its watches for good, also those that do not require one.
-            Box::pin(requests.store.await_users()).await.map_err(|_| status_of(&Error::Timeout))?;
+            Box::pin(requests.store.await_users()).await.map_err(|_| come_again())?;
         }
         Ok(requests.next().await?.map(|asked| (asked, (requests, false))))
     };
     try_unfold((Box::new(Requests { store, incoming, is_behind: false }), true), next).boxed()
+}
+
+/// The end of a stream at a member that cannot tell who may do what. On "no leader" Go's client would close its watches for good, also those
+/// that do not require one.
+fn come_again() -> Status {
+    status_of(&Error::Timeout)
 }
 
 impl Requests {
@@ -48,7 +53,7 @@ impl Requests {
         loop {
             let Some(request) = self.incoming.message().await? else { return Ok(None) };
             return Ok(Some(match request.request_union {
-                Some(RequestUnion::CreateRequest(request)) => Box::pin(self.judge(Box::new(request))).await,
+                Some(RequestUnion::CreateRequest(request)) => Box::pin(self.judge(Box::new(request))).await?,
                 Some(RequestUnion::CancelRequest(request)) => Asked::Cancel(request.watch_id),
                 Some(RequestUnion::ProgressRequest(_)) => Asked::Progress,
                 None => continue,
@@ -56,7 +61,7 @@ impl Requests {
         }
     }
 
-    async fn judge(&mut self, mut request: Box<WatchCreateRequest>) -> Asked {
+    async fn judge(&mut self, mut request: Box<WatchCreateRequest>) -> Result<Asked, Status> {
         if request.key.is_empty() {
             request.key = Bytes::from_static(&[0]);
         }
@@ -65,8 +70,9 @@ impl Requests {
             self.is_behind = !self.store.await_own_writes().await;
         }
         match self.store.require_read(request.key.clone(), request.range_end.clone()).await {
-            Ok(()) => Asked::Create(request),
-            Err(error) => Asked::Forbidden(reason(&error)),
+            Ok(()) => Ok(Asked::Create(request)),
+            Err(Error::NoLeader | Error::LeaderChanged | Error::Timeout | Error::Stopped) => Err(come_again()),
+            Err(error) => Ok(Asked::Forbidden(reason(&error))),
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Who asks: the name in a certificate, a signed token, another client library's token; and what ends the process of an older etcd.
 
 use crate::support::{Ours, Trust, within};
+use crate::watches::watching;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 use tricorn_etcd_api::TokenMode;
@@ -59,23 +61,74 @@ async fn a_certificate_names_a_user_and_a_token_counts_for_more() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn signed_tokens_are_checked_and_age() {
+/// A member whose tokens are signed.
+async fn signing() -> Ours {
     let dir = tempfile::tempdir().unwrap();
     let secret = dir.path().join("secret");
     std::fs::write(&secret, "a secret that all members share").unwrap();
     let mode = TokenMode::parse(&format!("jwt,sign-method=HS256,priv-key={},ttl=5m", secret.display())).unwrap();
-    let ours = Ours::start(|config| config.tokens = mode).await;
+    Ours::start(|config| config.tokens = mode).await
+}
+
+fn with<T>(token: &str, message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert("token", token.parse().unwrap());
+    request
+}
+
+/// Has users count, and gives a token of root's.
+async fn guarded(ours: &Ours) -> String {
+    guard(&ours.store).await;
+    let log_in = AuthenticateRequest { name: "root".into(), password: "root".into() };
+    within(ours.clients().await.auth.authenticate(log_in)).await.unwrap().into_inner().token
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_keeps_a_signed_token_that_was_shown_before_users_counted() {
+    let (further, behind) = (signing().await, signing().await);
+    let token = guarded(&further).await;
+    let (ask, asked) = tokio::sync::mpsc::channel(1);
+    let mut told = within(behind.clients().await.watch.watch(with(&token, ReceiverStream::new(asked)))).await.unwrap().into_inner();
+    guard(&behind.store).await;
+    ask.send(watching("k", 0)).await.unwrap();
+    assert_eq!(within(told.message()).await.unwrap().map(|answer| (answer.created, answer.cancel_reason)), Some((true, String::new())));
+    drop((ask, told));
+    tokio::join!(further.stop(), behind.stop());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_gives_up_a_lock_leaves_its_queue_though_the_token_has_ended() {
+    let ours = signing().await;
+    let token = guarded(&ours).await;
+    let locks = LockClient::new(Channel::from_shared(format!("http://{}", ours.address)).unwrap().connect().await.unwrap());
+    let in_queue = async |keys| {
+        let all = RangeRequest { range_end: "l0".into(), ..get("l/") };
+        while ours.store.range(all.clone()).await.unwrap().count != keys {
+            tokio::task::yield_now().await;
+        }
+    };
+    let mut calls = Vec::new();
+    for lease in [1, 2] {
+        ours.store.lease_grant(LeaseGrantRequest { id: lease, ttl: 600 }).await.unwrap();
+        let (mut locks, request) = (locks.clone(), with(&token, LockRequest { name: "l".into(), lease }));
+        calls.push(tokio::spawn(async move { locks.lock(request).await }));
+        within(in_queue(lease)).await;
+    }
+    ours.store.role_add(AuthRoleAddRequest { name: "new".into() }).await.unwrap();
+    calls[1].abort();
+    within(in_queue(1)).await;
+    ours.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn signed_tokens_are_checked_and_age() {
+    let ours = signing().await;
     let mut clients = ours.clients().await;
     guard(&ours.store).await;
     let log_in = AuthenticateRequest { name: "root".into(), password: "root".into() };
     let token = within(clients.auth.authenticate(log_in.clone())).await.unwrap().into_inner().token;
     assert_eq!(token.split('.').count(), 3);
-    let ask = |token: &str| {
-        let mut request = tonic::Request::new(get("k"));
-        request.metadata_mut().insert("token", token.parse().unwrap());
-        request
-    };
+    let ask = |token: &str| with(token, get("k"));
     within(clients.kv.range(ask(&token))).await.unwrap();
     let wrong = within(clients.kv.range(ask("a.b.c"))).await.unwrap_err();
     assert_eq!((wrong.code(), wrong.message()), (Code::Unauthenticated, "etcdserver: invalid auth token"));

@@ -1,5 +1,6 @@
 //! Users, roles and tokens in a group: every member knows them, also after a crash, a restart and a snapshot.
 
+use crate::group::disk::Trouble;
 use crate::group::{Group, calm, get, put, until, within};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -171,6 +172,26 @@ async fn a_member_that_has_not_heard_of_users_yet_does_nothing_for_nobody() {
     for answer in [removal, snapshot.map(drop), watch] {
         assert_eq!(refused(answer), mvcc::Error::UserEmpty);
     }
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_is_behind_does_not_take_a_new_token_for_a_false_one() {
+    let group = Group::of_three(false, Timing { request: Duration::from_secs(30), ..calm() }).await;
+    let leader = group.leader().await;
+    let late = (leader + 1) % 3;
+    guard(group.store(leader)).await;
+    within(group.store(late).read_index()).await.unwrap();
+    group.seats[late].hands.state.set(Some(Trouble::Stuck));
+    let alice = with(group.store(late), &log_in(group.store(leader), "alice", "a").await.unwrap());
+    // That takes longer than a token is waited for.
+    let go_on = async {
+        group.store(late).leadership().wait_for(|now| now.is_stalled).await.unwrap();
+        group.seats[late].hands.let_go();
+    };
+    within(async { tokio::join!(alice.require_read("k".into(), Bytes::new()), go_on) }).await.0.unwrap();
+    let forger = with(group.store(late), &format!("x.{}", u64::MAX));
+    assert_eq!(refused(within(forger.require_user()).await), mvcc::Error::InvalidAuthToken);
     group.shutdown().await;
 }
 

@@ -311,6 +311,19 @@ async fn refuses_a_removal_beside(seat: usize, disk: fn(&Hands) -> &Hand) {
     group.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_knows_that_it_is_behind_gives_no_backup() {
+    let group = Group::of_three(false, calm()).await;
+    let leader = group.leader().await;
+    let late = (leader + 1) % 3;
+    within(group.store(late).settled()).await;
+    group.seats[late].hands.state.set(Some(Trouble::Stuck));
+    within(group.store(leader).put(put("k", "v"), None)).await.unwrap();
+    assert!(within(group.store(late).snapshot()).await.is_err());
+    group.seats[late].hands.let_go();
+    group.shutdown().await;
+}
+
 /// An entry may take long on all of them, and another leader would be no quicker.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_is_stalled_only_while_another_is_further() {
