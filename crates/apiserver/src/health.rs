@@ -15,12 +15,13 @@ fn live_checks() -> Vec<Check> {
 }
 
 fn ready_checks(server: &Server) -> Vec<Check> {
-    let is_in_touch = server.registry.store().leadership().borrow().is_in_touch();
+    let store = server.registry.store();
+    let is_in_touch = store.leadership().borrow().is_in_touch();
     let bootstrapped = server.bootstrapped.load(Ordering::Relaxed);
     let mut checks = vec![
         ("ping", true),
         ("etcd", is_in_touch),
-        ("etcd-readiness", is_in_touch),
+        ("etcd-readiness", is_in_touch && !store.is_stalled()),
         ("informer-sync", server.authorizer_ready.is_ready()),
         // Upstream's names, for those who ask for one of them.
         ("poststarthook/crd-informer-synced", server.published.is_ready()),

@@ -164,7 +164,9 @@ async fn run_check(store: &Store, check: &str) -> Result<(), String> {
 }
 
 async fn linearizable_read(store: &Store) -> Result<(), String> {
-    in_time(store.read_index()).await.map(|_| ())
+    in_time(store.read_index()).await?;
+    // In etcd such a read fails when the log's disk hangs, and that is what those who ask want to know.
+    if store.is_stalled() { Err("this member is stalled: look at its disks".to_owned()) } else { Ok(()) }
 }
 
 async fn serializable_read(store: &Store) -> Result<(), String> {

@@ -272,7 +272,11 @@ fn store_metrics(text: &mut Text, store: &Store) {
     let leads = now.leader == Some(now.member_id);
     text.gauge("etcd_server_has_leader", "1 when a leader is known.", u8::from(now.leader.is_some()));
     text.gauge("etcd_server_is_leader", "1 when this member leads.", u8::from(leads));
-    text.gauge("tricorn_store_is_stalled", "1 when it applies nothing though others do.", u8::from(store.leadership().borrow().is_stalled));
+    text.gauge(
+        "tricorn_store_is_stalled",
+        "1 when it applies nothing though others do, or the disk of its log does not answer.",
+        u8::from(store.is_stalled()),
+    );
     text.gauge("tricorn_store_is_damaged", "1 when its state is known to be damaged.", u8::from(now.is_damaged));
     text.gauge("etcd_server_is_learner", "1 when this member does not vote.", u8::from(now.is_learner));
     text.gauge("etcd_server_proposals_committed_total", "Last entry known to be committed.", now.committed_index);

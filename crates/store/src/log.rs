@@ -56,6 +56,8 @@ struct Inner {
     bytes: usize,
     /// Everything up to here is on disk and may leave memory.
     persisted: u64,
+    /// When the write began that is under way.
+    writing_since: Option<std::time::Instant>,
     last: Option<LogId>,
     purged: Option<LogId>,
     vote: Option<VoteOf>,
@@ -192,6 +194,11 @@ impl Log {
         self.inner.lock().persisted
     }
 
+    /// For how long a write has been waiting for the disk.
+    pub fn writing_for(&self) -> Duration {
+        self.inner.lock().writing_since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     /// The last entry.
     pub fn last(&self) -> Option<LogId> {
         self.inner.lock().last
@@ -304,6 +311,7 @@ fn load(engine: &dyn Engine) -> io::Result<Inner> {
         recent,
         bytes,
         persisted: newest.map_or(0, |newest| newest.index),
+        writing_since: None,
         last,
         purged,
         vote: vote.map(vote_from_wire),
@@ -428,7 +436,9 @@ impl Writer {
         {
             return Err(again(error));
         }
+        self.inner.lock().writing_since = Some(std::time::Instant::now());
         let result = self.try_write(batch);
+        self.inner.lock().writing_since = None;
         if let Err(error) = &result {
             self.failure.note(&format_args!("write the log: {error}"));
             self.failed = Some(again(error));

@@ -1,6 +1,8 @@
 //! What openraft calls the state machine: a handle to the thread that applies.
 
 use crate::host;
+use crate::identity::Identity;
+use crate::mend::may_differ;
 use crate::mutation::{Mutation, active};
 use crate::position::Position;
 use crate::snapshot;
@@ -40,18 +42,20 @@ pub(crate) struct StateMachine {
     /// How the last task ends, where that has not been waited for.
     under_way: Option<oneshot::Receiver<io::Result<()>>>,
     cluster_id: u64,
+    member_id: u64,
     /// To be set once Raft has been made. Until then it asks for snapshots only to learn how far they go.
     pub is_running: Arc<AtomicBool>,
 }
 
 impl StateMachine {
     /// Starts the apply worker; it ends with this handle at the latest. `logged` is the last entry that the log has by now.
-    pub fn start(state: Arc<State>, cluster_id: u64, logged: Option<LogId>) -> io::Result<(Self, Worker)> {
+    pub fn start(state: Arc<State>, identity: &Identity, logged: Option<LogId>) -> io::Result<(Self, Worker)> {
         let mut applier = Applier::new(state.clone())?;
         applier.logged_before = logged;
         let (tasks, queue) = mpsc::channel(1);
         let worker = Worker::start("apply", queue, |queue| run(applier, queue))?;
-        Ok((Self { state, tasks, under_way: None, cluster_id, is_running: Arc::default() }, worker))
+        let Identity { cluster_id, member_id, .. } = *identity;
+        Ok((Self { state, tasks, under_way: None, cluster_id, member_id, is_running: Arc::default() }, worker))
     }
 
     /// Hands the worker a task, once it has done the last one.
@@ -177,8 +181,8 @@ impl RaftStateMachine<Types> for StateMachine {
         if position.applied.is_none() {
             return Ok(None);
         }
-        // To read ahead would end a member at each start that has to go on with a damaged state.
-        if !self.is_running.load(Ordering::Relaxed) {
+        // To read ahead would end a member at each start that has to go on with a damaged state. And no follower is sent one that may be wrong.
+        if !self.is_running.load(Ordering::Relaxed) || may_differ(&self.state, self.member_id, position.members.voter_ids().count()) {
             return Ok(Some(Snapshot { meta: position.meta(), snapshot: SnapshotData::Kept }));
         }
         // A leader with damage would try again for ever, and whom it sends the state would never have it.

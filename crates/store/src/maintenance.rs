@@ -4,6 +4,7 @@ use crate::error::{Error, Result};
 use crate::export::stream_database;
 use crate::host;
 use crate::members::{MemberInfo, check_urls, list};
+use crate::mend;
 use crate::snapshot;
 use crate::start;
 use crate::store::{Store, complete, unexpected};
@@ -102,6 +103,12 @@ impl Store {
         self.scan(move |reader, access| access.root().and_then(|()| reader.census(earlier))).await
     }
 
+    /// Whether this member applies nothing though others do, or the disk of its log does not answer. The [status](Self::status) says which.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.node().log_hangs() || self.node().leadership.borrow().is_stalled
+    }
+
     /// This member at this moment.
     #[must_use]
     pub fn status(&self) -> Status {
@@ -118,6 +125,9 @@ impl Store {
         }
         if leadership.is_stalled {
             errors.push("etcdserver: stalled: this member applies nothing though others do".into());
+        }
+        if node.log_hangs() {
+            errors.push("etcdserver: stalled: the disk of this member's log does not answer".into());
         }
         let is_damaged = node.state.damage.is_noted();
         if is_damaged {
@@ -229,7 +239,7 @@ impl Store {
     }
 
     /// The whole state as a stream of bytes, with everything that was acknowledged before. See [`crate::restore`]. A member without a
-    /// leader sends what it has: it may be all that is left of its group.
+    /// leader sends what it has: it may be all that is left of its group. So does one whose state is in doubt, unless another voter has a sound one.
     pub async fn snapshot(&self) -> Result<SnapshotStream> {
         self.stream(snapshot::stream_rows).await
     }
@@ -248,6 +258,13 @@ impl Store {
                 return Err(error);
             }
             tracing::warn!(%error, "a snapshot is sent though this member may be behind its group");
+        }
+        if mend::is_unfit(self.node()) {
+            let has_better = self.node().ask_voters().await.iter().any(|(_, group)| !group.damaged);
+            tracing::warn!(is_refused = has_better, "a snapshot is wanted of this member, whose state is in doubt");
+            if has_better {
+                return Err(tricorn_mvcc::Error::Corrupt.into());
+            }
         }
         let sent = snapshot::send(&self.node().state, self.node().cluster_id, snapshot::Receiver::Client { form, _place: place }).await;
         let (head, chunks) = sent.map_err(|error| Error::disk("read the state for a snapshot", &error))?;

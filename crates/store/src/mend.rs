@@ -257,13 +257,16 @@ fn reaches(state: State, purged: Option<u64>) -> io::Result<State> {
     Err(io::Error::new(io::ErrorKind::InvalidData, what))
 }
 
-/// Whether a member keeps its state to itself. One that knows of damage may have lost rows; one that holds
-/// something else than the others would make a majority of that. While the alarm names nobody, that may be anybody; but of two
-/// voters none is a majority, and whoever has taken the state of one away has chosen the other.
+/// Whether a member keeps its state to itself: one that knows of damage may have lost rows.
 pub(crate) fn is_unfit(node: &Node) -> bool {
-    let room = node.state.room();
-    let named: Vec<u64> = room.alarms.iter().filter(|one| one.alarm() == AlarmType::Corrupt).map(|one| one.member_id).collect();
-    node.state.damage.is_noted() || named.contains(&node.id) || (named == [0] && node.raft.voter_ids().count() > 2)
+    node.state.damage.is_noted() || may_differ(&node.state, node.id, node.raft.voter_ids().count())
+}
+
+/// Whether an alarm says that the member `me` may hold something else than the others, of which it would make a majority by giving it away. While
+/// the alarm names nobody, that may be anybody; but of two `voters` none is a majority, and whoever has taken the state of one away has chosen the other.
+pub(crate) fn may_differ(state: &State, me: u64, voters: usize) -> bool {
+    let named: Vec<u64> = state.room().alarms.iter().filter(|one| one.alarm() == AlarmType::Corrupt).map(|one| one.member_id).collect();
+    named.contains(&me) || (named == [0] && voters > 2)
 }
 
 /// A member's state, for one whose own is damaged.

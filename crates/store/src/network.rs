@@ -355,7 +355,15 @@ impl RaftNetworkV2<Types> for Network {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let SnapshotData::Outgoing(chunks) = snapshot.snapshot else {
-            return Err(StreamingError::Network(NetworkError::new(&AnyError::error("the snapshot has no rows to send"))));
+            tracing::warn!(
+                peer = format!("{:x}", self.target),
+                "a member is not sent this one's state, which the alarm CORRUPT puts in doubt"
+            );
+            return tokio::select! {
+                biased;
+                closed = cancel => Err(StreamingError::Closed(closed)),
+                () = tokio::time::sleep(PATIENCE) => Err(StreamingError::Unreachable(Unreachable::new(&AnyError::error("no state to send")))),
+            };
         };
         let first = peer::SnapshotChunk { meta: Some(meta_to_wire(&snapshot.meta, Some(&vote))), data: bytes::Bytes::new() };
         let counters = self.counters.clone();

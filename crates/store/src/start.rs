@@ -352,7 +352,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
                         it is gone for good, make a file raft.lost beside it to have all sent anew; where it is all that is left, force a new cluster of what its state holds";
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, what));
         }
-        let (machine, apply_worker) = StateMachine::start(state.clone(), identity.cluster_id, log.last())?;
+        let (machine, apply_worker) = StateMachine::start(state.clone(), &identity, log.last())?;
         workers.push(apply_worker);
         workers.push(retired::start(to_remove)?);
         let is_running = machine.is_running.clone();
@@ -462,6 +462,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     tasks.push(vital(&node, members::drive(node.clone())));
     tasks.push(vital(&node, removal::drive(node.clone())));
     tasks.push(vital(&node, watchdog::over_apply(node.clone())));
+    tasks.push(vital(&node, watchdog::over_log(node.clone())));
     Ok(Store::new(node, handler, tasks, workers))
 }
 

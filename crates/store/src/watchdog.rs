@@ -25,6 +25,26 @@ pub(crate) async fn over_runtime(node: Arc<Node>, runtime: Handle) {
     }
 }
 
+impl Node {
+    /// Whether a write to the log has waited for the disk longer than a request may take. Reads go on then, and so do writes while others are a
+    /// quorum: nothing else would show that this member cannot be counted on.
+    pub fn log_hangs(&self) -> bool {
+        self.log.writing_for() > self.request_timeout
+    }
+}
+
+/// Tells when that begins and ends, until the member stops.
+pub(crate) async fn over_log(node: Arc<Node>) {
+    let (mut ticks, mut hung) = (Ticks::every(node.election_timeout * LOOK, &node.stop), false);
+    while ticks.next().await {
+        match (std::mem::replace(&mut hung, node.log_hangs()), hung) {
+            (false, true) => tracing::warn!("the disk of this member's log does not answer: the member counts for no quorum of writes"),
+            (true, false) => tracing::info!("the disk of this member's log answers again"),
+            _ => {}
+        }
+    }
+}
+
 /// Watches over apply, until the member stops. It is stalled when it has applied nothing from one look to the next but one, although another member
 /// was further at the look between. An entry that takes long on all of them is no reason, nor is a disk that they share.
 pub(crate) async fn over_apply(node: Arc<Node>) {

@@ -103,7 +103,7 @@ pub struct ServerStatus {
     pub applied: u64,
     /// It follows and does not vote yet.
     pub learner: bool,
-    /// It applies nothing though others do.
+    /// It applies nothing though others do, or the disk of its log does not answer.
     #[serde(default)]
     pub stalled: bool,
     /// Its state is known to be damaged.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use tricorn_store::mvcc::{Change, Table};
-use tricorn_store::{Disk, End, PeerListen, Purpose, Storage, Store, Timing};
+use tricorn_store::{Disk, End, Error, PeerListen, Purpose, Storage, Store, Timing};
 
 /// Three members that hold the same, in tables and in files of large values, and whose logs no longer reach back to the beginning.
 async fn written() -> Group {
@@ -147,14 +147,44 @@ async fn a_scrub_finds_what_nobody_reads_and_its_member_leaves_only_when_it_is_n
     group.shutdown().await;
 }
 
+fn corrupt(action: AlarmAction, member_id: u64) -> AlarmRequest {
+    AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Corrupt.into() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_differs_makes_way_and_gives_no_backup() {
+    let group = Group::of_three(false, calm()).await;
+    let odd = group.store(group.leader().await);
+    within(odd.alarm(corrupt(AlarmAction::Activate, odd.member_id()))).await.unwrap();
+    until("another leads", async || odd.status().leader.is_some_and(|leader| leader != odd.member_id())).await;
+    assert!(matches!(within(odd.snapshot()).await, Err(Error::Refused(tricorn_store::mvcc::Error::Corrupt))));
+    within(group.store(group.leader().await).snapshot()).await.unwrap();
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn while_nobody_knows_who_differs_no_follower_is_sent_a_state_and_backups_are_given() {
+    let mut group = Group::of_three(false, Timing { snapshot_entries: 50, keep_entries: 10, ..calm() }).await;
+    let leader = group.leader().await;
+    let late = (leader + 1) % 3;
+    within(group.store(late).settled()).await;
+    group.stop(late).await;
+    group.outrun(leader).await;
+    within(group.store(leader).alarm(corrupt(AlarmAction::Activate, 0))).await.unwrap();
+    within(group.store(leader).snapshot()).await.unwrap();
+    group.revive(late).await;
+    until("it has waited in vain", async || group.store(late).is_stalled()).await;
+    within(group.store(leader).alarm(corrupt(AlarmAction::Deactivate, 0))).await.unwrap();
+    until("it has caught up", async || group.store(late).read_index().await.is_ok()).await;
+    group.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_that_differ_either_gives_its_state() {
     let mut group = Group::of(2, true, calm()).await;
     let store = group.store(group.leader().await).clone();
     within(store.put(put("k", "v"), None)).await.unwrap();
-    within(store.alarm(AlarmRequest { action: AlarmAction::Activate.into(), member_id: 0, alarm: AlarmType::Corrupt.into() }))
-        .await
-        .unwrap();
+    within(store.alarm(corrupt(AlarmAction::Activate, 0))).await.unwrap();
     drop(store);
     within(group.store(0).read_index()).await.unwrap();
     group.stop(1).await;

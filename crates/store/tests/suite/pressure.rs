@@ -312,6 +312,19 @@ async fn refuses_a_removal_beside(seat: usize, disk: fn(&Hands) -> &Hand) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_says_that_its_log_hangs_though_it_applies_all() {
+    let group = Group::of_three(false, Timing { request: Duration::from_secs(2), ..calm() }).await;
+    let leader = group.leader().await;
+    let (store, seat) = (group.store(leader), &group.seats[leader]);
+    seat.hands.log.set(Some(Trouble::Stuck));
+    until("writes go on, and it is stalled", async || store.put(put("k", "v"), None).await.is_ok() && store.is_stalled()).await;
+    assert!(store.status().errors.concat().contains("log does not answer"));
+    seat.hands.let_go();
+    until("it is well", async || !store.is_stalled()).await;
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_knows_that_it_is_behind_gives_no_backup() {
     let group = Group::of_three(false, calm()).await;
     let leader = group.leader().await;

@@ -187,7 +187,7 @@ async fn status(State(desk): Shared, Extension(user): Extension<UserInfo>) -> An
         revision: status.revision,
         applied: status.applied_index,
         learner: status.is_learner,
-        stalled: leadership.is_stalled,
+        stalled: desk.store.is_stalled(),
         damaged: status.is_damaged,
         version: crate::cli::VERSION.to_owned(),
     }))
