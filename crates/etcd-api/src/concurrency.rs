@@ -199,8 +199,8 @@ impl<'a> Place<'a> {
     /// Takes the key away, unless its turn has come: all calls with one lease have one key, and another of them may have been answered with it. Should
     /// this fail, it goes with its lease.
     async fn leave(&self) {
-        if self.granted {
-            return give_back(self.caller, self.lease).await;
+        if self.granted && give_back(self.caller, self.lease).await {
+            return;
         }
         let none_older = Compare {
             range_end: end_of(&self.prefix),
@@ -208,9 +208,9 @@ impl<'a> Place<'a> {
             ..created_at(&self.prefix, self.revision - 1)
         };
         let failure = vec![op(Op::RequestTxn(resignation(&self.key, self.revision)))];
+        let success = if self.granted { failure.clone() } else { Vec::new() };
         // Not in the client's name: it might write the key when it came, and its token may have ended since.
-        if let Err(error) = self.caller.shared.store.txn(TxnRequest { compare: vec![none_older], success: Vec::new(), failure }, None).await
-        {
+        if let Err(error) = self.caller.shared.store.txn(TxnRequest { compare: vec![none_older], success, failure }, None).await {
             tracing::debug!(%error, "a key of one who no longer waits is left to its lease");
         }
     }
@@ -224,10 +224,10 @@ pub(crate) async fn lease_or_new(caller: &Caller, lease: i64) -> Result<i64, Sta
     caller.grant(LeaseGrantRequest { ttl: SESSION_TTL_SECONDS, id: 0 }).await.map(|granted| granted.id)
 }
 
-async fn give_back(caller: &Caller, lease: i64) {
-    if let Err(status) = caller.revoke(lease).await {
-        tracing::debug!(%status, lease, "a lease of one who no longer waits is left to expire");
-    }
+/// Says whether it is gone.
+async fn give_back(caller: &Caller, lease: i64) -> bool {
+    let revoked = caller.revoke(lease).await;
+    revoked.inspect_err(|status| tracing::debug!(%status, lease, "a lease of one who no longer waits is left to expire")).is_ok()
 }
 
 /// Gives a key another value, if it is still the one that was made at `revision`.

@@ -6,7 +6,7 @@ use crate::host;
 use crate::link::{Lane, LinkResult, Links};
 use crate::node::Node;
 use crate::position::AppliedAt;
-use crate::state::State;
+use crate::state::{Room, State};
 use crate::ticks::Ticks;
 use crate::types::StoredMembers;
 use std::sync::Arc;
@@ -173,6 +173,18 @@ pub(crate) async fn drive(node: Arc<Node>, moment: Moment, period: Duration) {
             // Compacted meanwhile, perhaps: the next look will see.
             Err(error) => tracing::warn!(revision, %error, "members are not compared"),
         }
+    }
+}
+
+impl Room {
+    /// The members that the alarm CORRUPT names: see [`Comparison::strays`].
+    pub fn corrupt(&self) -> impl Iterator<Item = u64> {
+        self.alarms.iter().filter(|alarm| alarm.alarm() == AlarmType::Corrupt).map(|alarm| alarm.member_id)
+    }
+
+    /// Whether a member is known to hold something else than a majority does.
+    pub fn is_stray(&self, member: u64) -> bool {
+        self.corrupt().any(|named| named == member)
     }
 }
 

@@ -2,7 +2,6 @@
 
 use crate::host;
 use crate::identity::Identity;
-use crate::mend::may_differ;
 use crate::mutation::{Mutation, active};
 use crate::position::Position;
 use crate::snapshot;
@@ -181,8 +180,8 @@ impl RaftStateMachine<Types> for StateMachine {
         if position.applied.is_none() {
             return Ok(None);
         }
-        // To read ahead would end a member at each start that has to go on with a damaged state. And no follower is sent one that may be wrong.
-        if !self.is_running.load(Ordering::Relaxed) || may_differ(&self.state, self.member_id, position.members.voter_ids().count()) {
+        // To read ahead would end a member at each start that has to go on with a damaged state. And no follower is sent one that is known to be wrong.
+        if !self.is_running.load(Ordering::Relaxed) || self.state.room().is_stray(self.member_id) {
             return Ok(Some(Snapshot { meta: position.meta(), snapshot: SnapshotData::Kept }));
         }
         // A leader with damage would try again for ever, and whom it sends the state would never have it.

@@ -4,7 +4,8 @@ use crate::error::{Error, Result};
 use crate::export::stream_database;
 use crate::host;
 use crate::members::{MemberInfo, check_urls, list};
-use crate::mend;
+use crate::node::Node;
+use crate::scrub::level_voters;
 use crate::snapshot;
 use crate::start;
 use crate::store::{Store, complete, unexpected};
@@ -239,7 +240,7 @@ impl Store {
     }
 
     /// The whole state as a stream of bytes, with everything that was acknowledged before. See [`crate::restore`]. A member without a
-    /// leader sends what it has: it may be all that is left of its group. So does one whose state is in doubt, unless another voter has a sound one.
+    /// leader sends what it has: it may be all that is left of its group. One that is behind or damaged refuses where another voter has something better.
     pub async fn snapshot(&self) -> Result<SnapshotStream> {
         self.stream(snapshot::stream_rows).await
     }
@@ -253,19 +254,7 @@ impl Store {
         self.require_root().await?;
         let place = tokio::time::timeout_at(self.node().deadline(), self.node().snapshots.clone().acquire_owned()).await;
         let place = place.map_err(|_| Error::TooManyRequests)?.map_err(|_| Error::Stopped)?;
-        if let Err(error) = self.node().read_barrier().await {
-            if self.node().leadership.borrow().leader.is_some() {
-                return Err(error);
-            }
-            tracing::warn!(%error, "a snapshot is sent though this member may be behind its group");
-        }
-        if mend::is_unfit(self.node()) {
-            let has_better = self.node().ask_voters().await.iter().any(|(_, group)| !group.damaged);
-            tracing::warn!(is_refused = has_better, "a snapshot is wanted of this member, whose state is in doubt");
-            if has_better {
-                return Err(tricorn_mvcc::Error::Corrupt.into());
-            }
-        }
+        self.node().refuse_a_bad_backup().await?;
         let sent = snapshot::send(&self.node().state, self.node().cluster_id, snapshot::Receiver::Client { form, _place: place }).await;
         let (head, chunks) = sent.map_err(|error| Error::disk("read the state for a snapshot", &error))?;
         // By a state that is no older than the one that is sent: this member may only now have heard that there are users.
@@ -282,5 +271,25 @@ impl Store {
         // Once it has begun it goes on when the caller gives up, and ends with the member.
         let done = host::spawn(async move { (node.stop.run_until_cancelled(node.reclaim()).await, drop(place)).0 }).await;
         done.ok().flatten().filter(|_| !self.node().stop.is_cancelled()).unwrap_or(Err(Error::Stopped))
+    }
+}
+
+impl Node {
+    /// Returns once this member has all that was acknowledged; or when it has not, or is damaged, and knows of nobody who is better to ask.
+    async fn refuse_a_bad_backup(&self) -> Result<()> {
+        if let Err(error) = self.read_barrier().await {
+            let (is_led, applied) = (self.leadership.borrow().leader.is_some(), self.state.applied.borrow().index);
+            if is_led && self.ask_voters().await.iter().any(|(_, group)| !group.damaged && group.applied > applied) {
+                return Err(error);
+            }
+            tracing::warn!(%error, "a snapshot is sent though this member may be behind its group");
+        }
+        if self.state.damage.is_noted() || self.state.room().is_stray(self.id) {
+            if level_voters(self).await.iter().any(|(_, group)| !group.damaged) {
+                return Err(tricorn_mvcc::Error::Corrupt.into());
+            }
+            tracing::warn!("a snapshot is sent though this member is damaged, or differs from others");
+        }
+        Ok(())
     }
 }

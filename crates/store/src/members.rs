@@ -3,7 +3,6 @@
 use crate::error::{Error, Result};
 use crate::leases::nothing;
 use crate::link::Lane;
-use crate::mend::may_differ;
 use crate::node::Node;
 use crate::store::Store;
 use crate::ticks::Ticks;
@@ -474,7 +473,7 @@ pub(crate) async fn drive(node: Arc<Node>) {
             tracing::debug!(%error, "a change of voters that was left half done could not be finished yet");
         }
         let members = node.membership();
-        if leadership.is_leader && may_differ(&node.state, node.id, members.voter_ids().count()) {
+        if leadership.is_leader && node.state.room().is_stray(node.id) {
             // It sends nobody its state.
             make_way(&node, &node.ask_voters().await.into_iter().filter(|(_, group)| !group.damaged).map(|(id, _)| id).collect()).await;
         }

@@ -30,7 +30,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tricorn_proto::etcdserverpb::AlarmType;
 use tricorn_proto::peer;
 use tricorn_proto::peer::answer::Reply;
 
@@ -257,16 +256,12 @@ fn reaches(state: State, purged: Option<u64>) -> io::Result<State> {
     Err(io::Error::new(io::ErrorKind::InvalidData, what))
 }
 
-/// Whether a member keeps its state to itself: one that knows of damage may have lost rows.
+/// Whether a member keeps its state to itself. One that knows of damage may have lost rows; one that holds
+/// something else than the others would make a majority of that. While the alarm names nobody, that may be anybody; but of two
+/// voters none is a majority, and whoever has taken the state of one away has chosen the other.
 pub(crate) fn is_unfit(node: &Node) -> bool {
-    node.state.damage.is_noted() || may_differ(&node.state, node.id, node.raft.voter_ids().count())
-}
-
-/// Whether an alarm says that the member `me` may hold something else than the others, of which it would make a majority by giving it away. While
-/// the alarm names nobody, that may be anybody; but of two `voters` none is a majority, and whoever has taken the state of one away has chosen the other.
-pub(crate) fn may_differ(state: &State, me: u64, voters: usize) -> bool {
-    let named: Vec<u64> = state.room().alarms.iter().filter(|one| one.alarm() == AlarmType::Corrupt).map(|one| one.member_id).collect();
-    named.contains(&me) || (named == [0] && voters > 2)
+    let named: Vec<u64> = node.state.room().corrupt().collect();
+    node.state.damage.is_noted() || named.contains(&node.id) || (named == [0] && node.raft.voter_ids().count() > 2)
 }
 
 /// A member's state, for one whose own is damaged.

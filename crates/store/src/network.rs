@@ -355,10 +355,7 @@ impl RaftNetworkV2<Types> for Network {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let SnapshotData::Outgoing(chunks) = snapshot.snapshot else {
-            tracing::warn!(
-                peer = format!("{:x}", self.target),
-                "a member is not sent this one's state, which the alarm CORRUPT puts in doubt"
-            );
+            tracing::warn!(peer = format!("{:x}", self.target), "a member is not sent this one's state, which the alarm CORRUPT names");
             return tokio::select! {
                 biased;
                 closed = cancel => Err(StreamingError::Closed(closed)),

@@ -108,7 +108,7 @@ async fn found(node: &Node, reason: String, may_leave: bool) {
 
 /// The answers of the other voters that soon have all that this one has. One that is being sent a state, or whose disk hangs, has a leader too,
 /// and acknowledges nothing.
-async fn level_voters(node: &Node) -> Vec<(u64, GroupReply)> {
+pub(crate) async fn level_voters(node: &Node) -> Vec<(u64, GroupReply)> {
     let applied = node.state.applied.borrow().index;
     tokio::time::sleep(node.election_timeout).await;
     node.ask_voters().await.into_iter().filter(|(_, group)| group.applied >= applied).collect()

@@ -108,14 +108,15 @@ async fn who_gives_up_a_lock_leaves_its_queue_though_the_token_has_ended() {
         }
     };
     let mut calls = Vec::new();
-    for lease in [1, 2] {
+    // For the last a lease is made.
+    for (lease, keys) in [(1, 1), (2, 2), (0, 3)] {
         ours.store.lease_grant(LeaseGrantRequest { id: lease, ttl: 600 }).await.unwrap();
         let (mut locks, request) = (locks.clone(), with(&token, LockRequest { name: "l".into(), lease }));
         calls.push(tokio::spawn(async move { locks.lock(request).await }));
-        within(in_queue(lease)).await;
+        within(in_queue(keys)).await;
     }
     ours.store.role_add(AuthRoleAddRequest { name: "new".into() }).await.unwrap();
-    calls[1].abort();
+    calls[1..].iter().for_each(tokio::task::JoinHandle::abort);
     within(in_queue(1)).await;
     ours.stop().await;
 }

@@ -163,19 +163,18 @@ async fn a_leader_that_differs_makes_way_and_gives_no_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn while_nobody_knows_who_differs_no_follower_is_sent_a_state_and_backups_are_given() {
-    let mut group = Group::of_three(false, Timing { snapshot_entries: 50, keep_entries: 10, ..calm() }).await;
-    let leader = group.leader().await;
-    let late = (leader + 1) % 3;
-    within(group.store(late).settled()).await;
-    group.stop(late).await;
-    group.outrun(leader).await;
-    within(group.store(leader).alarm(corrupt(AlarmAction::Activate, 0))).await.unwrap();
-    within(group.store(leader).snapshot()).await.unwrap();
-    group.revive(late).await;
-    until("it has waited in vain", async || group.store(late).is_stalled()).await;
-    within(group.store(leader).alarm(corrupt(AlarmAction::Deactivate, 0))).await.unwrap();
-    until("it has caught up", async || group.store(late).read_index().await.is_ok()).await;
+async fn one_that_differs_and_cannot_make_way_sends_nobody_its_state_but_gives_a_backup() {
+    let mut group = Group::of(1, false, Timing { snapshot_entries: 50, keep_entries: 10, ..calm() }).await;
+    let odd = group.store(group.leader().await).clone();
+    group.outrun(0).await;
+    within(odd.alarm(corrupt(AlarmAction::Activate, odd.member_id()))).await.unwrap();
+    within(odd.snapshot()).await.unwrap();
+    group.seat();
+    within(odd.member_add(group.seats[1].name.clone(), vec![group.url(1)], Vec::new(), false)).await.unwrap();
+    group.revive(1).await;
+    until("it has waited in vain", async || group.store(1).is_stalled()).await;
+    within(odd.alarm(corrupt(AlarmAction::Deactivate, odd.member_id()))).await.unwrap();
+    until("it has caught up", async || group.store(1).read_index().await.is_ok()).await;
     group.shutdown().await;
 }
 
