@@ -181,15 +181,13 @@ async fn a_configuration_file_of_etcds_is_read_and_the_quota_changed_while_it_ru
     assert!(listed.contains("started, solo"), "{listed}");
     assert_eq!(std::os::unix::fs::MetadataExt::mode(&dir.path().join("data").metadata().unwrap()) & 0o777, 0o700);
     // Until there is no room: the alarm is seen by etcdctl, and a larger quota takes it back.
-    let value = "x".repeat(100_000);
-    until("the quota is used up", SOON, async || {
-        let ran = etcdctl(&["put", "/large", &value]).await;
-        if ran.err.contains("mvcc: database space exceeded") { Ok(()) } else { Err(format!("{}{}", ran.out, ran.err)) }
-    })
-    .await;
-    until("the alarm is on", SOON, async || {
+    // With what lives and does not compress: for what a defragmentation gives back there is no alarm.
+    let value: String = (0..100_000).map(|_| rand::random_range('a'..='z')).collect();
+    until("the quota is used up, and the alarm is on", SOON, async || {
+        let ran = etcdctl(&["put", &format!("/large/{}", rand::random::<u64>()), &value]).await;
         let listed = etcdctl(&["alarm", "list"]).await.ok();
-        if listed.contains("alarm:NOSPACE") { Ok(()) } else { Err(listed) }
+        let is_full = ran.err.contains("mvcc: database space exceeded") && listed.contains("alarm:NOSPACE");
+        if is_full { Ok(()) } else { Err(format!("{}{}{listed}", ran.out, ran.err)) }
     })
     .await;
     let quota = format!("{client}/v3/maintenance/quota");

@@ -78,9 +78,10 @@ fn with<T>(token: &str, message: T) -> tonic::Request<T> {
 
 /// Has users count, and gives a token of root's.
 async fn guarded(ours: &Ours) -> String {
+    let mut clients = ours.clients().await;
     guard(&ours.store).await;
     let log_in = AuthenticateRequest { name: "root".into(), password: "root".into() };
-    within(ours.clients().await.auth.authenticate(log_in)).await.unwrap().into_inner().token
+    within(clients.auth.authenticate(log_in)).await.unwrap().into_inner().token
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
