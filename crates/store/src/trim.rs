@@ -70,7 +70,7 @@ pub(crate) async fn drive(node: Arc<Node>, Timing { keep_entries, keep_bytes, ..
     // What was replayed at the start counts, too.
     let mut last = Done { applied_bytes: 0, ..look() };
     let (mut earlier, mut rebuilt, mut ticks) = (VecDeque::new(), Rebuilt::default(), Ticks::every(PERIOD, &node.stop));
-    let mut has_flushed = false;
+    let (mut has_flushed, mut ordered) = (false, 0);
     while ticks.next().await {
         let now = look();
         let [snapshot, purged] = {
@@ -78,6 +78,10 @@ pub(crate) async fn drive(node: Arc<Node>, Timing { keep_entries, keep_bytes, ..
             let metrics = metrics.borrow_watched();
             [metrics.snapshot, metrics.purged].map(|id| id.map_or(0, |id| id.index))
         };
+        // What openraft has put off while it led it does not do as a follower, nor when it is asked for the same again: only for more.
+        if ordered > purged && node.leadership.borrow().leader != Some(node.id) {
+            node.doomed.fetch_max(ordered + 1, Ordering::Relaxed);
+        }
         let doomed = node.doomed.load(Ordering::Relaxed);
         let mut asked = Ok(());
         if now.is_due(&last, keep_bytes / SNAPSHOTS) || (snapshot < doomed && doomed <= now.index) {
@@ -103,6 +107,7 @@ pub(crate) async fn drive(node: Arc<Node>, Timing { keep_entries, keep_bytes, ..
             has_flushed = matches!(host::blocking(move || engine.flush()).await, Ok(Ok(())));
         }
         if allowed > purged && has_flushed {
+            ordered = allowed.max(ordered);
             asked = asked.and(node.raft.trigger().purge_log(allowed).await);
         }
         if let Err(error) = asked {
