@@ -4,6 +4,7 @@ mod discovery;
 mod members;
 mod scarcity;
 mod takeover;
+mod tools;
 
 use std::path::Path;
 use std::process::Stdio;

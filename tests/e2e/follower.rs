@@ -120,6 +120,12 @@ async fn a_second_server_is_removed_by_its_name() {
     let _second = first.follower().await;
     let member = async |words: &[&str]| run(binary(), &[&["member"], words].concat(), &[("KUBECONFIG", &first.kubeconfig())]).await;
     member(&["promote", "b"]).await.fails(1, &["can only promote a learner"]);
+    member(&["update", "b", "--peer-urls", "nowhere"]).await.fails(1, &["with host and port"]);
+    let listed: Vec<Value> = serde_json::from_str(&member(&["list", "-o", "json"]).await.ok()).unwrap();
+    let known = listed.iter().find(|one| one["name"] == "b").unwrap()["peer_urls"][0].as_str().unwrap();
+    let both = format!("{known},https://127.0.0.1:1");
+    member(&["update", "b", "--peer-urls", &both]).await.ok();
+    assert!(member(&["list"]).await.ok().contains(&both));
     member(&["remove", "b"]).await.ok();
     let listed: Vec<Value> = serde_json::from_str(&member(&["list", "-o", "json"]).await.ok()).unwrap();
     assert_eq!(listed.iter().map(|one| &one["name"]).collect::<Vec<_>>(), ["a"]);

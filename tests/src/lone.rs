@@ -190,6 +190,17 @@ impl LoneServer {
         self.try_client().await.expect("a client")
     }
 
+    /// The flags with which a command reaches its store.
+    pub fn endpoint_flags(&self) -> Vec<String> {
+        let file = |flag: &str, name: &str| format!("--{flag}={}", self.dir.path().join("d/pki").join(name).display());
+        vec![
+            format!("--endpoints={}", self.etcd),
+            file("cacert", "ca.crt"),
+            file("cert", "etcd-client.crt"),
+            file("key", "etcd-client.key"),
+        ]
+    }
+
     /// A client of its store.
     ///
     /// # Panics

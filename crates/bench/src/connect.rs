@@ -12,15 +12,9 @@ pub struct Target {
     /// Client URLs of the members, for example http://127.0.0.1:2379; the load is spread over them
     #[arg(long, value_delimiter = ',', env = "TRICORN_ENDPOINTS", default_value = "http://127.0.0.1:2379")]
     pub endpoints: Vec<String>,
-    /// Trust servers whose certificates come from these authorities (PEM)
-    #[arg(long)]
-    pub cacert: Option<PathBuf>,
-    /// Show this certificate (PEM)
-    #[arg(long, requires = "key")]
-    pub cert: Option<PathBuf>,
-    /// Key of the certificate (PEM)
-    #[arg(long, requires = "cert")]
-    pub key: Option<PathBuf>,
+    /// For those with https.
+    #[command(flatten)]
+    pub tls: ClientTls,
     /// Process ids of the servers, to report their processor time and memory
     #[arg(long, value_delimiter = ',')]
     pub pids: Vec<u32>,
@@ -29,7 +23,7 @@ pub struct Target {
 impl Target {
     /// Servers without TLS.
     pub fn plain(endpoints: Vec<String>, pids: Vec<u32>) -> Self {
-        Self { endpoints, cacert: None, cert: None, key: None, pids }
+        Self { endpoints, tls: ClientTls::default(), pids }
     }
 
     /// Opens `count` connections, spread over the endpoints.
@@ -37,29 +31,53 @@ impl Target {
         if self.endpoints.is_empty() {
             bail!("no endpoints given");
         }
-        let tls = self.tls()?;
         let mut channels = Vec::with_capacity(count);
         for url in self.endpoints.iter().cycle().take(count.max(1)) {
-            let url = if url.contains("://") { url.clone() } else { format!("http://{url}") };
-            let mut endpoint = Endpoint::from_shared(url.clone()).with_context(|| format!("endpoint {url}"))?;
-            endpoint = endpoint.connect_timeout(Duration::from_secs(5)).tcp_nodelay(true);
-            if url.starts_with("https") {
-                endpoint = endpoint.tls_config(tls.clone()).with_context(|| format!("TLS for {url}"))?;
-            }
+            let endpoint = self.tls.endpoint(url).with_context(|| format!("endpoint {url}"))?;
             channels.push(endpoint.connect().await.with_context(|| format!("connect to {url}"))?);
         }
         Ok(channels)
     }
+}
 
-    fn tls(&self) -> Result<ClientTlsConfig> {
-        let mut tls = ClientTlsConfig::new();
-        if let Some(path) = &self.cacert {
-            tls = tls.ca_certificate(Certificate::from_pem(read(path)?));
+/// Whom a client of the etcd v3 API trusts and what it shows, in etcdctl's flags.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct ClientTls {
+    /// Trust endpoints whose certificates come from these authorities (PEM)
+    #[arg(long, global = true)]
+    cacert: Option<PathBuf>,
+    /// Show them this certificate (PEM)
+    #[arg(long, global = true, requires = "key")]
+    cert: Option<PathBuf>,
+    /// Key of the certificate (PEM)
+    #[arg(long, global = true, requires = "cert")]
+    key: Option<PathBuf>,
+}
+
+impl ClientTls {
+    /// Whether any file is given.
+    pub fn is_named(&self) -> bool {
+        self.cacert.is_some() || self.cert.is_some()
+    }
+
+    /// The way to `url`. As with etcdctl, one without a scheme has TLS if any file is given. Fails where a file cannot be read.
+    pub fn endpoint(&self, url: &str) -> Result<Endpoint> {
+        let scheme = if self.is_named() { "https" } else { "http" };
+        let url = if url.contains("://") { url.to_owned() } else { format!("{scheme}://{url}") };
+        let endpoint = Endpoint::from_shared(url)?.connect_timeout(Duration::from_secs(5)).tcp_nodelay(true);
+        match endpoint.uri().scheme_str() {
+            Some("http") => return Ok(endpoint),
+            Some("https") => {}
+            _ => bail!("want http://HOST:PORT or https://HOST:PORT"),
         }
+        let cacert = self.cacert.as_deref().context("https needs --cacert: the machine's authorities do not count")?;
+        let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(cacert)?));
         if let (Some(cert), Some(key)) = (&self.cert, &self.key) {
             tls = tls.identity(Identity::from_pem(read(cert)?, read(key)?));
         }
-        Ok(tls)
+        // The name in a certificate has no brackets.
+        let host = endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        Ok(endpoint.tls_config(tls.domain_name(host))?)
     }
 }
 

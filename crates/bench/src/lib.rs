@@ -20,7 +20,7 @@ mod upstream;
 mod watch;
 mod workload;
 
-pub use connect::Target;
+pub use connect::{ClientTls, Target};
 pub use crowd::Crowd;
 pub use detour::Detour;
 pub use etcd::EtcdCluster;

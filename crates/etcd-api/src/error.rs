@@ -1,9 +1,13 @@
 //! The store's errors in etcd's codes and texts: clients match on both.
 
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use tricorn_store::{Error, mvcc};
 
 use crate::listener::Address;
+
+/// The key in a refusal's metadata under which it says more than etcd's text, which clients compare.
+pub const REASON: &str = "tricorn-reason-bin";
 
 /// Why the door cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -32,21 +36,24 @@ pub fn status_of(error: &Error) -> Status {
         Error::NoLeader | Error::Timeout | Error::Stopped => Code::Unavailable,
         // etcd says "leader changed" only of what has had no effect, and some clients send a write again on it.
         Error::LeaderChanged => return Status::unavailable("etcdserver: request timed out, possibly due to previous leader failure"),
-        // The details of these two are for the log: clients compare the text.
         Error::Unhealthy(detail) => {
             tracing::warn!(%detail, "a change of membership was refused");
-            return Status::unavailable("etcdserver: unhealthy cluster");
+            return with_reason(Status::unavailable("etcdserver: unhealthy cluster"), detail);
         }
-        Error::InvalidUrl(detail) => {
-            tracing::debug!(%detail, "member URLs were refused");
-            return Status::invalid_argument("etcdserver: given member URLs are invalid");
-        }
+        Error::InvalidUrl(detail) => return with_reason(Status::invalid_argument("etcdserver: given member URLs are invalid"), detail),
         Error::LastVoter => return Status::unknown("etcdserver: re-configuration failed due to not enough started members"),
         Error::TooManyRequests => Code::Unknown,
         Error::MemberNotFound => Code::NotFound,
         Error::DataDir { .. } | Error::Disk { .. } | Error::Snapshot(_) | Error::Config(_) | Error::Raft(_) => Code::Internal,
     };
     Status::new(code, error.to_string())
+}
+
+fn with_reason(mut status: Status, reason: &str) -> Status {
+    // It may quote the request, and clients end a connection whose headers are too large.
+    let reason: String = reason.chars().take(500).collect();
+    status.metadata_mut().insert_bin(REASON, MetadataValue::from_bytes(reason.as_bytes()));
+    status
 }
 
 fn refused_code(code: mvcc::Code) -> Code {

@@ -37,7 +37,7 @@ mod unary;
 mod watch;
 
 pub use config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, EtcdApiConfig};
-pub use error::{ServeError, status_of};
+pub use error::{REASON, ServeError, status_of};
 pub use inspect::{inspect_grpc, inspect_json};
 pub use jwt::SignedTokens;
 pub use listener::Address;

@@ -9,6 +9,8 @@ use clap::builder::ArgPredicate;
 
 /// Where the file is, unless `TRICORN_CONFIG` says otherwise.
 const FILE: &str = "/etc/tricorn/config.yaml";
+/// These choose between two clusters where there is `--kubeconfig`, too: there they count on the command line only.
+const ENDPOINT_FLAGS: [&str; 6] = ["endpoints", "cacert", "cert", "key", "user", "password_file"];
 
 /// Puts the file's values under the flags of the same name, in `command` and all its subcommands.
 pub fn apply(command: Command) -> Result<Command> {
@@ -54,10 +56,13 @@ fn flags(command: &Command) -> Vec<String> {
 }
 
 fn with_defaults(command: Command, values: &BTreeMap<String, Vec<String>>) -> Command {
+    let takes_kubeconfig = command.get_arguments().any(|flag| flag.get_id() == "kubeconfig");
     let command = command.mut_args(|flag| match flag.get_long().and_then(|name| values.get(name)) {
         Some(found) if flag.get_id() == "token" => {
             flag.default_values(found.clone()).hide_default_value(true).default_value_if("token_file", ArgPredicate::IsPresent, None)
         }
+        // What a file says for loads must not have a member of another cluster removed.
+        Some(_) if takes_kubeconfig && ENDPOINT_FLAGS.contains(&flag.get_id().as_str()) => flag,
         // A flag that the file sets is no longer asked for.
         Some(found) => flag.default_values(found.clone()).required(false),
         None => flag,
@@ -96,6 +101,14 @@ mod tests {
         assert!(!agent.render_long_help().to_string().contains("swordfish"));
         let token = |line: &[&str]| agent.clone().get_matches_from(line).get_one::<String>("token").cloned();
         assert_eq!((token(&["agent"]).as_deref(), token(&["agent", "--token-file", "a"])), (Some("swordfish"), None));
+    }
+
+    #[test]
+    fn endpoints_in_the_file_do_not_take_the_place_of_a_kubeconfig() {
+        let load = Command::new("load").arg(Arg::new("endpoints").long("endpoints"));
+        let member = load.clone().arg(Arg::new("kubeconfig").long("kubeconfig"));
+        let is_set = |command| under(command, "endpoints: a").unwrap().get_matches_from(["tricorn"]).contains_id("endpoints");
+        assert_eq!((is_set(load), is_set(member)), (true, false));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tricorn_proto::etcdserverpb::AlarmMember;
 
 /// The path that every route begins with.
 pub const BASE: &str = "/tricorn/v1";
@@ -159,6 +160,14 @@ pub struct QuotaInfo {
     pub alarms: Vec<String>,
 }
 
+impl QuotaInfo {
+    /// Puts the alarms in words.
+    pub fn new(bytes: u64, used: u64, alarms: &[AlarmMember]) -> Self {
+        let words = |alarm: &AlarmMember| format!("{} of member {:x}", alarm.alarm().as_str_name(), alarm.member_id);
+        Self { bytes, used, alarms: alarms.iter().map(words).collect() }
+    }
+}
+
 /// A wish for the past of an object.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HistoryWish {
@@ -229,6 +238,21 @@ pub struct MemberInfo {
     pub leader: bool,
 }
 
+/// The id of the one member that has `text` as its name or id; or else, in words, why there is none.
+pub fn find_member(members: &[MemberInfo], text: &str) -> Result<u64, String> {
+    // One that has not started yet has no name.
+    let found: Vec<&str> =
+        members.iter().filter(|one| !text.is_empty() && (one.name == text || one.id == text)).map(|one| &*one.id).collect();
+    match found[..] {
+        [id] => u64::from_str_radix(id, 16).map_err(|error| format!("the id {id}: {error}")),
+        [] => {
+            let names: Vec<&str> = members.iter().map(|one| if one.name.is_empty() { &*one.id } else { &*one.name }).collect();
+            Err(format!("there is no member {text}: there are {}", names.join(", ")))
+        }
+        _ => Err(format!("several members are called {text}: say {}", found.join(" or "))),
+    }
+}
+
 /// A server has issued new certificates for itself.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct NewCertificates {
@@ -247,4 +271,29 @@ pub struct Failure {
     pub message: String,
     /// The HTTP code.
     pub code: u16,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_found_only_where_one_is_meant() {
+        let members = [("a1", "m1"), ("b2", "twin"), ("c3", "twin"), ("d4", "")].map(|(id, name)| MemberInfo {
+            id: id.into(),
+            name: name.into(),
+            peer_urls: Vec::new(),
+            client_urls: Vec::new(),
+            learner: false,
+            leader: false,
+        });
+        for (text, expected) in [
+            ("m1", Ok(0xa1)),
+            ("d4", Ok(0xd4)),
+            ("twin", Err("several members are called twin: say b2 or c3")),
+            ("", Err("there is no member : there are m1, twin, twin, d4")),
+        ] {
+            assert_eq!(find_member(&members, text), expected.map_err(str::to_owned));
+        }
+    }
 }

@@ -7,6 +7,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use clap::builder::RangedU64ValueParser;
+use tricorn_mvcc::Limits;
+use tricorn_store::Timing;
 
 use super::etcd::{age_or_none, auto_compaction, timing};
 use super::{own_address, own_name};
@@ -89,6 +92,15 @@ pub struct Args {
     /// where servers are more than 150 ms apart. The same on all [default: 500]
     #[arg(long, env = "TRICORN_ELECTION_TIMEOUT", value_parser = clap::value_parser!(u64).range(50..=50_000))]
     election_timeout: Option<u64>,
+    /// Most bytes of a request to the store, and so of an object; the same on all
+    #[arg(long, env = "TRICORN_MAX_REQUEST_BYTES", default_value_t = Limits::default().request_bytes, value_parser = at_least(Limits::default().request_bytes))]
+    max_request_bytes: usize,
+    /// Most operations in a transaction of an etcd client; the same on all
+    #[arg(long, env = "TRICORN_MAX_TXN_OPS", default_value_t = Limits::default().txn_ops, value_parser = at_least(Limits::default().txn_ops))]
+    max_txn_ops: usize,
+    /// Most log entries that may be committed and not yet applied; beyond that, writes are told "too many requests"
+    #[arg(long, env = "TRICORN_MAX_APPLY_GAP", default_value_t = Timing::default().max_apply_gap, value_parser = clap::value_parser!(u64).range(100..))]
+    max_apply_gap: u64,
     /// Go on with this server alone and everything it holds: for a cluster that has lost two of its three servers for good. The others
     /// join again with empty data directories. Start this one without the flag afterwards: it is refused twice in a row
     #[arg(long)]
@@ -98,6 +110,11 @@ pub struct Args {
     store_cache_mib: u64,
     #[command(flatten)]
     api: api::Flags,
+}
+
+/// Kubernetes counts on etcd's usual limits, so they can only be raised.
+fn at_least(usual: usize) -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(usual as u64..)
 }
 
 impl Args {
@@ -137,7 +154,8 @@ impl Args {
             node_monitor_grace: Duration::from_secs(self.node_monitor_grace_period),
             quota_bytes: self.quota_backend_bytes,
             scrub_interval: self.scrub_interval,
-            timing: timing(self.heartbeat_interval, self.election_timeout)?,
+            timing: Timing { max_apply_gap: self.max_apply_gap, ..timing(self.heartbeat_interval, self.election_timeout)? },
+            limits: Limits { txn_ops: self.max_txn_ops, request_bytes: self.max_request_bytes },
             auto_compaction: auto_compaction(&self.auto_compaction_mode, &self.auto_compaction_retention)?,
             force_new_cluster: self.force_new_cluster,
             cache_bytes: usize::try_from(self.store_cache_mib << 20)?,

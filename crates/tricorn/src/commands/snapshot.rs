@@ -4,32 +4,32 @@ use std::fs::File;
 use std::io::{BufReader, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
-use futures::AsyncReadExt;
+use futures::TryStreamExt;
+use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tricorn_store::{SnapshotInfo, inspect, inspect_etcd, is_etcd};
 
-use crate::admin::Cluster;
+use crate::admin::Place;
 
 /// Backups of the whole store, checked when they are written and when they are read.
 #[derive(clap::Args)]
 #[command(
     arg_required_else_help = true,
-    after_help = "Examples:\n  tricorn snapshot save monday.snap\n  tricorn snapshot status monday.snap\n  tricorn snapshot restore monday.snap --data-dir /var/lib/tricorn"
+    after_help = "Examples:\n  tricorn snapshot save monday.snap\n  tricorn snapshot save monday.db --endpoints http://127.0.0.1:2379\n  tricorn snapshot status monday.snap\n  tricorn snapshot restore monday.snap --data-dir /var/lib/tricorn"
 )]
 pub struct Args {
     #[command(flatten)]
-    cluster: Cluster,
+    place: Place,
     #[command(subcommand)]
     verb: Verb,
 }
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Save the store's state to a new file
+    /// Save the store's state to a new file; through --endpoints, as a database of etcd's
     Save {
         /// The file
         file: PathBuf,
@@ -52,7 +52,7 @@ impl Args {
     pub async fn run(self) -> Result<()> {
         match self.verb {
             Verb::Save { file } => {
-                let info = save(&self.cluster, &file).await?;
+                let info = save(&self.place, &file).await?;
                 eprintln!("saved revision {} ({} bytes) to {}", info.revision, info.bytes, file.display());
                 Ok(())
             }
@@ -88,24 +88,21 @@ pub fn look(file: &Path, copied: bool) -> Result<SnapshotInfo> {
 }
 
 /// Writes beside the file, checks, and only then gives it its name.
-async fn save(cluster: &Cluster, file: &Path) -> Result<SnapshotInfo> {
+async fn save(place: &Place, file: &Path) -> Result<SnapshotInfo> {
     if file.exists() {
         bail!("{} is there already: choose another name, or delete it", file.display());
     }
     let mut part = file.to_owned();
     part.as_mut_os_string().push(format!(".part{}", std::process::id()));
-    let admin = cluster.admin().await?;
-    let mut stream = pin!(admin.stream("/snapshot").await?);
+    let admin = place.admin().await?;
+    let mut pieces = admin.snapshot().await?;
+    let progress = ProgressBar::new_spinner().with_style(ProgressStyle::with_template("{spinner:.cyan} {bytes}, {bytes_per_sec}")?);
     let result = async {
         // A file that is there already may be somebody else's to read.
         let mut out = File::options().write(true).create_new(true).mode(0o600).open(&part).context("open it")?;
-        let mut buffer = vec![0; 256 << 10];
-        loop {
-            let length = stream.read(&mut buffer).await.context("receive the snapshot")?;
-            if length == 0 {
-                break;
-            }
-            out.write_all(&buffer[..length]).context("write it")?;
+        while let Some(piece) = pieces.try_next().await.context("receive the snapshot")? {
+            out.write_all(&piece).context("write it")?;
+            progress.inc(piece.len() as u64);
         }
         out.sync_all().context("make it durable")?;
         let info = look(&part, false)?;
@@ -114,6 +111,7 @@ async fn save(cluster: &Cluster, file: &Path) -> Result<SnapshotInfo> {
         Ok(info)
     };
     let result: Result<SnapshotInfo> = result.await;
+    progress.finish_and_clear();
     if result.is_err() {
         let _ = std::fs::remove_file(&part);
     }

@@ -86,6 +86,8 @@ pub struct Config {
     pub scrub_interval: Duration,
     /// Heartbeats and elections.
     pub timing: Timing,
+    /// How large a request to the store may be.
+    pub limits: tricorn_mvcc::Limits,
     /// It goes on without the others, which are lost.
     pub force_new_cluster: bool,
     /// Bytes of the store's rows kept in memory.
@@ -400,6 +402,7 @@ async fn open_store(
     store.has_own_thread = true;
     store.scrub_interval = config.scrub_interval;
     store.timing = config.timing;
+    store.limits = config.limits;
     store.give_up = stop.clone();
     Store::start(store).await.context("open the store")
 }
@@ -485,6 +488,7 @@ async fn open_etcd_door(
         listen: vec![tricorn_etcd_api::Address::Tcp(SocketAddr::new(config.bind_address, config.etcd_port))],
         tls: Some(Arc::new(server_config(certificates.server.clone(), &clients, &[])?)),
         client_cert_auth: true,
+        max_request_bytes: config.limits.request_bytes,
         max_connections: open_files::connections(usual.max_connections, 2),
         ..usual
     };

@@ -18,7 +18,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tricorn_meta::UserInfo;
 use tricorn_meta::names::dns1123_subdomain;
 use tricorn_pki::{Profile, Role, public_key_hash};
-use tricorn_proto::etcdserverpb::AlarmMember;
 use tricorn_registry::{Encryption, Store};
 
 use super::history;
@@ -27,7 +26,7 @@ use super::tokens::{AGENT_JOINERS, SERVER_JOINERS, Tokens, seconds_now};
 use super::trust::{CERTIFICATE_LIFETIME, Certificates, Trust};
 use crate::protocol::{
     AgentKit, BASE, CreateToken, Failure, HistoryWish, JoinAgent, JoinServer, MemberInfo, NewToken, ObjectHistory, QuotaInfo, ServerKit,
-    ServerStatus, Settings, TokenInfo,
+    ServerStatus, Settings, TokenInfo, find_member,
 };
 
 const MASTERS: &str = "system:masters";
@@ -158,6 +157,7 @@ pub fn routes(desk: Desk) -> Router {
         .route("/tokens/{id}", delete(delete_token))
         .route("/members", get(list_members))
         .route("/members/{member}", delete(remove_member))
+        .route("/members/{member}/peer-urls", put(update_member))
         .route("/members/{member}/promote", post(promote_member))
         .route("/members/{member}/lead", post(move_leader))
         .route("/members/{member}/certificates", post(certificates::rotate))
@@ -198,8 +198,7 @@ async fn quota(State(desk): Shared, Extension(user): Extension<UserInfo>) -> Ans
     // The quota that was set through another server is seen on this one.
     desk.store.read_index().await?;
     let status = desk.store.status();
-    let alarm = |alarm: &AlarmMember| format!("{} of member {:x}", alarm.alarm().as_str_name(), alarm.member_id);
-    Ok(Json(QuotaInfo { bytes: status.quota, used: status.db_size, alarms: desk.store.alarms().iter().map(alarm).collect() }))
+    Ok(Json(QuotaInfo::new(status.quota, status.db_size, &desk.store.alarms())))
 }
 
 async fn set_quota(State(desk): Shared, Extension(user): Extension<UserInfo>, Path(bytes): Path<u64>) -> Result<StatusCode, Refusal> {
@@ -327,17 +326,19 @@ async fn delete_token(State(desk): Shared, Extension(user): Extension<UserInfo>,
 
 async fn list_members(State(desk): Shared, Extension(user): Extension<UserInfo>) -> Answer<Vec<MemberInfo>> {
     need(&user, &[MASTERS], "see the members")?;
-    let members = desk.store.members(true).await?;
-    let leader = desk.store.leadership().borrow().leader;
-    let members = members.into_iter().map(|one| MemberInfo {
-        id: format!("{:x}", one.id),
-        name: one.member.name,
-        peer_urls: one.member.peer_urls,
-        client_urls: one.member.client_urls,
-        learner: one.is_learner,
-        leader: leader == Some(one.id),
-    });
-    Ok(Json(members.collect()))
+    Ok(Json(desk.members().await?))
+}
+
+async fn update_member(
+    State(desk): Shared,
+    Extension(user): Extension<UserInfo>,
+    Path(member): Path<String>,
+    Json(peer_urls): Json<Vec<String>>,
+) -> Result<StatusCode, Refusal> {
+    need(&user, &[MASTERS], "move members")?;
+    let id = desk.member(&member).await?;
+    desk.store.member_update(id, peer_urls).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn remove_member(
@@ -420,14 +421,23 @@ impl Desk {
         }
     }
 
+    async fn members(&self) -> Result<Vec<MemberInfo>, Refusal> {
+        let members = self.store.members(true).await?;
+        let leader = self.store.leadership().borrow().leader;
+        let members = members.into_iter().map(|one| MemberInfo {
+            id: format!("{:x}", one.id),
+            name: one.member.name,
+            peer_urls: one.member.peer_urls,
+            client_urls: one.member.client_urls,
+            learner: one.is_learner,
+            leader: leader == Some(one.id),
+        });
+        Ok(members.collect())
+    }
+
     /// The member of this name or id.
     async fn member(&self, text: &str) -> Result<u64, Refusal> {
-        let members = self.store.members(true).await?;
-        let found = members.iter().find(|one| one.member.name == text || format!("{:x}", one.id) == text);
-        found.map(|one| one.id).ok_or_else(|| {
-            let names: Vec<_> = members.iter().map(|one| one.member.name.as_str()).collect();
-            Refusal(StatusCode::NOT_FOUND, format!("there is no member {text}: there are {}", names.join(", ")))
-        })
+        find_member(&self.members().await?, text).map_err(|why| Refusal(StatusCode::NOT_FOUND, why))
     }
 }
 

@@ -1,11 +1,16 @@
 //! The administrator's way to a running cluster: a kubeconfig, and what `/tricorn/v1/` answers behind it.
 
+mod etcd;
+mod store;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use http::{Method, Request};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+pub use store::Place;
 
 use crate::protocol::BASE;
 
@@ -64,7 +69,7 @@ impl Admin {
     }
 
     /// An answer of any length.
-    pub async fn stream(&self, path: &str) -> Result<impl futures::AsyncBufRead> {
+    async fn stream(&self, path: &str) -> Result<impl futures::AsyncBufRead> {
         let request = Request::get(format!("{BASE}{path}")).body(Vec::new())?;
         self.client.request_stream(request).await.with_context(|| format!("GET {BASE}{path}"))
     }
