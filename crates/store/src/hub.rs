@@ -156,7 +156,8 @@ impl Feed {
                 continue;
             }
             if queue.is_full() {
-                queue.live = false;
+                // It lacks nothing before this, however long its keys were quiet: that time may be compacted.
+                (queue.live, queue.next) = (false, *revision);
                 counters.slow_watchers.add(1);
             } else {
                 queue.bytes += events.weight();
@@ -501,6 +502,16 @@ mod tests {
         let unread = batch[QUEUE].revision;
         assert!(matches!(feed.step(Waker::noop()), Step::CatchUp(next) if next == unread));
         assert_eq!(counters.slow_watchers.get(), 1, "it fell behind once");
+    }
+
+    #[test]
+    fn who_falls_behind_after_a_quiet_time_reads_nothing_of_that() {
+        let hub = Hub::new(0, Arc::default());
+        let feed = hub.add(Keys::new(b"k", b""), 0);
+        hub.publish(&Vec::from_iter((1..).take(QUEUE).map(|revision| changed(revision, &["k"]))));
+        hub.publish(&[changed(5000, &["z"]), changed(5001, &["k"])]);
+        assert_eq!(told(&feed).len(), QUEUE);
+        assert!(matches!(feed.step(Waker::noop()), Step::CatchUp(5001)));
     }
 
     #[test]

@@ -72,7 +72,7 @@ impl Answers {
 
     fn act(&mut self, turn: Turn) -> Result<(), Status> {
         match turn {
-            Turn::Watch(watch_id) => self.session.serve(watch_id),
+            Turn::Watch(watch_id) => self.session.serve(watch_id)?,
             Turn::Notify => self.session.notify(),
             Turn::Request => {
                 if let Poll::Ready(Some(asked)) = self.requests.0.poll_next_unpin(&mut Context::from_waker(&self.requests.1)) {

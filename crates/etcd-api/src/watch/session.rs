@@ -5,6 +5,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tonic::Status;
 use tricorn_proto::etcdserverpb::watch_create_request::FilterType;
 use tricorn_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use tricorn_store::{Events, Pacing, WatchMessage, WatchOptions, WatchStream, Watcher};
@@ -34,6 +35,8 @@ struct Open {
     waker: Waker,
     /// From its first event on.
     pacing: Option<Box<Pacing>>,
+    /// The first revision that it is of. The client may have heard all before that from another member.
+    start: i64,
     /// What it counts for in the room.
     bytes: u32,
     /// The client takes large answers in pieces.
@@ -105,7 +108,7 @@ impl Session {
                 }
             }
             Asked::Forbidden(reason) => self.refuse(reason),
-            Asked::Cancel(watch_id) => self.end(watch_id, 0, String::new()),
+            Asked::Cancel(watch_id) => self.end(watch_id, 0),
             Asked::Progress => self.ask_progress(),
         }
     }
@@ -117,14 +120,15 @@ impl Session {
         self.claim.cover(self.bytes + bytes).map_err(|status| status.message().to_owned())?;
         self.bytes += bytes;
         let header = self.shared.store.header();
+        // "From now on" begins behind the revision that the client is told here, so that nothing falls in between.
+        let start = if request.start_revision > 0 { request.start_revision } else { header.revision + 1 };
         let filtered = |filter: FilterType| request.filters.contains(&i32::from(filter));
         let watcher = self.shared.store.watch(WatchOptions {
             no_put: filtered(FilterType::Noput),
             no_delete: filtered(FilterType::Nodelete),
             key: request.key,
             range_end: request.range_end,
-            // "From now on" begins behind the revision that the client is told here, so that nothing falls in between.
-            start_revision: if request.start_revision > 0 { request.start_revision } else { header.revision + 1 },
+            start_revision: start,
             prev_kv: request.prev_kv,
             stream: Some(self.stream.clone()),
         });
@@ -142,6 +146,7 @@ impl Session {
             watcher,
             waker: self.turns.waker(Turn::Watch(watch_id)),
             pacing: None,
+            start,
             // A request has less.
             bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
             fragment: request.fragment,
@@ -181,8 +186,8 @@ impl Session {
         self.say(WatchResponse { header, watch_id: NO_WATCH, created: true, canceled: true, cancel_reason, ..WatchResponse::default() });
     }
 
-    /// Ends a watch, if there is one, and says so.
-    fn end(&mut self, watch_id: i64, compact_revision: i64, cancel_reason: String) {
+    /// Ends a watch, if there is one, and says so. The revision says it all; etcd gives no reason beside it.
+    fn end(&mut self, watch_id: i64, compact_revision: i64) {
         let Some(open) = self.watches.remove(&watch_id) else { return };
         if self.watches.len() < self.watches.capacity() / 8 {
             self.watches.shrink_to_fit();
@@ -190,7 +195,7 @@ impl Session {
         self.bytes -= open.bytes as usize;
         self.claim.shrink_to(self.bytes);
         let header = Some(self.shared.store.header());
-        self.say(WatchResponse { header, watch_id, canceled: true, compact_revision, cancel_reason, ..WatchResponse::default() });
+        self.say(WatchResponse { header, watch_id, canceled: true, compact_revision, ..WatchResponse::default() });
         if let Some(round) = self.round.as_mut().filter(|_| open.is_asked) {
             round.waiting -= 1;
             self.finish_round();
@@ -198,17 +203,19 @@ impl Session {
     }
 
     /// The turn of a watch. One that has said something gets another, until it has nothing more and is woken by the store.
-    pub fn serve(&mut self, watch_id: i64) {
-        let Some(open) = self.watches.get_mut(&watch_id) else { return };
+    /// Fails where this member cannot go on: after a cancelled watch clients give up, after a broken stream they go to another.
+    pub fn serve(&mut self, watch_id: i64) -> Result<(), Status> {
+        let Some(open) = self.watches.get_mut(&watch_id) else { return Ok(()) };
         if let Some(tick) = open.pacing.as_ref().and_then(|pacing| pacing.held_until()) {
-            return self.turns.push_at(tick, Turn::Watch(watch_id));
+            self.turns.push_at(tick, Turn::Watch(watch_id));
+            return Ok(());
         }
         let first = open.watcher.poll_next(&mut Context::from_waker(&open.waker));
         let is_catching_up = open.watcher.is_catching_up();
         if let Some(round) = self.round.as_mut().filter(|_| is_catching_up) {
             round.let_go(&self.turns);
         }
-        let Poll::Ready(first) = first else { return };
+        let Poll::Ready(first) = first else { return Ok(()) };
         let (revision, events, other) = gather(first, &mut open.watcher);
         if !events.is_empty() {
             open.is_quiet = false;
@@ -222,12 +229,11 @@ impl Session {
         }
         match other {
             Some(WatchMessage::Progress { revision }) => self.take_progress(watch_id, revision),
-            Some(WatchMessage::Canceled { compact_revision, reason }) => {
-                // The revision says it all; etcd gives no reason beside it.
-                self.end(watch_id, compact_revision, if compact_revision == 0 { reason } else { String::new() });
-            }
+            Some(WatchMessage::Canceled { compact_revision: 0, reason }) => return Err(Status::unavailable(reason)),
+            Some(WatchMessage::Canceled { compact_revision, .. }) => self.end(watch_id, compact_revision),
             _ => self.turns.push(Turn::Watch(watch_id)),
         }
+        Ok(())
     }
 
     /// Asks those how far they are that want it, and have been quiet since the last time. etcd, too, has one clock for a stream.
@@ -290,8 +296,8 @@ impl Session {
     fn finish_round(&mut self) {
         let Some(mut round) = self.round.take_if(|round| round.waiting == 0) else { return };
         round.let_go(&self.turns);
-        // Some may have gone on while others were waited for.
-        if self.watches.is_empty() || round.revision < self.told {
+        // Some may have gone on while others were waited for, and those may begin behind what the first have said.
+        if self.watches.is_empty() || round.revision < self.told || self.watches.values().any(|open| round.revision < open.start - 1) {
             return self.begin_round();
         }
         self.say(self.at(NO_WATCH, round.revision));

@@ -115,6 +115,37 @@ async fn progress_waits_for_a_watch_that_is_made_meanwhile() {
     ours.stop().await;
 }
 
+/// Go's client would resume the later one there, and be told again what it has heard from another member.
+#[tokio::test]
+async fn progress_is_not_before_the_beginning_of_any_watch() {
+    let ours = Ours::start(|_| {}).await;
+    let now = ours.store.revision();
+    let asks = [watching("a", 0), watching("b", now + 4), how_far(), watching("c", 0)];
+    let asks = futures::stream::iter(asks).chain(futures::stream::pending());
+    let mut stream = ours.clients().await.watch.watch(asks).await.unwrap().into_inner();
+    for _ in 0..3 {
+        assert!(within(stream.message()).await.unwrap().unwrap().created);
+    }
+    for _ in 0..3 {
+        ours.store.put(PutRequest { key: "other".into(), ..PutRequest::default() }, None).await.unwrap();
+    }
+    let progress = within(stream.message()).await.unwrap().unwrap();
+    assert_eq!((progress.watch_id, progress.header.unwrap().revision), (-1, now + 3));
+    ours.stop().await;
+}
+
+/// After a cancelled watch clients give up, though other members could serve it.
+#[tokio::test]
+async fn a_store_that_cannot_go_on_breaks_the_stream_and_cancels_no_watch() {
+    let ours = Ours::start(|_| {}).await;
+    let asks = futures::stream::iter([watching("k", 0)]).chain(futures::stream::pending());
+    let mut stream = ours.clients().await.watch.watch(asks).await.unwrap().into_inner();
+    assert!(within(stream.message()).await.unwrap().unwrap().created);
+    ours.store.shutdown().await.unwrap();
+    assert_eq!(within(stream.message()).await.unwrap_err().code(), Code::Unavailable);
+    ours.stop().await;
+}
+
 /// To Go's client a stream that just ends is no reason to try another member.
 #[tokio::test]
 async fn a_stop_is_told_however_many_watches_wait_to_be_heard() {
