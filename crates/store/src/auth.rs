@@ -92,6 +92,11 @@ impl Store {
         if self.is_free() { Ok(()) } else { self.read(move |_, access| access.read(&key, &range_end)).await }
     }
 
+    /// Whether the client is known by a token that is not signed.
+    pub(crate) fn shows_token(&self) -> bool {
+        matches!(self.client.as_deref(), Some(Credential::Token(_)))
+    }
+
     /// Nobody needs to be looked at.
     pub(crate) fn is_free(&self) -> bool {
         self.client.is_none() || !self.auth_state().enabled

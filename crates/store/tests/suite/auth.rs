@@ -5,6 +5,7 @@ use crate::group::{Group, calm, get, put, until, within};
 use bytes::Bytes;
 use futures::FutureExt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tricorn_proto::authpb::Permission;
 use tricorn_proto::authpb::permission::Type;
@@ -192,6 +193,27 @@ async fn a_member_that_is_behind_does_not_take_a_new_token_for_a_false_one() {
     within(async { tokio::join!(alice.require_read("k".into(), Bytes::new()), go_on) }).await.0.unwrap();
     let forger = with(group.store(late), &format!("x.{}", u64::MAX));
     assert_eq!(refused(within(forger.require_user()).await), mvcc::Error::InvalidAuthToken);
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_of_root_that_has_ended_changes_nothing_through_a_member_that_is_behind() {
+    let group = Group::of_three(false, Timing { request: Duration::from_secs(30), ..calm() }).await;
+    let leader = group.leader().await;
+    let late = (leader + 1) % 3;
+    guard(group.store(leader)).await;
+    let thief = with(group.store(late), &log_in(group.store(late), "root", "r").await.unwrap());
+    group.seats[late].hands.state.set(Some(Trouble::Stuck));
+    within(group.store(leader).put(put("first", "v"), None)).await.unwrap();
+    until("it is stuck", async || group.seats[late].hands.state.has_held.load(Ordering::Relaxed)).await;
+    let change = AuthUserChangePasswordRequest { name: "root".into(), password: "new".into(), ..Default::default() };
+    within(group.store(leader).user_change_password(change)).await.unwrap();
+    let go_on = async {
+        group.store(late).leadership().wait_for(|now| now.is_stalled).await.unwrap();
+        group.seats[late].hands.let_go();
+    };
+    let (granted, ()) = within(async { tokio::join!(thief.user_grant_role(give("alice", "root")), go_on) }).await;
+    assert_eq!(refused(granted), mvcc::Error::InvalidAuthToken);
     group.shutdown().await;
 }
 
