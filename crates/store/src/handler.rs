@@ -38,14 +38,10 @@ fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
-fn is_only_voter(node: &Node) -> bool {
-    node.raft.voter_ids().eq([node.id])
-}
-
 /// Whether somebody leads beside a member that leads as the only voter: nobody can be elected without that one's vote.
 fn is_another_leader(node: &Node, vote: &VoteOf) -> bool {
     let leads = node.leadership.borrow().is_leader;
-    leads && vote.committed && vote.leader_id.term >= node.term() && is_only_voter(node)
+    leads && vote.committed && vote.leader_id.term >= node.term() && node.is_only_voter()
 }
 
 /// Counts what comes, and takes entries no faster than [`Intake`] allows.
@@ -106,7 +102,7 @@ impl Handler {
     pub async fn vote(&self, request: peer::VoteRequest) -> io::Result<peer::VoteReply> {
         let vote = vote_from_wire(request.vote.ok_or_else(|| invalid("a vote request without a vote"))?);
         let mut ask = VoteRequest::new(vote, request.last.map(from_wire));
-        if is_only_voter(&self.node) {
+        if self.node.is_only_voter() {
             // Once it leads, nobody has later entries: unless they are of a group that it has forgotten, and that can elect nobody without it.
             let leads = self.node.leadership.borrow().is_leader;
             if leads && ask.last_log_id > self.node.log.last() {

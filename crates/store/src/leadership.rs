@@ -111,7 +111,7 @@ pub(crate) async fn follow(node: Arc<Node>) {
 
 /// Whether a leader has not heard of a quorum for so long that another may have been elected.
 fn is_cut_off(node: &Node, elected: Instant) -> bool {
-    if node.raft.voter_ids().all(|voter| voter == node.id) {
+    if node.is_only_voter() {
         return false;
     }
     let acked = node.raft.as_leader().ok().and_then(|leader| leader.last_quorum_acked());

@@ -212,7 +212,7 @@ impl Node {
 
     /// Whether a quorum has confirmed this leader, each within its election timeout, and so elects no other yet: a deposed one must not renew.
     fn heard_of_lately(&self) -> bool {
-        if self.raft.voter_ids().all(|voter| voter == self.id) {
+        if self.is_only_voter() {
             return true;
         }
         let Ok(leader) = self.raft.as_leader() else { return false };

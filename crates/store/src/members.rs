@@ -7,7 +7,7 @@ use crate::node::Node;
 use crate::store::Store;
 use crate::ticks::Ticks;
 use crate::types::{LogId, Member, Proposal, StoredMembers, Types, member_from_wire, member_of, member_to_wire};
-use crate::watchdog::make_way;
+use crate::watchdog::{make_way, sound};
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -172,6 +172,11 @@ impl Node {
         all
     }
 
+    /// Whether this member is a quorum by itself.
+    pub fn is_only_voter(&self) -> bool {
+        self.raft.voter_ids().eq([self.id])
+    }
+
     /// Who votes, but for this member.
     pub fn other_voters(&self) -> BTreeSet<u64> {
         self.membership().voter_ids().filter(|voter| *voter != self.id).collect()
@@ -190,7 +195,7 @@ impl Node {
             return Ok(());
         }
         Err(Error::Config(format!(
-            "the others know this member at {}, not at {}: start it there, or tell them with `etcdctl member update`, or remove the member \
+            "the others know this member at {}, not at {}: start it there, or tell them with `tricorn member update`, or remove the member \
              and let it join again with an empty data directory. If too few are left for that, force a new cluster",
             own.peer_urls.join(","),
             urls.join(",")
@@ -475,7 +480,7 @@ pub(crate) async fn drive(node: Arc<Node>) {
         let members = node.membership();
         if leadership.is_leader && node.state.room().is_stray(node.id) {
             // It sends nobody its state.
-            make_way(&node, &node.ask_voters().await.into_iter().filter(|(_, group)| !group.damaged).map(|(id, _)| id).collect()).await;
+            make_way(&node, &sound(&node.ask_voters().await)).await;
         }
         // Only a leader knows of any.
         for id in node.ready_learners(&members) {

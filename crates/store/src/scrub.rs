@@ -5,7 +5,7 @@ use crate::engine::Engine;
 use crate::host;
 use crate::node::Node;
 use crate::store::Waiting;
-use crate::watchdog::make_way;
+use crate::watchdog::{make_way, sound};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -102,7 +102,7 @@ async fn found(node: &Node, reason: String, may_leave: bool) {
     if !can_be_spared(node.id, node.membership().membership().get_joint_config(), &answers) {
         return tracing::error!(%reason, "the state is damaged: this member goes on for now, since it would be missed or cannot be mended");
     }
-    make_way(node, &answers.iter().filter(|(_, group)| !group.damaged).map(|(id, _)| *id).collect()).await;
+    make_way(node, &sound(&answers)).await;
     node.failure.end(crate::End::Damaged(reason));
 }
 

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::runtime::Handle;
+use tricorn_proto::peer::GroupReply;
 
 /// Election timeouts between two looks at what has been applied.
 const LOOK: u32 = 2;
@@ -105,4 +106,9 @@ pub(crate) async fn make_way(node: &Node, heirs: &BTreeSet<u64>) {
     if leads && let Err(error) = node.hand_over_to_one_of(heirs).await {
         tracing::warn!(%error, "leadership stays here");
     }
+}
+
+/// Those that have not said that their state is damaged.
+pub(crate) fn sound(answers: &[(u64, GroupReply)]) -> BTreeSet<u64> {
+    answers.iter().filter(|(_, group)| !group.damaged).map(|(id, _)| *id).collect()
 }
