@@ -73,7 +73,7 @@ impl SignedTokens {
 
     /// A token that says who the caller is; none when only a public key was given.
     pub(crate) fn sign(&self, caller: &Caller) -> Option<Result<String, String>> {
-        let until = now() + self.ttl;
+        let until = now().saturating_add(self.ttl);
         self.method.sign(&Claims { username: caller.user.clone(), revision: caller.revision, exp: until.as_secs(), nbf: None })
     }
 

@@ -2,7 +2,7 @@
 
 use crate::bolt::write::{Bucket, Take, write};
 use crate::engine::Engine;
-use crate::foreign::Lease;
+use crate::foreign::{CLUSTER, Lease};
 use crate::position::Position;
 use crate::snapshot::{Announce, Head, Pass};
 use bytes::Bytes;
@@ -34,7 +34,7 @@ pub(crate) fn stream_database(engine: &dyn Engine, cluster_id: u64, head_known: 
         small("cluster", Vec::new()),
         Box::new(History { reader, chunks: &chunks, all: None }),
         small("lease", leases(&reader)?),
-        small("members", members(&head.position)),
+        small("members", members(&head)),
         small("members_removed", Vec::new()),
         small("meta", meta(&reader, &head.position)?),
     ];
@@ -103,22 +103,24 @@ fn auth(reader: &Reader<'_>) -> io::Result<Auth> {
     })
 }
 
+/// Each has its full time again. By default etcd never forgets what was left of one: every renewal would be for that long only.
 fn leases(reader: &Reader<'_>) -> io::Result<Rows> {
     let leases = reader.leases()?;
     let row = |lease: &tricorn_mvcc::Lease| {
-        let wire = Lease { id: lease.id, ttl: lease.granted, remaining: lease.remaining };
+        let wire = Lease { id: lease.id, ttl: lease.granted, remaining: 0 };
         (lease.id.to_be_bytes().to_vec(), wire.encode_to_vec())
     };
     Ok(leases.iter().map(row).collect())
 }
 
-/// Who was there; an etcd that is restored forgets them, and people can read who they were.
-fn members(position: &Position) -> Rows {
+/// Who was there; an etcd that is restored forgets them, and people can read who they were. The cluster is named with them, so that
+/// it is forgotten too.
+fn members(head: &Head) -> Rows {
     let row = |id: &u64, member: &crate::types::Member| {
-        let about = json!({ "id": id, "peerURLs": member.peer_urls, "name": member.name, "clientURLs": member.client_urls });
+        let about = json!({ "id": id, CLUSTER: head.cluster_id, "peerURLs": member.peer_urls, "name": member.name, "clientURLs": member.client_urls });
         (format!("{id:x}").into_bytes(), about.to_string().into_bytes())
     };
-    let mut rows: Rows = position.members.nodes().map(|(id, member)| row(id, member)).collect();
+    let mut rows: Rows = head.position.members.nodes().map(|(id, member)| row(id, member)).collect();
     rows.sort();
     rows
 }
@@ -172,6 +174,17 @@ mod tests {
         });
         done.unwrap();
         file
+    }
+
+    #[test]
+    fn etcd_is_not_told_what_was_left_of_a_lease() {
+        let engine = MemoryDisk::default().open("state", Purpose::State).unwrap();
+        let before = engine.view().unwrap();
+        let mut pending = Pending::new(before.as_ref());
+        Import::default().lease(&mut pending, 7, 30, 4);
+        pending.store(|changes| engine.write(changes, false)).unwrap();
+        let rows = leases(&Reader::open(engine.view().unwrap().as_ref()).unwrap()).unwrap();
+        assert_eq!(Lease::decode(&rows[0].1[..]).unwrap(), Lease { id: 7, ttl: 30, remaining: 0 });
     }
 
     #[test]

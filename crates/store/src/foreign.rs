@@ -18,6 +18,8 @@ use tricorn_proto::mvccpb::KeyValue;
 /// Bytes of rows that are written at once.
 const BATCH: usize = 8 << 20;
 const NEVER: i64 = -1;
+/// Where a member's row names its cluster, in a database that Tricorn has written.
+pub(crate) const CLUSTER: &str = "clusterID";
 
 /// etcd's record of a lease (`leasepb.Lease`).
 #[derive(Clone, PartialEq, Message)]
@@ -68,16 +70,17 @@ impl<'a> Foreign<'a> {
         Ok(both.into_iter().flatten().max().unwrap_or(NEVER))
     }
 
-    /// Names of the members at the time of the snapshot.
-    fn members(&self) -> Result<Vec<String>> {
-        let mut names = Vec::new();
+    /// Names of the members at the time of the snapshot; and their cluster, or 0 unless all say the same.
+    fn members(&self) -> Result<(Vec<String>, u64)> {
+        let (mut names, mut clusters) = (Vec::new(), BTreeSet::new());
         let read = self.bolt.rows(b"members", &mut |_, value| {
             let member: serde_json::Value = serde_json::from_slice(value).map_err(unsound)?;
             names.push(member.get("name").and_then(serde_json::Value::as_str).unwrap_or_default().to_owned());
+            clusters.insert(member[CLUSTER].as_u64());
             Ok(())
         });
         read.map_err(read_failed)?;
-        Ok(names)
+        Ok((names, clusters.pop_first().flatten().filter(|_| clusters.is_empty()).unwrap_or(0)))
     }
 
     /// All rows of a small bucket.
@@ -131,8 +134,8 @@ impl<'a> Foreign<'a> {
     /// What is told of it besides what was counted.
     fn info(&self, revision: i64, rows: u64) -> Result<SnapshotInfo> {
         let applied = self.number(b"consistent_index")?.and_then(|index| u64::try_from(index).ok());
-        let (bytes, members) = (self.bolt.length(), self.members()?);
-        Ok(SnapshotInfo { cluster_id: 0, revision, applied_index: applied.unwrap_or(0), rows, bytes, members })
+        let (bytes, (members, cluster_id)) = (self.bolt.length(), self.members()?);
+        Ok(SnapshotInfo { cluster_id, revision, applied_index: applied.unwrap_or(0), rows, bytes, members })
     }
 
     /// Writes its history, leases, users and roles into an empty engine.

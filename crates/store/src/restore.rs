@@ -19,6 +19,8 @@ use std::sync::Arc;
 use tricorn_mvcc::Pending;
 
 const CHUNK: usize = 1 << 20;
+/// Files that say something of a state or a log, and would say it of the next one.
+pub(crate) const NOTES: [&str; 4] = [current::FILE, crate::damage::FILE, log::LOST, crate::mend::PEERS];
 
 /// What a snapshot holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,10 +139,7 @@ pub fn set_aside(dir: &Path, aside: &Path) -> std::io::Result<()> {
     let engines = disk_of(&Storage::Dir { path: dir.to_owned(), options: RocksOptions::default() }).engines()?;
     std::fs::create_dir_all(aside)?;
     // The identity goes first: with it and without its log, a member that is alone would begin anew.
-    for name in [identity::FILE, identity::DISOWNED, current::FILE, crate::damage::FILE, log::LOST, crate::mend::PEERS]
-        .into_iter()
-        .chain(engines.iter().map(String::as_str))
-    {
+    for name in [identity::FILE, identity::DISOWNED].into_iter().chain(NOTES).chain(engines.iter().map(String::as_str)) {
         match std::fs::rename(dir.join(name), aside.join(name)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -161,6 +160,7 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
     let members: BTreeMap<u64, Member> =
         config.members.iter().map(|member| (founder_id(member, &config.token), Member::from(member))).collect();
     let written = |error: std::io::Error| Error::disk(format!("restore into {}", disk.location()), &error);
+    NOTES.into_iter().try_for_each(|file| disk.replace(file, &[])).map_err(written)?;
     let engine = disk.open(current::FIRST, Purpose::State).map_err(written)?;
     let (info, applied) = content(&engine)?;
     // Never the id of the group that the snapshot is of, whatever the token: its members would take this log for theirs.
@@ -188,7 +188,6 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
     pending.store(|changes| engine.write(changes, false)).map_err(written)?;
     let position = Position::behind(applied, members.keys().copied().collect(), members).map_err(written)?;
     position.store(engine.as_ref()).map_err(written)?;
-    disk.replace(log::LOST, &[]).map_err(written)?;
     let log = disk.open(log::ENGINE, Purpose::Log).map_err(written)?;
     if let Some(applied) = position.applied {
         log::seed(log.as_ref(), applied, identity.member_id).map_err(written)?;

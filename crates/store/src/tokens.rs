@@ -11,6 +11,8 @@ use tricorn_mvcc::TokenChange;
 const MOST: usize = 100_000;
 /// Between two looks for tokens whose time is up.
 const SWEEP: Duration = Duration::from_secs(1);
+/// Who means "never" says the largest number, which no clock can count to.
+const EVER: Duration = Duration::from_secs(1 << 32);
 
 struct Known {
     user: String,
@@ -30,7 +32,7 @@ pub(crate) struct Tokens {
 
 impl Tokens {
     pub fn new(ttl: Duration) -> Self {
-        Self { inner: Mutex::new(Inner { known: HashMap::new(), swept: Instant::now() }), ttl }
+        Self { inner: Mutex::new(Inner { known: HashMap::new(), swept: Instant::now() }), ttl: ttl.min(EVER) }
     }
 
     /// What apply has done.
@@ -109,8 +111,8 @@ mod tests {
     }
 
     #[test]
-    fn tokens_go_with_their_user_or_all_at_once() {
-        let tokens = Tokens::new(Duration::from_secs(300));
+    fn tokens_go_with_their_user_or_all_at_once_though_they_are_for_ever() {
+        let tokens = Tokens::new(Duration::MAX);
         tokens.changed(&[issued("a.1", "alice"), issued("a.2", "alice"), issued("b.3", "bob")]);
         tokens.changed(&[TokenChange::Revoked("alice".into())]);
         assert_eq!((tokens.user("a.1"), tokens.user("a.2")), (None, None));

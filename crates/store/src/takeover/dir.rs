@@ -1,7 +1,8 @@
 //! Where etcd's files lie. The name of their directory says how far the takeover has come; what is in it is never changed.
 
+use crate::Store;
 use crate::engine::{Disk, sync_dir};
-use crate::{Store, current, damage, log};
+use crate::restore::NOTES;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -89,7 +90,7 @@ impl Dir {
         }
         self.rename(NOTICE, THEIRS)?;
         sync_dir(&self.root)?;
-        [current::FILE, damage::FILE, log::LOST].into_iter().try_for_each(|file| self.disk.replace(file, &[]))?;
+        NOTES.into_iter().try_for_each(|file| self.disk.replace(file, &[]))?;
         self.disk.engines()?.iter().try_for_each(|engine| self.disk.remove(engine))
     }
 

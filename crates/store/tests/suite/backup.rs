@@ -179,6 +179,32 @@ async fn a_group_that_is_restored_with_the_flags_that_made_it_is_another() {
     within(store.shutdown()).await.unwrap();
 }
 
+/// Each counts its entries from one, so that nothing else tells these databases apart.
+#[tokio::test(flavor = "multi_thread")]
+async fn so_is_one_that_is_restored_from_a_database_of_a_restored_one() {
+    let mut store = Store::start(config(&MemoryDisk::default())).await.unwrap();
+    for _ in 0..3 {
+        within(store.settled()).await;
+        let (mut file, before, disk) = (tempfile::tempfile().unwrap(), store.cluster_id(), MemoryDisk::default());
+        file.write_all(&collect(store.database().await.unwrap()).await).unwrap();
+        within(store.shutdown()).await.unwrap();
+        assert_eq!(restore_etcd(&file, false, plan(&disk)).unwrap().cluster_id, before);
+        store = within(Store::start(config(&disk))).await.unwrap();
+        assert_ne!(store.cluster_id(), before);
+    }
+    within(store.shutdown()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_is_set_aside_though_its_lock_was_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::start(StoreConfig::new("a", dir.path())).await.unwrap();
+    within(store.shutdown()).await.unwrap();
+    std::fs::remove_file(dir.path().join("raft/LOCK")).unwrap();
+    tricorn_store::set_aside(dir.path(), &dir.path().join("aside")).unwrap();
+    assert!(!dir.path().join("raft").exists() && dir.path().join("aside/raft").exists());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn members_that_are_restored_with_different_revisions_are_not_of_one_group() {
     let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
@@ -189,6 +215,8 @@ async fn members_that_are_restored_with_different_revisions_are_not_of_one_group
         let disk = MemoryDisk::default();
         // Left by a mending that failed.
         tricorn_store::Disk::replace(&disk, "raft.lost", b"lost").unwrap();
+        // And by somebody who has removed `state-*`.
+        tricorn_store::Disk::replace(&disk, "state.current", b"state-2").unwrap();
         restore(bytes.as_slice(), RestoreConfig { bump_revision, mark_compacted: true, ..plan(&disk) }).unwrap();
         let store = within(Store::start(config(&disk))).await.unwrap();
         ids.push(store.cluster_id());

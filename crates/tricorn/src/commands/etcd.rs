@@ -35,6 +35,7 @@ use crate::server::close_store;
 use crate::{lock, memory, open_files, signals};
 
 const PEERS: &str = "--listen-peer-urls";
+const AGE: &str = "want an age such as 5m or 1h30m";
 const USUAL_PEER_URL: &str = "http://localhost:2380";
 
 /// Runs the store alone, with etcd's flags and ETCD_* variables. Flags of etcd's that are not listed here are passed over, and named if
@@ -166,8 +167,9 @@ impl Args {
         if !Store::has_begun(&dir) && !Store::takes_over(&dir) {
             try_ports(&config.peer_listen, &door)?;
         }
+        let wal_dir = log_dir::named(&dir, self.wal_dir.as_deref())?;
         let _held = lock::take_closed(&dir)?;
-        log_dir::place(&dir, self.wal_dir(&dir)?.as_deref())?;
+        log_dir::place(&dir, wal_dir.as_deref())?;
         let Some(found) = stop.run_until_cancelled(self.discovery.complete(&mut config, &dir)).await else { return Ok(()) };
         found?;
         let takes_over = matches!(config.bootstrap, Bootstrap::Takeover { .. });
@@ -224,21 +226,12 @@ impl Args {
         Ok(listed.map_or_else(|| self.initial_advertise_peer_urls.clone(), |member| member.peer_urls))
     }
 
-    /// Where the log is to lie, unless that is only etcd's usual place spelled out.
-    fn wal_dir(&self, dir: &Path) -> Result<Option<PathBuf>> {
-        Ok(self.wal_dir.as_deref().map(std::path::absolute).transpose()?.filter(|wal_dir| *wal_dir != dir.join("member/wal")))
-    }
-
     fn bootstrap(&self, dir: &Path) -> Result<Bootstrap> {
         // etcd cannot tell its default from the same spelled out, and makes either fit the name.
         let is_usual = self.initial_cluster == ["default=http://localhost:2380"] && self.name != "default";
         let members = if is_usual { Vec::new() } else { initial_members(&self.initial_cluster)? };
         if Store::takes_over(dir) {
-            let wal_dir = self.wal_dir(dir)?;
-            if let Some(inside) = wal_dir.as_ref().filter(|wal_dir| wal_dir.starts_with(dir.join("member"))) {
-                bail!("--wal-dir {}: `member` is put aside when etcd is taken over: move the log out of it", inside.display());
-            }
-            return Ok(Bootstrap::Takeover { wal_dir });
+            return Ok(Bootstrap::Takeover { wal_dir: log_dir::named(dir, self.wal_dir.as_deref())? });
         }
         let foreign = dir.join("member/snap/db");
         // How a group begins is not looked at any more when it has begun.
@@ -362,22 +355,25 @@ fn url(text: &str) -> Result<String> {
 
 /// An age as etcd writes it: 5s, 1h30m.
 fn age(text: &str) -> Result<Duration> {
-    match text.parse::<SignedDuration>().map(Duration::try_from) {
-        Ok(Ok(age)) if age > Duration::ZERO => Ok(age),
-        _ => bail!("want an age such as 5m or 1h30m"),
-    }
+    age_or_none(text).ok().filter(|age| !age.is_zero()).context(AGE)
 }
 
-/// An age, or 0 with any unit or none.
+/// An age, or none: 0 with a unit or without, or less. As in Go, its nanoseconds fit into 64 bits, and so no clock runs over.
 pub fn age_or_none(text: &str) -> Result<Duration> {
-    if text.trim_end_matches(char::is_alphabetic) == "0" { Ok(Duration::ZERO) } else { age(text) }
+    if text == "0" {
+        return Ok(Duration::ZERO);
+    }
+    let nanoseconds = text.parse::<SignedDuration>().ok().and_then(|age| i64::try_from(age.as_nanos()).ok()).context(AGE)?;
+    Ok(Duration::from_nanos(nanoseconds.max(0).unsigned_abs()))
 }
 
 /// What etcd's two flags mean. A bare number of a period counts hours.
 pub fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction> {
     let number = retention.parse::<u32>().ok();
     Ok(match (mode, number) {
-        _ if number == Some(0) || age_or_none(retention).is_ok_and(|age| age.is_zero()) => AutoCompaction::Off,
+        _ if number == Some(0) || (!retention.starts_with('-') && age_or_none(retention).is_ok_and(|age| age.is_zero())) => {
+            AutoCompaction::Off
+        }
         ("revision", Some(kept)) => AutoCompaction::Revisions(i64::from(kept)),
         ("revision", None) => bail!("--auto-compaction-retention {retention}: want a number of revisions"),
         (_, Some(hours)) => AutoCompaction::Age(Duration::from_secs(u64::from(hours) * 3600)),
@@ -514,6 +510,7 @@ mod tests {
         for (mode, retention, expected) in [
             ("periodic", "0", AutoCompaction::Off),
             ("periodic", "0h", AutoCompaction::Off),
+            ("periodic", "0h0m0s", AutoCompaction::Off),
             ("revision", "0", AutoCompaction::Off),
             ("periodic", "1", hours(1)),
             ("periodic", "72h", hours(72)),
@@ -523,7 +520,9 @@ mod tests {
         ] {
             assert_eq!(auto_compaction(mode, retention).unwrap(), expected, "{mode} {retention}");
         }
-        for (mode, retention) in [("revision", "5m"), ("periodic", "soon"), ("revision", "-1"), ("periodic", "")] {
+        for (mode, retention) in
+            [("revision", "5m"), ("periodic", "soon"), ("revision", "-1"), ("periodic", ""), ("periodic", "-1h"), ("periodic", "2562048h")]
+        {
             let refused = auto_compaction(mode, retention).unwrap_err().to_string();
             assert!(refused.starts_with("--auto-compaction-retention"), "{refused}");
         }

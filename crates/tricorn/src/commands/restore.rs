@@ -89,9 +89,10 @@ impl Args {
         if Store::takes_over(dir) {
             bail!("{} is not empty, it has the data of an etcd; restore into a fresh directory", dir.display());
         }
+        let wal_dir = log_dir::named(&std::path::absolute(dir)?, self.wal_dir.as_deref())?;
         let _held = lock::take_closed(dir)?;
-        if let Some(wal_dir) = &self.wal_dir {
-            log_dir::place(&std::path::absolute(dir)?, Some(&std::path::absolute(wal_dir)?))?;
+        if let Some(wal_dir) = &wal_dir {
+            log_dir::place(&std::path::absolute(dir)?, Some(wal_dir))?;
         }
         let info = self.fill(dir, self.name.clone(), members, bump, self.mark_compacted)?;
         shut_out_etcd(dir).with_context(|| format!("keep etcd from starting in {}", dir.display()))?;

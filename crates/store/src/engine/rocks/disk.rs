@@ -293,7 +293,8 @@ impl Disk for RocksDisk {
 
     fn engines(&self) -> io::Result<Vec<String>> {
         // People remove what looks like a stale lock.
-        let engines = listed(&self.root)?.into_iter().filter(|path| [IN_USE, "CURRENT"].iter().any(|file| path.join(file).is_file()));
+        let is_engine = |path: &PathBuf| [IN_USE, "CURRENT"].iter().any(|file| path.join(file).is_file()) || Wal::is_in(path);
+        let engines = listed(&self.root)?.into_iter().filter(is_engine);
         Ok(engines.filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned())).collect())
     }
 

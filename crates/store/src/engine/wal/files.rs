@@ -59,6 +59,11 @@ pub(super) fn path(dir: &Path, number: u32) -> PathBuf {
     dir.join(format!("{number:08x}.{EXTENSION}"))
 }
 
+/// The other way round. The names of etcd's files have no such number.
+pub(super) fn number(path: &Path) -> Option<u32> {
+    u32::from_str_radix(path.file_name()?.to_str()?.strip_suffix(EXTENSION)?.strip_suffix('.')?, 16).ok()
+}
+
 /// Keeps other processes out of a directory for as long as it is held.
 pub(super) fn lock(dir: &Path) -> io::Result<File> {
     let file = File::options().create(true).append(true).open(dir.join(LOCK))?;
@@ -79,10 +84,7 @@ pub(super) fn list(dir: &Path, trash: &Trash) -> io::Result<Vec<u32>> {
         let extension = path.extension().and_then(|extension| extension.to_str());
         match extension {
             Some(FRESH) => trash.remove(&path)?,
-            Some(EXTENSION) => {
-                let number = path.file_stem().and_then(|stem| u32::from_str_radix(stem.to_str()?, 16).ok());
-                numbers.push(number.ok_or_else(|| damaged(&path, "not the name of a log file"))?);
-            }
+            Some(EXTENSION) => numbers.push(number(&path).ok_or_else(|| damaged(&path, "not the name of a log file"))?),
             _ => {}
         }
     }

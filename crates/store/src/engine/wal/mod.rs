@@ -51,6 +51,11 @@ struct Writer {
 const FIRST: u32 = 1;
 
 impl Wal {
+    /// Whether a directory has a file of a log.
+    pub fn is_in(dir: &Path) -> bool {
+        std::fs::read_dir(dir).is_ok_and(|entries| entries.flatten().any(|entry| files::number(&entry.path()).is_some()))
+    }
+
     /// Opens the log in a directory, made if it is not there. What a crash cut off is taken away; what is damaged is an error.
     pub fn open(dir: &Path, trash: Arc<Trash>) -> io::Result<Self> {
         super::private_dir(dir)?;

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use tricorn_store::Store;
@@ -12,6 +12,16 @@ use tricorn_store::Store;
 const NAME: &str = "raft";
 /// Says where the data directory was when the link was last asked for.
 const PLACE: &str = "raft.of";
+
+/// Where `--wal-dir` has the log lie, unless that is only etcd's usual place spelled out. `dir` is absolute, and so is the answer.
+pub fn named(dir: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf>> {
+    let wal_dir = wal_dir.map(std::path::absolute).transpose()?.filter(|wal_dir| *wal_dir != dir.join("member/wal"));
+    // A member that has its log there already goes on.
+    if let Some(inside) = wal_dir.as_ref().filter(|wal_dir| wal_dir.starts_with(dir.join("member")) && !Store::has_begun(dir)) {
+        bail!("--wal-dir {}: `member` is etcd's, and is put aside or kept from it here: move the log out of it", inside.display());
+    }
+    Ok(wal_dir)
+}
 
 /// Has the log lie `elsewhere`, or where it did. A copy of a data directory has the link too, and would write into the log of the original.
 pub fn place(dir: &Path, elsewhere: Option<&Path>) -> Result<()> {
@@ -111,6 +121,13 @@ mod tests {
         assert!(refused(&fast).contains("neither in"));
         lead(&data, &other).unwrap();
         assert!(data.join("raft/1.wal").exists());
+    }
+
+    #[test]
+    fn no_log_is_begun_where_etcd_would_remove_it() {
+        let named = |wal_dir: &str| named(Path::new("/nowhere"), Some(Path::new(wal_dir))).ok();
+        let found = ["/nowhere/member/wal", "/nowhere/member/log", "/nowhere/members"].map(named);
+        assert_eq!(found, [Some(None), None, Some(Some("/nowhere/members".into()))]);
     }
 
     #[test]
