@@ -9,6 +9,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use clap::builder::{BoolishValueParser, Resettable};
 use clap::{Arg, ArgAction, Command, CommandFactory};
+use serde::Deserialize;
 use serde_yaml_ng::{Mapping, Value};
 
 use absent::Loss;
@@ -67,6 +68,10 @@ pub fn tolerant(arguments: impl Iterator<Item = OsString>) -> Result<Line> {
         std::process::exit(0);
     }
     let file = value_of(&given, FLAG).or_else(|| std::env::var_os(VARIABLE)).filter(|file| !file.is_empty());
+    // Passed over, it might leave a port open. In variables and in the file etcd, too, lets anything pass.
+    if let Some((flag, _)) = sorted(&given, |name| Takes::of(etcd, name))?.others.iter().find(|(flag, _)| absent::may_guard(flag)) {
+        bail!("flag provided but not defined: --{flag}: it may be meant to keep somebody out: `tricorn etcd --help` lists those that do");
+    }
     let given = match &file {
         Some(file) => configured(Path::new(file))?,
         None => variables(etcd, std::env::vars_os()).into_iter().chain(given).collect(),
@@ -92,10 +97,15 @@ fn word(flag: &str, value: &str, is_talkative: bool) -> Option<String> {
 
 /// etcd takes an empty variable for none, and 1 for true. None counts beside a configuration file.
 pub fn as_etcd_reads(flag: Arg, line: &Line) -> Arg {
-    let flag = if matches!(flag.get_action(), ArgAction::SetTrue) { flag.value_parser(BoolishValueParser::new()) } else { flag };
+    let is_unset = line.unset.iter().any(|name| flag.get_long() == Some(name));
+    let flag = match flag.get_action() {
+        // Tricorn's own file may have switched it on.
+        ArgAction::SetTrue if is_unset => flag.default_value("false"),
+        ArgAction::SetTrue => flag.value_parser(BoolishValueParser::new()),
+        _ => flag,
+    };
     let value = flag.get_env().and_then(std::env::var_os);
     let empty = value.is_some_and(|value| value.is_empty() || is_usual(flag.get_long().unwrap_or_default(), &value.to_string_lossy()));
-    let is_unset = line.unset.iter().any(|name| flag.get_long() == Some(name));
     if line.from_file || empty || is_unset { flag.env(Resettable::Reset) } else { flag }
 }
 
@@ -134,7 +144,7 @@ fn variables(etcd: &Command, all: impl Iterator<Item = (OsString, OsString)>) ->
         let is_read = etcd.get_arguments().any(|known| known.get_env() == Some(name.as_os_str()));
         // Others are not etcd's: in a pod there are some for each Service, and one may be called "etcd".
         let is_etcds = Takes::of(etcd, flag.trim_start_matches(TRIED)).is_some() || absent::loss(&flag, "") != Loss::Unknown;
-        if !is_read && is_etcds {
+        if !is_read && (is_etcds || absent::may_guard(&flag)) {
             flags.push(format!("--{flag}={}", value.to_string_lossy()).into());
         }
     }
@@ -150,7 +160,9 @@ fn configured(path: &Path) -> Result<Vec<OsString>> {
 
 /// The flags that a configuration file stands for.
 fn read(text: &str) -> Result<Vec<String>> {
-    let mut file: Value = serde_yaml_ng::from_str(text).context("it is no YAML mapping")?;
+    // As etcd does, the first document is taken, with or without the mark that some editors begin with.
+    let first = serde_yaml_ng::Deserializer::from_str(text.trim_start_matches('\u{feff}')).next();
+    let mut file = first.map_or(Ok(Value::Null), Value::deserialize).context("it is no YAML mapping")?;
     file.apply_merge().context("merge what `<<` names")?;
     let none = Mapping::new();
     let file = if file.is_null() { &none } else { file.as_mapping().context("it is no YAML mapping")? };
@@ -197,10 +209,17 @@ fn flag(name: &str, value: &Value) -> Result<Option<String>> {
         }
         Value::String(value) if value.is_empty() => return Ok(None),
         Value::Sequence(values) if values.is_empty() => return Ok(None),
+        // A number, to the YAML of etcd.
+        Value::String(value) if value.contains('_') && name.ends_with("-bytes") => value.replace('_', ""),
         Value::String(value) => value.clone(),
         Value::Sequence(values) => {
             let words: Option<Vec<&str>> = values.iter().map(Value::as_str).collect();
-            words.context("want a list of words")?.join(",")
+            let words = words.context("want a list of words")?;
+            // Each half would be let in.
+            if let Some(parted) = words.iter().find(|word| word.contains(',') && name.ends_with("allowed-cn")) {
+                bail!("{parted}: a name with a comma is not implemented");
+            }
+            words.join(",")
         }
         _ => bail!("want a word, a number, true or false, or a list of words"),
     };
@@ -361,12 +380,13 @@ mod tests {
             ("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "5s"),
             ("ETCD_ENABLE_V2", "true"),
             ("ETCD_MAX_WALS", ""),
+            ("ETCD_CA_FILE", "old"),
             ("ETCD_SERVICE_HOST", "10.96.0.9"),
             ("ETCD_UNSUPPORTED_ARCH", "arm64"),
             ("PATH", "/bin"),
         ];
         let found = variables(command.find_subcommand("etcd").unwrap(), all.map(|(name, value)| (name.into(), value.into())).into_iter());
-        assert_eq!(found, ["--experimental-watch-progress-notify-interval=5s", "--enable-v2=true"]);
+        assert_eq!(found, ["--experimental-watch-progress-notify-interval=5s", "--enable-v2=true", "--ca-file=old"]);
     }
 
     #[test]
@@ -395,15 +415,33 @@ mod tests {
         ];
         assert_eq!(read(text).unwrap(), expected);
         assert_eq!([read("").unwrap(), read("client-transport-security:").unwrap()], [[""; 0]; 2]);
+        assert_eq!(read("\u{feff}quota-backend-bytes: 8_000\nname: a_b\n---\n").unwrap(), ["--quota-backend-bytes=8000", "--name=a_b"]);
         assert_eq!(read("snapshot-catch-up-entries: 7").unwrap(), ["--snapshot-catchup-entries=7"]);
         let merged = read("x-tls: &tls {cert-file: p.pem}\npeer-transport-security: {<<: *tls, auto-tls: false}").unwrap();
         assert_eq!(merged, ["--peer-auto-tls=false", "--peer-cert-file=p.pem"]);
-        for (wrong, named) in
-            [("- a", "mapping"), ("name: {a: b}", "key name"), ("client-transport-security: 7", "client-transport-security")]
-        {
+        for (wrong, named) in [
+            ("- a", "mapping"),
+            ("name: {a: b}", "key name"),
+            ("client-transport-security: 7", "client-transport-security"),
+            ("peer-transport-security: {allowed-cn: ['Acme, Inc']}", "comma"),
+        ] {
             let refused = format!("{:#}", read(wrong).unwrap_err());
             assert!(refused.contains(named), "{refused}");
         }
+    }
+
+    #[test]
+    fn a_switch_that_is_off_stands_above_the_file_of_tricorn() {
+        let line = tolerant(["etcd", "--force-new-cluster=false"].into_iter().map(OsString::from)).unwrap();
+        let flag = Arg::new("force").long("force-new-cluster").action(ArgAction::SetTrue).default_value("true");
+        assert!(!Command::new("etcd").arg(as_etcd_reads(flag, &line)).get_matches_from(["etcd"]).get_flag("force"));
+    }
+
+    #[test]
+    fn an_unknown_flag_that_may_keep_somebody_out_is_not_passed_over() {
+        let refusal = |flag: &str| tolerant(["etcd", flag].into_iter().map(OsString::from)).err().map(|error| error.to_string());
+        assert!(refusal("--ca-file=ca.crt").unwrap().contains("not defined: --ca-file"));
+        assert_eq!(refusal("--unheard-of"), None);
     }
 
     #[test]

@@ -230,7 +230,7 @@ impl TlsArgs {
         }
         let clients = match door.authority {
             // As with etcd: whoever names an authority wants its certificates. --client-cert-auth takes the user from them, too.
-            Some(file) => ClientAuth::Required(files::read(file)?),
+            Some(file) => ClientAuth::Required(pem(file)?),
             None if door.is_choosy() => {
                 bail!("--client-cert-auth, --client-crl-file and --client-cert-allowed-hostname need --trusted-ca-file")
             }
@@ -266,7 +266,7 @@ impl TlsArgs {
             let server = handshake.server_config(self.identity(door, own, made)?, &ClientAuth::None, &[])?;
             return Ok(PeerTls { server: Some(Arc::new(server)), client: Arc::new(unverified_client_config()?), callers: None });
         }
-        let authority = files::read(door.authority.context("--peer-cert-file needs --peer-trusted-ca-file")?)?;
+        let authority = pem(door.authority.context("--peer-cert-file needs --peer-trusted-ca-file")?)?;
         let own = self.identity(door, own, made)?;
         let shown = match self.peer_client_cert_file.as_deref().zip(self.peer_client_key_file.as_deref()) {
             Some((certificate, key)) => identity(certificate, key)?,
@@ -347,13 +347,18 @@ fn own_identity(urls: &[Named<'_>], lifetime: Duration) -> Result<Identity> {
 
 /// What two files hold, and what they hold later: certificates are renewed while members run.
 fn identity(certificate: &Path, key: &Path) -> Result<Arc<RotatingIdentity>> {
-    let (certificate, key) = (certificate.to_owned(), key.to_owned());
-    let load = move || -> Result<_> { Ok((files::read(&certificate)?, files::read(&key)?)) };
+    let paths = (certificate.to_owned(), key.to_owned());
+    let load = move || -> Result<_> { Ok((pem(&paths.0)?, pem(&paths.1)?)) };
     let pair = |(certificate, key): &(String, String)| Identity { certificate_pem: certificate.clone(), key_pem: key.clone() };
     let known = load()?;
-    let shown = RotatingIdentity::new(&pair(&known))?;
+    let shown = RotatingIdentity::new(&pair(&known)).with_context(|| format!("use {} with {}", certificate.display(), key.display()))?;
     follow(&shown, known, load, move |shown, now| shown.replace(&pair(now)));
     Ok(shown)
+}
+
+/// What stands between the blocks of such a file may be in any encoding.
+fn pem(file: &Path) -> Result<String> {
+    Ok(String::from_utf8_lossy(&std::fs::read(file).with_context(|| format!("read {}", file.display()))?).into_owned())
 }
 
 /// The revocation list in a file, and what it says later.

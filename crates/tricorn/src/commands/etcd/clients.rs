@@ -14,6 +14,8 @@ use crate::open_files;
 const CLIENTS: &str = "--listen-client-urls";
 const HTTP: &str = "--listen-client-http-urls";
 const METRICS: &str = "--listen-metrics-urls";
+/// As with etcd. A bare number in its file counts nanoseconds.
+const LEAST_PROGRESS: Duration = Duration::from_millis(100);
 
 /// The flags.
 #[derive(clap::Args)]
@@ -66,14 +68,14 @@ impl ClientArgs {
     /// The settings of the door, but for who may come in.
     pub async fn config(&self) -> Result<EtcdApiConfig> {
         let usual = EtcdApiConfig::default();
-        let mut without_tls = Vec::new();
+        let mut kinds = Vec::new();
         let timeout = self.grpc_keepalive_timeout.unwrap_or(usual.ping_timeout);
         let interval = self.grpc_keepalive_interval.or(usual.ping_interval);
         Ok(EtcdApiConfig {
-            listen: listen(&self.listen_client_urls, CLIENTS, &mut without_tls).await?,
-            http_listen: listen(&self.listen_client_http_urls, HTTP, &mut without_tls).await?,
-            metrics_listen: listen(&self.listen_metrics_urls, METRICS, &mut without_tls).await?,
-            without_tls,
+            listen: listen(&self.listen_client_urls, CLIENTS, &mut kinds).await?,
+            http_listen: listen(&self.listen_client_http_urls, HTTP, &mut kinds).await?,
+            metrics_listen: listen(&self.listen_metrics_urls, METRICS, &mut kinds).await?,
+            without_tls: kinds.into_iter().filter(|(_, has_tls)| !has_tls).map(|(address, _)| address).collect(),
             gateway: self.enable_grpc_gateway,
             hosts: self.host_whitelist.iter().filter(|host| !host.is_empty()).cloned().collect(),
             origins: self.cors.clone(),
@@ -81,7 +83,7 @@ impl ClientArgs {
             // As with etcd, no time for either is no question at all.
             ping_interval: interval.filter(|interval| !interval.is_zero() && !timeout.is_zero()),
             ping_timeout: timeout,
-            progress_interval: self.watch_progress_notify_interval.unwrap_or(usual.progress_interval),
+            progress_interval: self.watch_progress_notify_interval.unwrap_or(usual.progress_interval).max(LEAST_PROGRESS),
             max_connections: open_files::connections(usual.max_connections, 15),
             max_metrics_connections: open_files::connections(usual.max_metrics_connections, 1),
             ..usual
@@ -89,8 +91,8 @@ impl ClientArgs {
     }
 }
 
-/// The addresses that URLs mean. Those where no TLS is spoken are noted, too.
-async fn listen(urls: &[String], flag: &str, without_tls: &mut Vec<Address>) -> Result<Vec<Address>> {
+/// The addresses that URLs mean. Each is noted in `kinds`, too, with whether TLS is spoken there.
+async fn listen(urls: &[String], flag: &str, kinds: &mut Vec<(Address, bool)>) -> Result<Vec<Address>> {
     let mut addresses = Vec::new();
     // kubeadm names 127.0.0.1 twice where that is the address of the host.
     for (_, url) in urls.iter().enumerate().filter(|(at, url)| !urls[..*at].contains(url)) {
@@ -99,9 +101,11 @@ async fn listen(urls: &[String], flag: &str, without_tls: &mut Vec<Address>) -> 
             Some(("http" | "https", _)) => Address::Tcp(resolve(url, flag).await?),
             _ => anyhow::bail!("{flag} {url}: want http://HOST:PORT, https://HOST:PORT, unix://PATH or unixs://PATH"),
         };
-        if !is_secure(url) {
-            without_tls.push(address.clone());
+        // With port 0 both could be listened at, and neither would have TLS.
+        if kinds.contains(&(address.clone(), !is_secure(url))) {
+            anyhow::bail!("{flag} {url}: {address} is named both with TLS and without: give each a port of its own");
         }
+        kinds.push((address.clone(), is_secure(url)));
         addresses.push(address);
     }
     Ok(addresses)
@@ -145,10 +149,12 @@ mod tests {
             // A number in etcd's configuration file.
             ("--grpc-keepalive-interval 1000000000ns --grpc-keepalive-timeout 1s", Some(second)),
             ("--grpc-keepalive-interval 0s", None),
+            ("--grpc-keepalive-interval=-1s", None),
             ("--grpc-keepalive-timeout 0", None),
         ] {
             assert_eq!(parsed(flags).config().await.unwrap().ping_interval, expected, "{flags}");
         }
+        assert_eq!(parsed("--watch-progress-notify-interval 5ns").config().await.unwrap().progress_interval, LEAST_PROGRESS);
     }
 
     #[tokio::test]
@@ -157,6 +163,8 @@ mod tests {
         let sockets = parsed("--listen-client-urls unixs://127.0.0.1:1,unix:///a/b").config().await.unwrap();
         assert_eq!(sockets.listen, ["127.0.0.1:1", "/a/b"].map(|path| Address::Unix(path.into())));
         assert_eq!(sockets.without_tls, sockets.listen[1..]);
+        let both = parsed("--listen-client-urls https://127.0.0.1:0 --listen-metrics-urls http://127.0.0.1:0").config().await;
+        assert!(both.is_err_and(|error| error.to_string().contains("both with TLS and without")));
         for scheme in ["unixx", "htps", "HTTPS"] {
             let refused = parsed(&format!("--listen-client-urls {scheme}://127.0.0.1:1")).config().await;
             assert!(refused.is_err_and(|error| error.to_string().contains("unix://PATH")), "{scheme}");

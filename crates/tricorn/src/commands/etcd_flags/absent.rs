@@ -32,6 +32,14 @@ const MISSED: &[(&str, &str)] = &[
     ("socket-reuse-port", "a port has one listener"),
 ];
 
+/// Words in the names of flags that say who may come in.
+const GUARDS: [&str; 8] = ["allowed", "auth", "ca", "cert", "cipher", "crl", "tls", "trusted"];
+
+/// Whether a flag that nobody knows looks as if it were to keep somebody out: misspelt, or of another release.
+pub fn may_guard(flag: &str) -> bool {
+    loss(flag, "") == Loss::Unknown && flag.split('-').any(|word| GUARDS.contains(&word))
+}
+
 /// What there is to say of a flag that is passed over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
@@ -75,5 +83,7 @@ mod tests {
             assert_ne!(loss, Loss::Unknown, "{flag}");
         }
         assert_eq!(loss("client-cert-ath", "true"), Loss::Unknown);
+        let flags = ["client-cert-ath", "ca-file", "trusted-ca", "client-cert-file", "cache-size"];
+        assert_eq!(flags.map(may_guard), [true, true, true, false, false]);
     }
 }
