@@ -44,6 +44,8 @@ struct Writer {
     at: usize,
     /// How far the current file is certainly on the disk.
     synced: usize,
+    /// A sync has failed, or a turn half way. The kernel tells of that once, and a later sync would vouch for what it has dropped.
+    is_unsure: bool,
     supply: Supply,
 }
 
@@ -71,6 +73,7 @@ impl Wal {
 
     fn append(&self, batch: &mut Batch, sync: bool) -> io::Result<()> {
         let mut writer = self.writer.lock();
+        writer.check()?;
         if writer.at + batch.size() > writer.current.size as usize {
             self.turn(&mut writer, batch.size(), files::KEPT)?;
         }
@@ -98,23 +101,42 @@ impl Wal {
         let mut first = Batch::new();
         self.rows().few().try_for_each(|(table, key, value)| first.put(table, key, value))?;
         let number = writer.current.number + 1;
-        let next = writer.supply.take(number, first.size() + needed)?;
+        let next = writer.supply.take(number, first.size() + needed).or_else(|_| {
+            // The disk may be full of files that have been purged since the last turn.
+            self.drop_empty(writer, files::KEPT)?;
+            writer.supply.take(number, first.size() + needed)
+        })?;
+        writer.is_unsure = true;
         Arc::make_mut(&mut self.rows.lock()).open(number, next.file.clone());
         // The first batch says where the file before it ended.
         (writer.synced, writer.at, writer.current) = (writer.at, BEGIN, next);
         self.put(writer, &mut first)?;
         writer.current.file.sync_data()?;
-        writer.synced = writer.at;
-        let gone = Arc::make_mut(&mut self.rows.lock()).drop_empty(number);
-        writer.supply.give_back(gone, kept)?;
+        (writer.synced, writer.is_unsure) = (writer.at, false);
+        self.drop_empty(writer, kept)?;
         writer.supply.prepare(number + 1)
+    }
+
+    /// Gives up the files before the current one that have no rows. What has deleted those must be on the disk.
+    fn drop_empty(&self, writer: &mut Writer, kept: usize) -> io::Result<()> {
+        let gone = Arc::make_mut(&mut self.rows.lock()).drop_empty(writer.current.number);
+        writer.supply.give_back(gone, kept)
     }
 }
 
 impl Writer {
+    fn check(&self) -> io::Result<()> {
+        if self.is_unsure {
+            Err(io::Error::other("an earlier write has failed, and nobody knows what of it is on the disk"))
+        } else {
+            Ok(())
+        }
+    }
+
     fn sync(&mut self) -> io::Result<()> {
+        self.check()?;
         if self.synced < self.at {
-            self.current.file.sync_data()?;
+            self.current.file.sync_data().inspect_err(|_| self.is_unsure = true)?;
             self.synced = self.at;
         }
         Ok(())
@@ -125,6 +147,8 @@ impl Writer {
 struct Walked {
     /// Where the file before it ended, as its first batch has it.
     before: Option<usize>,
+    /// How far it was on the disk when its last batch was written.
+    synced: usize,
     end: usize,
     /// Where the rest of a batch that a crash cut off ends, or 0.
     looks_to: usize,
@@ -132,9 +156,12 @@ struct Walked {
 
 /// Goes through a file's batches in their order. The error is what is wrong with it.
 fn walk(bytes: &[u8], mark: u32, mut each: impl FnMut(&[Operation]) -> io::Result<()>) -> io::Result<Walked> {
-    let (mut at, mut before) = (BEGIN, None);
+    let (mut at, mut before, mut synced) = (BEGIN, None, BEGIN);
     while let Some(found) = record::read(bytes, at, mark) {
-        before.get_or_insert(found.synced as usize);
+        match before {
+            None => before = Some(found.synced as usize),
+            Some(_) => synced = at.min(found.synced as usize),
+        }
         each(&found.operations)?;
         at = found.next;
     }
@@ -142,7 +169,7 @@ fn walk(bytes: &[u8], mark: u32, mut each: impl FnMut(&[Operation]) -> io::Resul
     if behind.synced > at {
         return Err(io::Error::other(format!("the batch at {at} is damaged, and was on the disk before later ones were written")));
     }
-    Ok(Walked { before, end: at, looks_to: behind.end })
+    Ok(Walked { before, synced, end: at, looks_to: behind.end })
 }
 
 /// The count of changes in a file of the log with this number, or what is wrong with it. The zeros at its end may be missing.
@@ -162,13 +189,13 @@ fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
     let numbers = files::list(dir, &trash)?;
     let mut rows = Rows::default();
     let mut current: Option<(Ready, usize)> = None;
-    let (mut spare, mut bytes, mut torn) = (None, Vec::new(), Vec::new());
+    let (mut spare, mut bytes, mut torn, mut tail) = (None, Vec::new(), Vec::new(), Vec::new());
     for (place, number) in numbers.iter().copied().enumerate() {
         let damaged = |what: &str| damaged(&files::path(dir, number), what);
         let ready = files::open(dir, number, &mut bytes)?;
         rows.open(number, ready.file.clone());
         let apply = |operations: &[Operation]| rows.apply(number, 0, &bytes, operations);
-        let Walked { before, end: at, looks_to } = walk(&bytes, ready.mark, apply).map_err(|error| damaged(&error.to_string()))?;
+        let Walked { before, synced, end: at, looks_to } = walk(&bytes, ready.mark, apply).map_err(|error| damaged(&error.to_string()))?;
         torn.push((ready.file.clone(), at..looks_to));
         rows.set_end(number, at);
         match (&current, before) {
@@ -183,7 +210,7 @@ fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
             }
             // The very first may be as empty as the one made ready behind it.
             (None, None) if number != FIRST => return Err(damaged("it is empty")),
-            _ => current = Some((ready, at)),
+            _ => (current, tail) = (Some((ready, at)), bytes[synced..at].to_vec()),
         }
     }
     // Not sooner: only the next file tells whether the end of one is damaged.
@@ -197,11 +224,13 @@ fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
             (first, BEGIN)
         }
     };
-    // What the process before this one wrote may not have been synced, nor the name that it gave a file.
+    // What the process before this one wrote may not have been synced, nor the name that it gave a file. If its sync has failed, the kernel
+    // still shows those pages and takes them for written: so they are written again.
+    current.file.write_all_at(&tail, (at - tail.len()) as u64)?;
     current.file.sync_data()?;
     super::sync_dir(dir)?;
     supply.prepare(current.number + 1)?;
-    Ok((rows, Writer { current, at, synced: at, supply }))
+    Ok((rows, Writer { current, at, synced: at, is_unsure: false, supply }))
 }
 
 impl Engine for Wal {

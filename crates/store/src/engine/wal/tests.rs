@@ -138,6 +138,57 @@ fn the_next_file_is_made_in_small_steps_with_rests_unless_it_is_late() {
 }
 
 #[test]
+fn where_no_file_can_be_made_one_that_was_purged_is_used_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = open(dir.path()).unwrap();
+    fs::create_dir(dir.path().join("00000003.new")).unwrap();
+    wal.write(vec![put(Table::META, b"vote", b"once")], true).unwrap();
+    for index in 0_u64.. {
+        wal.write(vec![entry(index, 1 << 20)], false).unwrap();
+        match wal.writer.lock().current.number {
+            1 => continue,
+            2 => {}
+            _ => break,
+        }
+        wal.delete_range(Table::LOG, &0_u64.to_be_bytes(), &index.to_be_bytes()).unwrap();
+    }
+    let before = [Table::LOG, Table::META].map(|table| rows(&wal, table));
+    drop(wal);
+    fs::remove_dir(dir.path().join("00000003.new")).unwrap();
+    let wal = open(dir.path()).unwrap();
+    assert!([Table::LOG, Table::META].map(|table| rows(&wal, table)) == before && !numbers(dir.path()).contains(&1));
+}
+
+#[test]
+fn after_a_sync_that_has_failed_nothing_is_vouched_for() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = open(dir.path()).unwrap();
+    // It takes writes, and no syncs.
+    let null = Arc::new(File::options().write(true).open("/dev/null").unwrap());
+    let real = std::mem::replace(&mut wal.writer.lock().current.file, null);
+    wal.write(vec![entry(1, 10)], true).unwrap_err();
+    wal.writer.lock().current.file = real;
+    assert!(wal.flush().is_err() && wal.write(vec![entry(2, 10)], false).is_err());
+}
+
+#[test]
+fn a_start_writes_again_what_no_later_batch_knows_to_be_on_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = open(dir.path()).unwrap();
+    let ends = [(1, true), (2, false), (3, true)].map(|(index, sync)| {
+        wal.write(vec![entry(index, 10)], sync).unwrap();
+        wal.writer.lock().at
+    });
+    let (mark, path) = (wal.writer.lock().current.mark, files::path(dir.path(), FIRST));
+    drop(wal);
+    let walked = walk(&fs::read(&path).unwrap(), mark, |_| Ok(())).unwrap();
+    assert_eq!(walked.synced..walked.end, ends[0]..ends[2]);
+    File::open(&path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    assert_eq!(rows(&open(dir.path()).unwrap(), Table::LOG).len(), 3);
+    assert!(path.metadata().unwrap().modified().unwrap() > std::time::UNIX_EPOCH);
+}
+
+#[test]
 fn one_process_at_a_time() {
     let dir = tempfile::tempdir().unwrap();
     let _first = open(dir.path()).unwrap();
