@@ -4,6 +4,8 @@ use crate::engine::Disk;
 use std::io;
 
 pub(crate) const FILE: &str = "state.current";
+/// While that is damaged, this names the engine into which a state is being fetched.
+pub(crate) const COMING: &str = "state.coming";
 /// The engine a member begins with.
 pub(crate) const FIRST: &str = "state-1";
 
@@ -41,17 +43,19 @@ pub(crate) fn next(name: &str) -> String {
 }
 
 /// A name for an engine to come that no start will take for the one in use, however little of it is there: not even if the file is damaged, or
-/// names one that is gone.
+/// names one that is gone. Until [`COMING`] is cleared it is the same again: else each crash would leave half a state more.
 pub(crate) fn unused(disk: &dyn Disk) -> io::Result<String> {
-    let mut taken = vec![FIRST.to_owned()];
-    match read(disk) {
-        Ok(used) => taken.extend(used),
-        Err(_) => {
-            taken.extend(disk.engines()?);
-            taken.extend(String::from_utf8_lossy(&disk.read(FILE)?.unwrap_or_default()).split(' ').next().map(str::to_owned));
-        }
+    if let Ok(used) = read(disk) {
+        return Ok(next(used.as_deref().unwrap_or(FIRST)));
     }
-    Ok(next(taken.iter().max_by_key(|name| number(name)).map_or(FIRST, String::as_str)))
+    let (mut taken, coming) = (disk.engines()?, disk.read(COMING)?.unwrap_or_default());
+    if let Some(name) = taken.iter().find(|name| sealed(name).as_bytes() == coming) {
+        return Ok(name.clone());
+    }
+    taken.push(FIRST.to_owned());
+    taken.extend(String::from_utf8_lossy(&disk.read(FILE)?.unwrap_or_default()).split(' ').next().map(str::to_owned));
+    let name = next(taken.iter().max_by_key(|name| number(name)).map_or(FIRST, String::as_str));
+    disk.replace(COMING, sealed(&name).as_bytes()).map(|()| name)
 }
 
 fn number(name: &str) -> u64 {
@@ -126,6 +130,15 @@ mod tests {
         // Half of it would pass for the state.
         assert_eq!(unused(&disk(&engines, Some(sealed("state-11").as_bytes()))).unwrap(), "state-12");
         assert_eq!(unused(&disk(&["raft"], Some(b"?"))).unwrap(), "state-2");
+    }
+
+    #[test]
+    fn half_a_state_that_a_crash_has_left_is_overwritten() {
+        let disk = disk(&["state-3"], Some(b"junk"));
+        for _ in 0..2 {
+            assert_eq!(unused(&disk).unwrap(), "state-4");
+            disk.open("state-4", Purpose::State).unwrap();
+        }
     }
 
     #[test]

@@ -239,6 +239,7 @@ impl Starting<'_> {
         blocking_io(move || {
             // Until the log has been made to fit.
             damage.note(&reason)?;
+            fresh.disk.replace(current::COMING, &[])?;
             // Even if the rest fails, it may be found named.
             fresh.engine = None;
             current::write(fresh.disk.as_ref(), &fresh.name)

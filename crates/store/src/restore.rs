@@ -20,7 +20,7 @@ use tricorn_mvcc::Pending;
 
 const CHUNK: usize = 1 << 20;
 /// Files that say something of a state or a log, and would say it of the next one.
-pub(crate) const NOTES: [&str; 4] = [current::FILE, crate::damage::FILE, log::LOST, crate::mend::PEERS];
+pub(crate) const NOTES: [&str; 5] = [current::FILE, current::COMING, crate::damage::FILE, log::LOST, crate::mend::PEERS];
 
 /// What a snapshot holds.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -109,7 +109,10 @@ fn removed(result: io::Result<()>) -> io::Result<()> {
 
 /// What it means that a database cannot be opened. With bits turned it may name a file that is not there, or a format or an option that nobody knows.
 fn why_closed(error: &rocksdb::Error) -> io::ErrorKind {
+    // So RocksDB calls any failure to open CURRENT, also for want of a descriptor.
+    let is_of_system = ["incompatible with filesystem", "Direct I/O is not supported"].iter().any(|words| error.as_ref().contains(words));
     match error.kind() {
+        _ if is_of_system && !is_lost(error.as_ref()) => io::ErrorKind::Other,
         ErrorKind::Corruption | ErrorKind::InvalidArgument | ErrorKind::NotSupported | ErrorKind::NotFound => io::ErrorKind::InvalidData,
         _ if is_lost(error.as_ref()) => io::ErrorKind::InvalidData,
         _ => io::ErrorKind::Other,
