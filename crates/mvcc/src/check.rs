@@ -7,9 +7,12 @@ use prost::Message;
 use std::collections::BTreeSet;
 use tricorn_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use tricorn_proto::etcdserverpb::request_op::Request;
-use tricorn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use tricorn_proto::peer::Command;
+use tricorn_proto::etcdserverpb::{
+    AuthRoleAddRequest, AuthUserAddRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use tricorn_proto::peer::auth_command::Op as AuthOp;
 use tricorn_proto::peer::command::Op;
+use tricorn_proto::peer::{AuthCommand, Command};
 
 /// How large a request may be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +46,8 @@ const LAYERS: usize = 40;
 const LISTS: usize = 64;
 /// What a range of keys weighs; anything else weighs one.
 const RANGE_WEIGHT: usize = 8;
+/// Most bytes of the name of a user or a role. It is a key of etcd's database, and with a longer one etcd loses other users of a snapshot, too.
+const NAME_BYTES: usize = 32_768;
 
 /// Refuses a command that could never be applied.
 pub fn check_command(command: &Command, limits: Limits) -> Result<()> {
@@ -50,6 +55,11 @@ pub fn check_command(command: &Command, limits: Limits) -> Result<()> {
         Some(Op::Put(put)) => check_put(put)?,
         Some(Op::DeleteRange(delete)) => check_delete(delete)?,
         Some(Op::Txn(txn)) => check_txn(txn, limits.txn_ops)?,
+        Some(Op::Auth(AuthCommand {
+            op: Some(AuthOp::UserAdd(AuthUserAddRequest { name, .. }) | AuthOp::RoleAdd(AuthRoleAddRequest { name })),
+        })) if name.len() > NAME_BYTES => {
+            return Err(Error::RequestTooLarge);
+        }
         // The leader's own: limits are for clients.
         Some(Op::LeaseCheckpoint(_)) => return Ok(()),
         _ => {}

@@ -26,6 +26,10 @@ use tricorn_proto::peer::change_request::Change;
 const IN_SYNC: u64 = 1000;
 /// Most peer URLs of one member.
 const URLS: usize = 64;
+/// Most bytes of one: a name of the DNS has 253.
+const URL_BYTES: usize = 300;
+/// Most members, learners and those that have never started too. Each change of the group has them all in its entry.
+const MEMBERS: usize = 64;
 /// Between two looks whether somebody has caught up, or this member has something to tell.
 const PERIOD: Duration = Duration::from_millis(300);
 /// How long a member that is about to stop waits for another to lead. Supervisors kill after ten seconds.
@@ -68,10 +72,13 @@ pub(crate) fn check_urls(urls: &[String]) -> Result<()> {
         return Err(Error::InvalidUrl(format!("more than {URLS} given")));
     }
     for url in urls {
+        if url.len() > URL_BYTES {
+            return Err(Error::InvalidUrl(format!("one has more than {URL_BYTES} bytes")));
+        }
         let parsed: http::Uri = url.parse().map_err(|error| Error::InvalidUrl(format!("{url}: {error}")))?;
-        // The parser takes no path for `/`.
-        let has_path = url.matches('/').count() > 2;
-        if !matches!(parsed.scheme_str(), Some("http" | "https")) || parsed.port_u16().is_none() || has_path {
+        // The parser passes over much, and URLs are compared as they are written, and printed for shells.
+        let is_plain = |place: &str| place.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte));
+        if !matches!(url.split_once("://"), Some(("http" | "https", place)) if is_plain(place)) || parsed.port_u16().is_none() {
             return Err(Error::InvalidUrl(format!("{url}: want http:// or https:// with host and port, and no path")));
         }
     }
@@ -286,6 +293,9 @@ impl Node {
             return if known.peer_urls == member.peer_urls { Ok(()) } else { Err(Error::MemberExists) };
         }
         self.check_unused(members, id, &member.peer_urls)?;
+        if members.nodes().count() >= MEMBERS {
+            return Err(Error::Unhealthy(format!("a group has {MEMBERS} members at most: remove those that have not started")));
+        }
         self.submit(ChangeMembers::AddNodes(BTreeMap::from([(id, member)]))).await
     }
 
@@ -524,6 +534,11 @@ mod tests {
     fn a_peer_url_has_a_port_and_no_path() {
         let is_good = |url: &str| check_urls(&[url.to_owned()]).is_ok();
         assert_eq!(["https://a:1", "http://a", "http://a:1/", "http://a:1/b"].map(is_good), [true, false, false, false]);
+        let long = format!("http://{}:1", "a".repeat(URL_BYTES));
+        assert_eq!(
+            ["http://[::1]:1", "HTTP://a:1", "http://a:1#\"\n", "http://a:1?b", "http://$(b)@a:1", &long].map(is_good),
+            [true, false, false, false, false, false]
+        );
         assert!(check_urls(&vec!["http://a:1".to_owned(); URLS + 1]).is_err());
     }
 }

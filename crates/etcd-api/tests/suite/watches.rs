@@ -143,7 +143,7 @@ async fn a_store_that_cannot_go_on_breaks_the_stream_and_cancels_no_watch() {
     assert!(within(stream.message()).await.unwrap().unwrap().created);
     ours.store.shutdown().await.unwrap();
     assert_eq!(within(stream.message()).await.unwrap_err().code(), Code::Unavailable);
-    ours.stop().await;
+    ours.stop.cancel();
 }
 
 /// To Go's client a stream that just ends is no reason to try another member.

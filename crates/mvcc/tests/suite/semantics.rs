@@ -396,6 +396,13 @@ fn requests_are_checked_before_they_are_proposed() {
     assert_eq!(check(Op::Put(put("a", &"x".repeat(100)))), Err(Error::RequestTooLarge));
     let checkpoints = vec![LeaseCheckpoint { id: i64::MAX, remaining_ttl: 1 }; 1000];
     assert_eq!(check(Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints })), Ok(()), "no client's");
+    let role = |bytes| {
+        let op = Some(tricorn_proto::peer::auth_command::Op::RoleAdd(tricorn_proto::etcdserverpb::AuthRoleAddRequest {
+            name: "a".repeat(bytes),
+        }));
+        check_command(&Command { op: Some(Op::Auth(tricorn_proto::peer::AuthCommand { op })), ..Command::default() }, Limits::default())
+    };
+    assert_eq!([32_768, 32_769].map(role), [Ok(()), Err(Error::RequestTooLarge)]);
     assert_eq!(check_range(&range("", "")), Err(Error::EmptyKey));
     assert_eq!(check_range(&RangeRequest { sort_order: 7, ..range("a", "") }), Err(Error::InvalidSortOption));
     let puts = |keys: &[&str]| keys.iter().map(|key| op(Request::RequestPut(put(key, "")))).collect::<Vec<_>>();

@@ -8,9 +8,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use std::io;
-use tricorn_mvcc::{Machine, Pending, Place};
+use tricorn_mvcc::{Machine, Pending, Place, Span, check_range};
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
-use tricorn_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, request_op};
+use tricorn_proto::etcdserverpb::compare::CompareTarget;
+use tricorn_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, TxnRequest, request_op};
 use tricorn_proto::peer::auth_command::Op as AuthOp;
 use tricorn_proto::peer::command::Op;
 use tricorn_proto::peer::{AuthCommand, Caller, Command};
@@ -48,7 +49,7 @@ pub(super) fn raises(command: &Command) -> Option<AlarmType> {
 }
 
 /// Whether releases of etcd differ in whether they refuse one of some requests, before which authentication `was_on` or not. Only later ones look into
-/// the transactions within a transaction, for rights and for what takes room, at what its puts read and hang on, and at who revokes an empty lease.
+/// the transactions within a transaction, for rights and for what takes room, at what its puts read and hang on, at who revokes an empty lease, and at what [`is_odd`].
 pub(super) fn is_any_doubtful(requests: &[Request], was_on: bool, has_no_room: bool) -> bool {
     let mut is_on = was_on;
     requests.iter().any(|(_, command)| {
@@ -57,6 +58,7 @@ pub(super) fn is_any_doubtful(requests: &[Request], was_on: bool, has_no_room: b
         let user = command.caller.as_ref().filter(|_| is_on).map(|caller| caller.user.as_str());
         let is_limited = user.is_some_and(|user| !matches!(user, "" | "root"));
         match &command.op {
+            Some(op) if is_odd(op) => true,
             Some(Op::LeaseRevoke(_)) => user == Some(""),
             Some(Op::Txn(txn)) => txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
                 Some(request_op::Request::RequestTxn(_)) => is_limited || has_no_room,
@@ -66,6 +68,25 @@ pub(super) fn is_any_doubtful(requests: &[Request], was_on: bool, has_no_room: b
             _ => false,
         }
     })
+}
+
+/// Whether a request has something without a meaning, which earlier releases apply in some way, and Tricorn in another or not at all.
+fn is_odd(op: &Op) -> bool {
+    fn has_unknown(txn: &TxnRequest) -> bool {
+        txn.compare.iter().any(|compare| CompareTarget::try_from(compare.target).is_err())
+            || txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+                Some(request_op::Request::RequestRange(range)) => check_range(range).is_err(),
+                Some(request_op::Request::RequestTxn(inner)) => has_unknown(inner),
+                _ => false,
+            })
+    }
+    match op {
+        Op::Txn(txn) => has_unknown(txn),
+        Op::Auth(AuthCommand { op: Some(AuthOp::RoleGrantPermission(grant)) }) => {
+            grant.perm.as_ref().is_some_and(|perm| perm.key.is_empty() || Span::new(&perm.key, &perm.range_end).is_empty())
+        }
+        _ => false,
+    }
 }
 
 fn op(request: Theirs) -> Op {
@@ -128,7 +149,10 @@ pub(super) fn apply(engine: &dyn Engine, alarms: &[AlarmMember], requests: &[Req
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tricorn_proto::etcdserverpb::{AuthEnableRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest};
+    use tricorn_proto::authpb::Permission;
+    use tricorn_proto::etcdserverpb::{
+        AuthEnableRequest, AuthRoleGrantPermissionRequest, Compare, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
+    };
 
     #[test]
     fn only_what_releases_judge_differently_is_doubted() {
@@ -136,6 +160,14 @@ mod tests {
         let put = |lease| txn(request_op::Request::RequestPut(PutRequest { lease, ..PutRequest::default() }));
         let (plain, leased, nested) = (Op::Txn(put(0)), Op::Txn(put(7)), Op::Txn(txn(request_op::Request::RequestTxn(put(0)))));
         let (enable, revoke) = (op(Theirs::AuthEnable(AuthEnableRequest {})), Op::LeaseRevoke(LeaseRevokeRequest::default()));
+        let sorted =
+            |sort_order| txn(request_op::Request::RequestRange(RangeRequest { key: "a".into(), sort_order, ..RangeRequest::default() }));
+        let (ascending, unsorted) = (Op::Txn(sorted(1)), Op::Txn(txn(request_op::Request::RequestTxn(sorted(7)))));
+        let compared = Op::Txn(TxnRequest { compare: vec![Compare { target: 5, ..Compare::default() }], ..put(0) });
+        let [ranged, reversed] = ["c", "a"].map(|end| {
+            let perm = Some(Permission { key: "b".into(), range_end: end.into(), perm_type: 0 });
+            op(Theirs::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: "r".into(), perm }))
+        });
         for (ops, user, was_on, has_no_room, is_doubted) in [
             (vec![&leased, &nested, &revoke], "kube-apiserver-etcd-client", false, false, false),
             (vec![&leased, &nested, &revoke], "root", true, false, false),
@@ -146,6 +178,10 @@ mod tests {
             (vec![&nested], "", false, true, true),
             (vec![&revoke], "", false, false, false),
             (vec![&revoke], "", true, false, true),
+            (vec![&ascending, &ranged], "", false, false, false),
+            (vec![&unsorted], "", false, false, true),
+            (vec![&compared], "", false, false, true),
+            (vec![&reversed], "", false, false, true),
         ] {
             let caller = Some(Caller { user: user.into(), revision: 1 });
             let request =

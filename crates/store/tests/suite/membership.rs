@@ -407,3 +407,17 @@ async fn who_began_alone_and_does_so_again_ends_when_its_group_finds_it() {
     until("the others go on", async || group.store(1).range(get("k")).await.is_ok_and(|found| found.kvs[0].value == "v")).await;
     group.shutdown().await;
 }
+
+/// Each change has all members in its entry, which would grow until no member could be sent it.
+#[tokio::test(flavor = "multi_thread")]
+async fn members_that_never_start_are_not_added_without_an_end() {
+    let group = Group::of(1, false, calm()).await;
+    group.leader().await;
+    let add =
+        async |n: usize| within(group.store(0).member_add(String::new(), vec![format!("https://127.0.0.{n}:1")], Vec::new(), true)).await;
+    for n in 1..64 {
+        add(n).await.unwrap();
+    }
+    assert!(matches!(add(64).await, Err(Error::Unhealthy(why)) if why.contains("64 members at most")));
+    group.shutdown().await;
+}
