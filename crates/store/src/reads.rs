@@ -124,23 +124,40 @@ impl Node {
         let deadline = self.deadline();
         let mut leadership = self.leadership.subscribe();
         let had = self.state.applied.borrow().index;
-        let index = loop {
-            let leader = leadership.borrow_and_update().leader;
+        loop {
+            let (leader, term) = {
+                let now = leadership.borrow_and_update();
+                (now.leader, now.term)
+            };
             let attempt = match leader {
                 Some(id) if id == self.id => self.read_index(deadline).await?,
                 Some(id) => self.read_index_there(id, deadline).await?,
                 None => Attempt::Again,
             };
             match attempt {
-                Attempt::Done(index) if index >= had => break index,
+                Attempt::Done(index) if index >= had => {
+                    if self.reaches(index, term, deadline).await? {
+                        break;
+                    }
+                }
                 // Who has applied what the leader has not committed is of another history: `divergence` sees to that.
                 _ => self.await_leader(&mut leadership, deadline).await?,
             }
-        };
-        self.await_applied(index, deadline).await?;
+        }
         self.has_caught_up.store(true, Ordering::Release);
         // Health is asked with such a read, and who is about to end is not well.
         if self.failure.reason().is_some() { Err(Error::Stopped) } else { Ok(()) }
+    }
+
+    /// Whether this member applies a read index before `term` is over. That may be the place of a leader's first entry, which is lost with the
+    /// leader; and the next one's log may stay shorter.
+    async fn reaches(&self, index: u64, term: u64, deadline: Instant) -> Result<bool> {
+        let replaced = async { self.leadership.subscribe().wait_for(|now| now.term > term && now.leader.is_some()).await.is_ok() };
+        tokio::select! {
+            biased;
+            applied = self.await_applied(index, deadline) => applied.map(|()| true),
+            true = replaced => Ok(false),
+        }
     }
 
     /// The index up to which a reader must have applied, from the next round of this member, which must lead.
@@ -197,7 +214,7 @@ impl Node {
         match asked {
             Ok(reply) => match reply.failure.as_ref().map(Error::from_failure) {
                 None => Ok(Attempt::Done(reply.index)),
-                Some(Error::NotLeader | Error::Timeout | Error::LeaderChanged) => Ok(Attempt::Again),
+                Some(Error::NotLeader | Error::Timeout | Error::LeaderChanged | Error::Stopped) => Ok(Attempt::Again),
                 Some(error) => Err(error),
             },
             Err(_) => Ok(Attempt::Again),
@@ -244,6 +261,18 @@ mod tests {
                 found = futures::future::join_all([0, 1, 30].map(read)) => assert_eq!(found, expected),
             }
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_read_index_of_an_earlier_leader_is_not_waited_for() {
+        let store = crate::fixtures::alone().await;
+        let node = store.node();
+        node.read_barrier().await.unwrap();
+        let (index, term) = (node.state.applied.borrow().index, node.leadership.borrow().term);
+        assert!(node.reaches(index, term - 1, node.deadline()).await.unwrap());
+        assert!(!node.reaches(index + 100, term - 1, node.deadline()).await.unwrap());
+        assert!(matches!(node.reaches(index + 100, term, Instant::now()).await, Err(Error::Timeout)));
+        store.shutdown().await.unwrap();
     }
 
     #[test]
