@@ -21,6 +21,8 @@ const SWEEP: Duration = Duration::from_secs(600);
 const RAISED: &str = "nospace";
 /// Bytes that the log keeps on a disk that is nearly full.
 const SHORT_LOG: u64 = 16 << 20;
+/// So often a defragmentation that comes by itself is tried.
+const TRIES: usize = 3;
 /// Between two looks at the disk, and at the size of the state.
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -114,8 +116,11 @@ pub(crate) async fn keep_room(node: Arc<Node>) {
                 let _place = node.defragmenting.acquire().await;
                 tracing::info!(size = now, "room is getting short: defragmenting");
                 has_waited = node.catch_up().await;
-                if let Err(error) = node.reclaim().await {
+                // What is left behind it counts as alive. On a disk that is nearly full another try would fail as well.
+                for _ in 0..if lacks_room { 1 } else { TRIES } {
+                    let Err(error) = node.reclaim().await else { break };
                     tracing::warn!(%error, "no room was given back");
+                    ticks.next().await;
                 }
                 now = size(&node).await;
                 left = now;

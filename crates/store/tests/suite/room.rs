@@ -126,6 +126,15 @@ async fn no_alarm_is_raised_for_room_that_is_about_to_come_back() {
     until("there is room", async || write("b", 1).await.is_ok()).await;
     assert_eq!(store.alarms(), []);
 
+    // Nor where the first try to give it back fails.
+    hands.reclaims.set(Some(Trouble::Fails(std::io::ErrorKind::Other)));
+    compact().await;
+    hands.state.dead.store(SMALL, Ordering::Relaxed);
+    until("it has failed", async || hands.reclaims.has_failed.load(Ordering::Relaxed)).await;
+    hands.let_go();
+    until("there is room again", async || write("b", 1).await.is_ok()).await;
+    assert_eq!(store.alarms(), []);
+
     // What lives does raise it, though the next compaction has come before the defragmentation is done.
     hands.reclaims.set(Some(Trouble::Stuck));
     compact().await;

@@ -12,6 +12,7 @@ mod litter;
 mod mover;
 mod pace;
 mod scrub;
+mod stall;
 #[cfg(test)]
 mod tests;
 mod thrift;
@@ -28,7 +29,7 @@ use hooks::Hooks;
 use litter::Litter;
 use mover::Mover;
 use parking_lot::Mutex;
-use rocksdb::{ColumnFamily, DB, ErrorKind, FlushOptions, WriteBatch, WriteOptions};
+use rocksdb::{ColumnFamily, DB, ErrorKind, FlushOptions, WriteBatch};
 use scrub::{Scrub, Sealed};
 use std::io;
 use std::sync::Arc;
@@ -59,7 +60,18 @@ fn failed(error: rocksdb::Error) -> io::Error {
 fn is_lost(error: &str) -> bool {
     let says = |any: &[&str]| any.iter().any(|words| error.contains(words));
     // A disk that takes nothing may still have all.
-    says(&["No such file", "Input/output error"]) && !says(&["While fsync", "While fdatasync", "While sync_file_range", "While appending"])
+    let writes = [
+        "While fsync",
+        "While fdatasync",
+        "While sync_file_range",
+        "appending",
+        "While renaming",
+        "for lock",
+        "While mkdir",
+        "Failed to create",
+        "Unable to persist",
+    ];
+    says(&["No such file", "Input/output error"]) && !says(&writes)
 }
 
 fn family(db: &DB, table: Table) -> Result<&ColumnFamily> {
@@ -144,10 +156,8 @@ impl RocksEngine {
         Ok(batch)
     }
 
-    /// Writes a batch, which has no puts but those among `changes`.
-    fn commit(&self, batch: WriteBatch, changes: &[Change]) -> io::Result<()> {
-        let mut options = WriteOptions::default();
-        options.disable_wal(true);
+    /// Writes a batch, which has no puts but those among `changes`. For `again`, see [`stall::write`].
+    fn commit(&self, batch: WriteBatch, changes: &[Change], again: impl Fn() -> io::Result<WriteBatch>) -> io::Result<()> {
         let bytes = batch.size_in_bytes() as u64;
         let pause = self.brake.after(bytes, || {
             let backlog = self.backlog();
@@ -164,7 +174,7 @@ impl RocksEngine {
         for (table, gaps) in &self.gaps {
             gaps.lock().put(now, changes.iter().filter(|change| change.table == *table && change.value.is_some()).map(|put| &put.key));
         }
-        self.db.write_opt(batch, &options).map_err(failed)
+        stall::write(&self.db, batch, again)
     }
 
     /// See [`LOOK`].
@@ -280,20 +290,23 @@ impl Engine for RocksEngine {
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
         let batch = self.batch(&changes)?;
         self.hooks.pace.lock().written(Instant::now(), batch.size_in_bytes() as u64);
-        self.commit(batch, &changes)?;
+        self.commit(batch, &changes, || self.batch(&changes))?;
         if sync { self.flush() } else { Ok(()) }
     }
 
     /// The pace does not hear of it: a compaction would pass for many clients, and have tables made in a hurry beside the few that there are.
     fn keep_house(&self, changes: Vec<Change>) -> io::Result<()> {
-        self.commit(self.batch(&changes)?, &changes)
+        self.commit(self.batch(&changes)?, &changes, || self.batch(&changes))
     }
 
     fn delete_range(&self, table: Table, start: &[u8], end: &[u8]) -> io::Result<()> {
         let family = self.family(table)?;
-        let mut batch = WriteBatch::default();
-        batch.delete_range_cf(family, start, end);
-        self.commit(batch, &[])
+        let batch = || {
+            let mut batch = WriteBatch::default();
+            batch.delete_range_cf(family, start, end);
+            batch
+        };
+        self.commit(batch(), &[], || Ok(batch()))
     }
 
     fn flush(&self) -> io::Result<()> {

@@ -122,6 +122,32 @@ fn who_writes_few_bytes_for_much_work_may_rest_often_and_a_reader_never() {
     assert!(read == 0 && deletions >= 50 && merge_that_leaves_nothing >= 10, "{read}, {deletions}, {merge_that_leaves_nothing}");
 }
 
+/// It waited for RocksDB's recovery from the full disk, and that for it.
+#[tokio::test]
+#[allow(clippy::await_holding_lock)] // against a thread of RocksDB's
+async fn who_waits_for_a_flush_goes_on_behind_it_or_is_told_that_it_has_found_no_room() {
+    for is_full in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = RocksDisk::new(dir.path(), RocksOptions { write_buffer_bytes: 1 << 20, ..RocksOptions::default() });
+        let engine = Arc::new(opened(&disk));
+        for number in (0..200).filter(|_| is_full) {
+            std::os::unix::fs::symlink("/dev/full", engine.db.path().join(format!("{number:06}.sst"))).unwrap();
+        }
+        // A flush that is at leisure counts its rests, and so stands still while this is held.
+        disk.hooks.pace.lock().written(Instant::now() + Duration::from_secs(3600), 0);
+        let held = disk.hooks.eased.lock();
+        let writer = engine.clone();
+        let writing = std::thread::spawn(move || (0..80).try_for_each(|n| writer.keep_house(past(n * 100..n * 100 + 100))));
+        until_merged(|| stall::is_stopped(&engine.db), |is_stopped| *is_stopped).await;
+        drop(held);
+        until_merged(|| writing.is_finished(), |is_finished| *is_finished).await;
+        match writing.join().unwrap() {
+            Ok(()) => assert!(!is_full && (0..8000_u32).all(|n| engine.row(Table::OLD, &n.to_be_bytes()).is_some())),
+            Err(error) => assert!(is_full && error.to_string().contains("No space left"), "{error}"),
+        }
+    }
+}
+
 #[test]
 fn housekeeping_puts_nobody_in_a_hurry() {
     let dir = tempfile::tempdir().unwrap();
@@ -601,6 +627,8 @@ fn what_cannot_be_read_is_lost_and_what_cannot_be_written_is_not() {
         ("IO error: While pread offset 0 len 53: state-1/000012.sst: Input/output error", true),
         ("IO error: No such file or directory: While open a file for random read: state-1/000012.sst", true),
         ("IO error: Unable to persist options.: IO error: While fsync: a directory: Input/output error", false),
+        ("IO error: While renaming a file to state-1/CURRENT: state-1/000017.dbtmp: Input/output error", false),
+        ("IO error: While open a file for appending: state-1/000018.log: Input/output error", false),
         ("IO error: While fdatasync: state-1/MANIFEST-000048: Input/output error", false),
     ] {
         assert_eq!(super::is_lost(error), expected, "{error}");

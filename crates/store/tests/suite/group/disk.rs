@@ -29,6 +29,8 @@ pub struct Hand {
     sticks_at: Mutex<Option<&'static str>>,
     /// A write has had to wait.
     pub has_held: AtomicBool,
+    /// A write has failed.
+    pub has_failed: AtomicBool,
     /// The disk is said to be nearly full.
     pub lacks_room: AtomicBool,
     /// How often that has been asked.
@@ -62,7 +64,10 @@ impl Hand {
         self.has_held.fetch_or(waits(&mut trouble), Ordering::Relaxed);
         self.changed.wait_while(&mut trouble, waits);
         match *trouble {
-            Some(Trouble::Fails(kind)) => Err(kind.into()),
+            Some(Trouble::Fails(kind)) => {
+                self.has_failed.store(true, Ordering::Relaxed);
+                Err(kind.into())
+            }
             Some(Trouble::FailsUnsynced) if !sync => Err(io::ErrorKind::StorageFull.into()),
             _ => Ok(()),
         }
