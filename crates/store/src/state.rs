@@ -101,6 +101,10 @@ impl State {
                 current::FIRST.to_owned()
             }
         };
+        // Left by a mending that has not come to its end. A snapshot may get the name that it holds.
+        if disk.read(current::COMING)?.is_some() {
+            disk.replace(current::COMING, &[])?;
+        }
         for other in disk.engines()? {
             if other.starts_with("state-") && other != name {
                 disk.remove(&other)?;

@@ -53,6 +53,10 @@ async fn a_member_is_replaced_by_name_and_a_refusal_says_why() {
     assert!(listed.lines().any(|line| line.starts_with("m3") && line.contains("voter") && line.contains(&both)), "{listed}");
     tricorn(&format!("quota 10737418240 {at}")).await.ok();
     assert!(tricorn(&format!("quota {at}")).await.ok().contains("of 10737418240 bytes used"));
+
+    // The one that has just gone is not asked.
+    tricorn(&format!("member remove m{other} {at}")).await.ok();
+    assert_eq!(tricorn(&format!("member list {at}")).await.ok().lines().count(), 3);
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{BoxStream, FuturesUnordered};
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -48,6 +48,7 @@ pub struct Endpoints {
 }
 
 /// One member, to which there is a connection.
+#[derive(Clone)]
 pub struct Etcd {
     all: Endpoints,
     channel: Channel,
@@ -73,25 +74,37 @@ impl Endpoints {
 
     /// The only one is taken as it is: a backup is wanted most where the quorum is lost.
     pub async fn admin(&self) -> Result<Etcd> {
-        self.first("votes and has a leader", |one| self.endpoints.len() == 1 || (one.leader != 0 && !one.is_learner)).await
+        if let [only] = &self.endpoints[..] {
+            return self.greet(only).await.with_context(|| only.clone());
+        }
+        self.first(|one| !one.is_learner)
+            .await
+            .map_err(|why| anyhow!("no endpoint votes and has a leader; name one alone to ask it all the same{why}"))
     }
 
-    /// The first to answer that `fits`, which is `what` in words. All are asked at once, so that none is waited for that stands still.
-    async fn first(&self, what: &str, fits: impl Fn(&Etcd) -> bool) -> Result<Etcd> {
-        let login = self.login()?;
-        let greet = |url: &String| {
-            let (url, login) = (url.clone(), login.clone());
-            async move { (tokio::time::timeout(GREETING, self.greet(&url, login)).await, url) }
+    /// The first that `fits`, and has shown that it is part of a quorum; or a line on each that has failed. All are asked at once, so that none is
+    /// waited for that stands still.
+    async fn first(&self, fits: impl Fn(&Etcd) -> bool) -> Result<Etcd, String> {
+        let current = async |url: &str| {
+            let one = self.greet(url).await?;
+            // One that has just been removed still names a leader. etcd 3.4 answers this without one.
+            let listed = one.list(true).await?;
+            let one = one.anew().await?;
+            if one.leader != 0 && listed.iter().any(|member| member.id == one.id) { Ok(one) } else { bail!("it has no leader") }
         };
-        let (mut asked, mut failures) = (self.endpoints.iter().map(greet).collect::<FuturesUnordered<_>>(), String::new());
+        let mut asked = FuturesUnordered::new();
+        for url in &self.endpoints {
+            asked.push(current(url).map(move |answer| (answer, url)));
+        }
+        let mut failures = String::new();
         while let Some((answer, url)) = asked.next().await {
-            match answer.unwrap_or_else(|_| Err(anyhow!("no answer within {GREETING:?}"))) {
+            match answer {
                 Ok(one) if fits(&one) => return Ok(one),
                 Ok(_) => {}
                 Err(error) => failures += &format!("\n  {url}: {error:#}"),
             }
         }
-        bail!("found none among --endpoints that {what}{failures}")
+        Err(failures)
     }
 
     fn login(&self) -> Result<Option<AuthenticateRequest>> {
@@ -105,21 +118,33 @@ impl Endpoints {
         }
     }
 
-    async fn greet(&self, url: &str, login: Option<AuthenticateRequest>) -> Result<Etcd> {
-        let channel = self.tls.endpoint(url)?.timeout(PATIENCE).connect().await?;
-        let mut one = Etcd { all: self.clone(), channel, token: None, id: 0, leader: 0, is_learner: false };
-        if let Some(login) = login {
-            match AuthClient::new(one.channel.clone()).authenticate(login).await {
-                Err(status) if status.message() == "etcdserver: authentication is not enabled" => {}
-                answered => one.token = Some(answer(answered)?.token.parse().context("read the token")?),
+    async fn greet(&self, url: &str) -> Result<Etcd> {
+        let greeting = async {
+            let channel = self.tls.endpoint(url)?.timeout(PATIENCE).connect().await?;
+            let mut one = Etcd { all: self.clone(), channel, token: None, id: 0, leader: 0, is_learner: false };
+            if let Some(login) = self.login()? {
+                match AuthClient::new(one.channel.clone()).authenticate(login).await {
+                    Err(status) if status.message() == "etcdserver: authentication is not enabled" => {}
+                    answered => one.token = Some(answer(answered)?.token.parse().context("read the token")?),
+                }
             }
-        }
-        let status = answer(one.maintenance().status(one.asking(StatusRequest {})).await)?;
-        Ok(Etcd { id: status.header.unwrap_or_default().member_id, leader: status.leader, is_learner: status.is_learner, ..one })
+            one.anew().await
+        };
+        tokio::time::timeout(GREETING, greeting).await.unwrap_or_else(|_| bail!("no answer within {GREETING:?}"))
     }
 }
 
 impl Etcd {
+    /// The same member, as it stands now.
+    async fn anew(&self) -> Result<Self> {
+        let status = answer(self.maintenance().status(self.asking(StatusRequest {})).await)?;
+        Ok(Self { id: status.header.unwrap_or_default().member_id, leader: status.leader, is_learner: status.is_learner, ..self.clone() })
+    }
+
+    async fn list(&self, linearizable: bool) -> Result<Vec<Member>> {
+        Ok(answer(self.cluster().member_list(self.asking(MemberListRequest { linearizable })).await)?.members)
+    }
+
     fn cluster(&self) -> ClusterClient<Channel> {
         ClusterClient::new(self.channel.clone())
     }
@@ -157,8 +182,9 @@ impl Etcd {
 impl StoreAdmin for Etcd {
     async fn members(&self) -> Result<Vec<MemberInfo>> {
         // Without a leader, who should be there is still worth knowing.
-        let request = self.asking(MemberListRequest { linearizable: self.leader != 0 });
-        Ok(self.described(answer(self.cluster().member_list(request).await)?.members))
+        let members = self.list(self.leader != 0).await?;
+        // That may have waited for an election.
+        Ok(self.anew().await?.described(members))
     }
 
     async fn add(&self, name: &str, peer_urls: &[String], is_learner: bool) -> Result<Vec<MemberInfo>> {
@@ -194,7 +220,7 @@ impl StoreAdmin for Etcd {
     async fn move_leader(&self, member: &str) -> Result<()> {
         let target_id = self.id_of(member).await?;
         // Only the leader takes this. The URL that it is listed with may lead elsewhere from here, as `localhost` does.
-        let leader = self.all.first("leads: name all members there", |one| one.id == one.leader).await?;
+        let leader = self.all.first(|one| one.id == one.leader).await.map_err(|why| anyhow!("no endpoint leads: name all members{why}"))?;
         answer(leader.maintenance().move_leader(leader.asking(MoveLeaderRequest { target_id })).await).map(drop)
     }
 

@@ -358,22 +358,20 @@ fn age(text: &str) -> Result<Duration> {
     age_or_none(text).ok().filter(|age| !age.is_zero()).context(AGE)
 }
 
-/// An age, or none: 0 with a unit or without, or less. As in Go, its nanoseconds fit into 64 bits, and so no clock runs over.
+/// An age, or none: 0 with any unit or without. As in Go, its nanoseconds fit into 64 bits, and so no clock runs over.
 pub fn age_or_none(text: &str) -> Result<Duration> {
-    if text == "0" {
+    if text.trim_end_matches(char::is_alphabetic) == "0" {
         return Ok(Duration::ZERO);
     }
-    let nanoseconds = text.parse::<SignedDuration>().ok().and_then(|age| i64::try_from(age.as_nanos()).ok()).context(AGE)?;
-    Ok(Duration::from_nanos(nanoseconds.max(0).unsigned_abs()))
+    let nanoseconds = text.parse::<SignedDuration>().ok().and_then(|age| i64::try_from(age.as_nanos()).ok());
+    nanoseconds.and_then(|count| u64::try_from(count).ok()).map(Duration::from_nanos).context(AGE)
 }
 
 /// What etcd's two flags mean. A bare number of a period counts hours.
 pub fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction> {
     let number = retention.parse::<u32>().ok();
     Ok(match (mode, number) {
-        _ if number == Some(0) || (!retention.starts_with('-') && age_or_none(retention).is_ok_and(|age| age.is_zero())) => {
-            AutoCompaction::Off
-        }
+        _ if number == Some(0) || age_or_none(retention).is_ok_and(|age| age.is_zero()) => AutoCompaction::Off,
         ("revision", Some(kept)) => AutoCompaction::Revisions(i64::from(kept)),
         ("revision", None) => bail!("--auto-compaction-retention {retention}: want a number of revisions"),
         (_, Some(hours)) => AutoCompaction::Age(Duration::from_secs(u64::from(hours) * 3600)),
@@ -510,6 +508,7 @@ mod tests {
         for (mode, retention, expected) in [
             ("periodic", "0", AutoCompaction::Off),
             ("periodic", "0h", AutoCompaction::Off),
+            ("periodic", "0d", AutoCompaction::Off),
             ("periodic", "0h0m0s", AutoCompaction::Off),
             ("revision", "0", AutoCompaction::Off),
             ("periodic", "1", hours(1)),

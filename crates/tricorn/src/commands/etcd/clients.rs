@@ -149,7 +149,6 @@ mod tests {
             // A number in etcd's configuration file.
             ("--grpc-keepalive-interval 1000000000ns --grpc-keepalive-timeout 1s", Some(second)),
             ("--grpc-keepalive-interval 0s", None),
-            ("--grpc-keepalive-interval=-1s", None),
             ("--grpc-keepalive-timeout 0", None),
         ] {
             assert_eq!(parsed(flags).config().await.unwrap().ping_interval, expected, "{flags}");

@@ -37,7 +37,7 @@ const GUARDS: [&str; 8] = ["allowed", "auth", "ca", "cert", "cipher", "crl", "tl
 
 /// Whether a flag that nobody knows looks as if it were to keep somebody out: misspelt, or of another release.
 pub fn may_guard(flag: &str) -> bool {
-    loss(flag, "") == Loss::Unknown && flag.split('-').any(|word| GUARDS.contains(&word))
+    loss(flag, "") == Loss::Unknown && flag.split(['-', '_']).any(|word| GUARDS.contains(&word))
 }
 
 /// What there is to say of a flag that is passed over.
@@ -83,7 +83,7 @@ mod tests {
             assert_ne!(loss, Loss::Unknown, "{flag}");
         }
         assert_eq!(loss("client-cert-ath", "true"), Loss::Unknown);
-        let flags = ["client-cert-ath", "ca-file", "trusted-ca", "client-cert-file", "cache-size"];
+        let flags = ["client-cert-ath", "ca-file", "trusted_ca_file", "client-cert-file", "cache-size"];
         assert_eq!(flags.map(may_guard), [true, true, true, false, false]);
     }
 }
