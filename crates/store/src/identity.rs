@@ -3,7 +3,8 @@
 use crate::engine::Disk;
 use crate::error::{Error, Result};
 use crate::node::Node;
-use crate::{End, host, log};
+use crate::ticks::insist;
+use crate::{End, log};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -52,9 +53,8 @@ pub(crate) async fn note_taking_part(node: Arc<Node>, identity: Identity) {
         return;
     }
     let (disk, identity) = (node.state.disk.clone(), Identity { format: FORMAT, has_log: true, ..identity });
-    if let Ok(Err(error)) = host::blocking(move || identity.write(disk.as_ref())).await {
-        tracing::warn!(%error, "that this member has taken part could not be written down");
-    }
+    let write = move || identity.write(disk.as_ref()).map_err(std::io::Error::other);
+    insist("write down that this member has taken part", &node.stop, write).await;
 }
 
 impl Identity {

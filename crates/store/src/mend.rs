@@ -20,6 +20,7 @@ use crate::node::Node;
 use crate::retired::Retired;
 use crate::snapshot;
 use crate::state::State;
+use crate::ticks::insist;
 use crate::types::member_of;
 use futures::future::join_all;
 use futures::stream::BoxStream;
@@ -291,10 +292,8 @@ pub(crate) async fn remember_peers(node: Arc<Node>) {
         // At first Raft may name nobody, or a group from before this member's time.
         if members.get_node(&node.id).is_some() && written.as_ref() != Some(&members) {
             let (disk, me, all) = (node.state.disk.clone(), node.id, members.clone());
-            match blocking_io(move || write_peers(disk.as_ref(), me, all.nodes().map(|(id, member)| (*id, &member.peer_urls[..])))).await {
-                Ok(()) => written = Some(members),
-                Err(error) => tracing::warn!(%error, "who the other members are could not be written down"),
-            }
+            let write = move || write_peers(disk.as_ref(), me, all.nodes().map(|(id, member)| (*id, &member.peer_urls[..])));
+            written = insist("write down who the other members are", &node.stop, write).await.map(|()| members);
         }
         if !matches!(node.stop.run_until_cancelled(metrics.changed()).await, Some(Ok(()))) {
             return;

@@ -5,7 +5,7 @@ use crate::host;
 use crate::leases::command;
 use crate::node::Node;
 use crate::state::Room;
-use crate::ticks::Ticks;
+use crate::ticks::{Ticks, insist};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,7 +32,8 @@ const LOOK: Duration = Duration::from_secs(1);
 pub(crate) async fn watch_disk(node: Arc<Node>) {
     let alarm = AlarmMember { member_id: node.id, alarm: AlarmType::Nospace.into() };
     let disk = node.state.disk.clone();
-    let mut has_raised = host::blocking_io(move || disk.read(RAISED)).await.is_ok_and(|noted| noted.is_some());
+    let noted = insist("read whether this member has raised an alarm", &node.stop, move || disk.read(RAISED)).await;
+    let mut has_raised = noted.flatten().is_some();
     let mut is_noted = has_raised;
     let note = async |is_raised: bool| {
         let disk = node.state.disk.clone();

@@ -12,8 +12,8 @@ const FREE_FILES: u64 = 30;
 const FASTEST: u64 = 32 << 20;
 /// So many files more halve that.
 const HALVING_FILES: u64 = 10;
-/// With so many it has not helped, and RocksDB does as it sees fit.
-pub(super) const MOST_FILES: i32 = 120;
+/// With so many it has not helped, and RocksDB stops all writes.
+pub(super) const MOST_FILES: i32 = 240;
 /// Bytes between two looks.
 const STEP: u64 = 256 << 10;
 /// No write waits longer: requests behind it are given up after some seconds.

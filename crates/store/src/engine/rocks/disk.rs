@@ -232,8 +232,10 @@ impl RocksDisk {
         options.set_target_file_size_base(FILE_BYTES);
         options.set_level_compaction_dynamic_level_bytes(true);
         options.set_level_zero_file_num_compaction_trigger(merged_together(table));
+        // RocksDB's own brake is never on: it lets nobody through who does not wait within it, see `stall`. Without a soft limit the hard one counts.
         options.set_level_zero_slowdown_writes_trigger(MOST_FILES);
-        options.set_level_zero_stop_writes_trigger(MOST_FILES * 2);
+        options.set_level_zero_stop_writes_trigger(MOST_FILES);
+        options.set_soft_pending_compaction_bytes_limit(0);
         if table == Table::OLD || table == Table::LOG {
             // It is written once, seldom read, and soon forgotten. In levels, what is new would be merged again and again into all of it.
             options.set_compaction_style(DBCompactionStyle::Universal);

@@ -194,10 +194,12 @@ impl RocksEngine {
     fn grow(&self) -> io::Result<()> {
         let Some(most) = self.thrift.outgrown(|| self.size()) else { return Ok(()) };
         // RocksDB writes a file for each, and the others have short rows.
-        [Table::CURRENT, Table::OLD, Table::VALUE].into_iter().try_for_each(|table| {
+        let set = [Table::CURRENT, Table::OLD, Table::VALUE].map(|table| {
             let bytes = most.table_buffer_bytes(table).to_string();
             self.db.set_options_cf(self.family(table)?, &[("write_buffer_size", &bytes)]).map_err(failed)
-        })
+        });
+        // Each counts though its file could not be written, and there is no second time.
+        set.into_iter().collect()
     }
 
     fn backlog(&self) -> Backlog {

@@ -138,7 +138,7 @@ async fn who_waits_for_a_flush_goes_on_behind_it_or_is_told_that_it_has_found_no
         let held = disk.hooks.eased.lock();
         let writer = engine.clone();
         let writing = std::thread::spawn(move || (0..80).try_for_each(|n| writer.keep_house(past(n * 100..n * 100 + 100))));
-        until_merged(|| stall::is_stopped(&engine.db), |is_stopped| *is_stopped).await;
+        until_merged(|| engine.db.property_int_value("rocksdb.is-write-stopped").unwrap(), |stopped| *stopped == Some(1)).await;
         drop(held);
         until_merged(|| writing.is_finished(), |is_finished| *is_finished).await;
         match writing.join().unwrap() {
