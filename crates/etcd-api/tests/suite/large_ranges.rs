@@ -138,7 +138,9 @@ async fn answers_about_leases_users_and_elections_that_are_not_taken_make_their_
         let (ours, put) = cramped().await;
         ours.store.lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
         ours.store.put(PutRequest { key: format!("e/{name}").into(), value: Bytes::new(), lease: 7, ..put }, None).await.unwrap();
-        ours.store.role_add(AuthRoleAddRequest { name: name.clone() }).await.unwrap();
+        for tenth in 0..10 {
+            ours.store.role_add(AuthRoleAddRequest { name: format!("{tenth}{}", &name[..name.len() / 10]) }).await.unwrap();
+        }
         let held = [untaken(&ours, call, KINDS[0], &request).await, untaken(&ours, call, KINDS[0], &request).await];
         let third = untaken(&ours, call, KINDS[0], &request);
         let frees = async {
