@@ -238,15 +238,20 @@ pub struct MemberInfo {
     pub leader: bool,
 }
 
+impl MemberInfo {
+    /// Its name; or its id, while it has not started and has none.
+    pub fn label(&self) -> &str {
+        if self.name.is_empty() { &self.id } else { &self.name }
+    }
+}
+
 /// The id of the one member that has `text` as its name or id; or else, in words, why there is none.
 pub fn find_member(members: &[MemberInfo], text: &str) -> Result<u64, String> {
-    // One that has not started yet has no name.
-    let found: Vec<&str> =
-        members.iter().filter(|one| !text.is_empty() && (one.name == text || one.id == text)).map(|one| &*one.id).collect();
+    let found: Vec<&str> = members.iter().filter(|one| one.label() == text || one.id == text).map(|one| &*one.id).collect();
     match found[..] {
         [id] => u64::from_str_radix(id, 16).map_err(|error| format!("the id {id}: {error}")),
         [] => {
-            let names: Vec<&str> = members.iter().map(|one| if one.name.is_empty() { &*one.id } else { &*one.name }).collect();
+            let names: Vec<&str> = members.iter().map(MemberInfo::label).collect();
             Err(format!("there is no member {text}: there are {}", names.join(", ")))
         }
         _ => Err(format!("several members are called {text}: say {}", found.join(" or "))),

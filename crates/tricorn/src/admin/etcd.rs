@@ -32,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const GREETING: Duration = Duration::from_secs(15);
 
 /// Where a store that runs alone is, and who asks.
-#[derive(Clone, clap::Args)]
+#[derive(clap::Args)]
 pub struct Endpoints {
     /// Client URLs of `tricorn etcd` or of an etcd, in the place of a kubeconfig. Of several, one that votes and has a leader is asked
     #[arg(long, value_delimiter = ',', global = true)]
@@ -47,10 +47,18 @@ pub struct Endpoints {
     password_file: Option<PathBuf>,
 }
 
+/// What the flags come to. The password is read once: its file may be a pipe.
+#[derive(Clone)]
+struct Group {
+    endpoints: Vec<String>,
+    tls: ClientTls,
+    login: Option<AuthenticateRequest>,
+}
+
 /// One member, to which there is a connection.
 #[derive(Clone)]
 pub struct Etcd {
-    all: Endpoints,
+    all: Group,
     channel: Channel,
     token: Option<AsciiMetadataValue>,
     id: u64,
@@ -74,14 +82,28 @@ impl Endpoints {
 
     /// The only one is taken as it is: a backup is wanted most where the quorum is lost.
     pub async fn admin(&self) -> Result<Etcd> {
+        let all = Group { endpoints: self.endpoints.clone(), tls: self.tls.clone(), login: self.login()? };
         if let [only] = &self.endpoints[..] {
-            return self.greet(only).await.with_context(|| only.clone());
+            return all.greet(only).await.with_context(|| only.clone());
         }
-        self.first(|one| !one.is_learner)
+        all.first(|one| !one.is_learner)
             .await
             .map_err(|why| anyhow!("no endpoint votes and has a leader; name one alone to ask it all the same{why}"))
     }
 
+    fn login(&self) -> Result<Option<AuthenticateRequest>> {
+        match (&self.user, &self.password_file) {
+            (None, None) => Ok(None),
+            (Some(name), Some(file)) => {
+                let text = std::fs::read_to_string(file).with_context(|| format!("--password-file {}", file.display()))?;
+                Ok(Some(AuthenticateRequest { name: name.clone(), password: text.trim_end_matches(['\r', '\n']).to_owned() }))
+            }
+            _ => bail!("--user NAME goes with --password-file FILE"),
+        }
+    }
+}
+
+impl Group {
     /// The first that `fits`, and has shown that it is part of a quorum; or a line on each that has failed. All are asked at once, so that none is
     /// waited for that stands still.
     async fn first(&self, fits: impl Fn(&Etcd) -> bool) -> Result<Etcd, String> {
@@ -107,22 +129,11 @@ impl Endpoints {
         Err(failures)
     }
 
-    fn login(&self) -> Result<Option<AuthenticateRequest>> {
-        match (&self.user, &self.password_file) {
-            (None, None) => Ok(None),
-            (Some(name), Some(file)) => {
-                let text = std::fs::read_to_string(file).with_context(|| format!("--password-file {}", file.display()))?;
-                Ok(Some(AuthenticateRequest { name: name.clone(), password: text.trim_end_matches(['\r', '\n']).to_owned() }))
-            }
-            _ => bail!("--user NAME goes with --password-file FILE"),
-        }
-    }
-
     async fn greet(&self, url: &str) -> Result<Etcd> {
         let greeting = async {
             let channel = self.tls.endpoint(url)?.timeout(PATIENCE).connect().await?;
             let mut one = Etcd { all: self.clone(), channel, token: None, id: 0, leader: 0, is_learner: false };
-            if let Some(login) = self.login()? {
+            if let Some(login) = self.login.clone() {
                 match AuthClient::new(one.channel.clone()).authenticate(login).await {
                     Err(status) if status.message() == "etcdserver: authentication is not enabled" => {}
                     answered => one.token = Some(answer(answered)?.token.parse().context("read the token")?),

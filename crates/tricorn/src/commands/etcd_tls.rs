@@ -356,15 +356,19 @@ fn identity(certificate: &Path, key: &Path) -> Result<Arc<RotatingIdentity>> {
     Ok(shown)
 }
 
+fn bytes(file: &Path) -> Result<Vec<u8>> {
+    std::fs::read(file).with_context(|| format!("read {}", file.display()))
+}
+
 /// What stands between the blocks of such a file may be in any encoding.
 fn pem(file: &Path) -> Result<String> {
-    Ok(String::from_utf8_lossy(&std::fs::read(file).with_context(|| format!("read {}", file.display()))?).into_owned())
+    Ok(String::from_utf8_lossy(&bytes(file)?).into_owned())
 }
 
 /// The revocation list in a file, and what it says later.
 fn revocation_list(file: &Path) -> Result<Arc<Revoked>> {
     let path = file.to_owned();
-    let load = move || std::fs::read(&path).with_context(|| format!("read {}", path.display()));
+    let load = move || bytes(&path);
     let known = load()?;
     let revoked = Revoked::new(&known).with_context(|| format!("use {}", file.display()))?;
     follow(&revoked, known, load, |revoked, now| revoked.replace(now));

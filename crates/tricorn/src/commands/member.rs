@@ -102,12 +102,9 @@ impl Args {
     }
 }
 
-/// What the new member `name` is started with, as etcdctl prints it. Others that have not started yet have no name, and go by their ids.
+/// What the new member `name` is started with, as etcdctl prints it.
 fn variables(name: &str, peer_urls: &[String], members: &[MemberInfo]) -> String {
-    let entries = |one: &MemberInfo| {
-        let name = if one.name.is_empty() { &one.id } else { &one.name };
-        Vec::from_iter(one.peer_urls.iter().map(|url| format!("{name}={url}")))
-    };
+    let entries = |one: &MemberInfo| Vec::from_iter(one.peer_urls.iter().map(|url| format!("{}={url}", one.label())));
     let (cluster, own) = (members.iter().flat_map(entries).collect::<Vec<_>>().join(","), peer_urls.join(","));
     format!(
         "ETCD_NAME=\"{name}\"\nETCD_INITIAL_CLUSTER=\"{cluster}\"\nETCD_INITIAL_ADVERTISE_PEER_URLS=\"{own}\"\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n"
