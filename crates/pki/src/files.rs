@@ -1,7 +1,7 @@
 //! Keys on disk: written whole or not at all, and readable by their owner only.
 
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -34,8 +34,11 @@ pub fn read_identity(dir: &Path, name: &str) -> Result<Identity, Error> {
 /// The public half (PEM) of the private key `NAME.key` in the folder `dir`. Where none is that can be used, a new one is put there first.
 pub fn kept_key(dir: &Path, name: &str) -> Result<String, Error> {
     let path = dir.join(format!("{name}.key"));
-    if let Ok(public) = read(&path).and_then(|key_pem| public_key(&key_pem)) {
-        return Ok(public);
+    match read(&path).and_then(|key_pem| public_key(&key_pem)) {
+        Err(Error::File { source, .. }) if matches!(source.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {}
+        // One that cannot be read just now may be good, and nothing would bring it back.
+        kept @ (Ok(_) | Err(Error::File { .. })) => return kept,
+        Err(_) => {}
     }
     fs::create_dir_all(dir).map_err(|source| Error::File { operation: "make folder", path: dir.to_owned(), source })?;
     let (private, public) = new_key()?;
@@ -93,6 +96,9 @@ mod tests {
         let first = kept_key(&pki, "node").unwrap();
         assert_eq!(fs::metadata(pki.join("node.key")).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(hash(&kept_key(&pki, "node").unwrap()), hash(&first));
+        // Not even root can read this one.
+        std::os::unix::fs::symlink("loop.key", pki.join("loop.key")).unwrap();
+        assert!(kept_key(&pki, "loop").is_err());
         assert_eq!(hash(&first.replace('\n', "\r\n")), hash(&first), "the same key in other words");
         assert_ne!(hash(&kept_key(&pki, "proxy").unwrap()), hash(&first));
         fs::write(pki.join("node.key"), "damaged").unwrap();

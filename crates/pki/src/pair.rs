@@ -1,5 +1,6 @@
-//! Whether a certificate and a key belong together.
+//! Keys and certificates in PEM, and whether two belong together.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use rustls::crypto::KeyProvider;
 use rustls::pki_types::PrivateKeyDer;
 use x509_parser::pem::Pem;
@@ -36,6 +37,17 @@ pub fn pair_complaint(certificate: &[u8], key: &[u8]) -> Option<String> {
     } else {
         None
     }
+}
+
+/// The first key in a PEM document, private or public, alone and in the strict form of RFC 7468. A certificate stands for its public key.
+pub fn first_key(pem: &[u8]) -> Option<String> {
+    let block = blocks(pem).into_iter().find(|block| block.label == CERTIFICATE || block.label.ends_with(" KEY"))?;
+    let (label, text) = match block.label.as_str() {
+        CERTIFICATE => ("PUBLIC KEY", BASE64_STANDARD.encode(parse(&block.contents).ok()?.public_key().raw)),
+        label => (label, BASE64_STANDARD.encode(&block.contents)),
+    };
+    let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
+    Some(format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n")))
 }
 
 pub(crate) fn blocks(pem: &[u8]) -> Vec<Pem> {
