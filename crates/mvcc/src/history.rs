@@ -71,7 +71,7 @@ impl Reader<'_> {
             rows += 1;
             let row = LogRow::decode(row)?;
             if span.contains(row.key) {
-                bytes += found.push(revision, self.event(revision, &row, limits.previous)?);
+                bytes += self.event(revision, &row, limits.previous)?.map_or(0, |event| found.push(revision, event));
             }
             cursor.advance()?;
         }
@@ -94,7 +94,7 @@ impl Reader<'_> {
             last = revision.main;
             let row = self.view.get(Table::LOG, &log_key(revision))?;
             let row = row.ok_or_else(|| Error::State(format!("revision {}.{} is not in the log", revision.main, revision.sub)))?;
-            bytes += found.push(revision, self.event(revision, &LogRow::decode(&row)?, limits.previous)?);
+            bytes += self.event(revision, &LogRow::decode(&row)?, limits.previous)?.map_or(0, |event| found.push(revision, event));
         }
         Ok(Some(found))
     }
@@ -132,7 +132,8 @@ impl Reader<'_> {
         Ok(Some(versions))
     }
 
-    fn event(&self, revision: Revision, row: &LogRow<'_>, previous: bool) -> Result<Event> {
+    /// None for a put at the compacted revision that its own transaction has undone: the record goes, and its log row stays.
+    fn event(&self, revision: Revision, row: &LogRow<'_>, previous: bool) -> Result<Option<Event>> {
         let key = Bytes::copy_from_slice(row.key);
         let prev_kv = match row.previous.main {
             0 => None,
@@ -144,13 +145,12 @@ impl Reader<'_> {
         };
         if row.deleted {
             let kv = KeyValue { key, mod_revision: revision.main, ..KeyValue::default() };
-            return Ok(Event { r#type: EventType::Delete.into(), kv: Some(kv), prev_kv });
+            return Ok(Some(Event { r#type: EventType::Delete.into(), kv: Some(kv), prev_kv }));
         }
         let Some(record) = self.row_at(row.key, revision)? else {
-            // Only at the compacted revision itself can a superseded record be gone while its log row stays.
-            return Err(Error::Compacted);
+            return if revision.main == self.compacted { Ok(None) } else { Err(Error::Compacted) };
         };
-        Ok(Event { r#type: EventType::Put.into(), kv: Some(shared_key_value(key, &record, self.view)?), prev_kv })
+        Ok(Some(Event { r#type: EventType::Put.into(), kv: Some(shared_key_value(key, &record, self.view)?), prev_kv }))
     }
 
     /// What a revision has made of a key, wherever that lies by now; an empty row of a deletion.

@@ -33,7 +33,7 @@ mod txn;
 mod write;
 
 pub use answers::Answers;
-pub use auth::{Access, AuthState, Rights, RightsCache, TokenChange};
+pub use auth::{Access, AuthState, Rights, RightsCache, TokenChange, names_keys};
 pub use check::{Limits, check_command, check_range, check_txn, has_ranges, is_read_only, is_serializable};
 pub use counts::{Census, Counts};
 pub use error::{Code, Error, Result};

@@ -195,9 +195,15 @@ fn role_delete(pending: &mut Pending<'_>, enabled: bool, request: &AuthRoleDelet
     Ok(())
 }
 
+/// Whether a permission is for any key at all. No other is granted.
+#[must_use]
+pub fn names_keys(permission: &Permission) -> bool {
+    !permission.key.is_empty() && !Span::new(&permission.key, &permission.range_end).is_empty()
+}
+
 fn role_grant_permission(pending: &mut Pending<'_>, request: &AuthRoleGrantPermissionRequest) -> Result<()> {
     let wanted = request.perm.as_ref().ok_or(Error::PermissionNotGiven)?;
-    if wanted.key.is_empty() || Span::new(&wanted.key, &wanted.range_end).is_empty() {
+    if !names_keys(wanted) {
         return Err(Error::InvalidAuthManagement);
     }
     let mut role = get::<Role>(pending, &request.name)?.ok_or(Error::RoleNotFound)?;

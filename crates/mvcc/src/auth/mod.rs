@@ -10,7 +10,7 @@ mod rights;
 pub(crate) mod rows;
 
 pub use access::Access;
-pub use change::TokenChange;
 pub(crate) use change::run;
+pub use change::{TokenChange, names_keys};
 pub use rights::{Rights, RightsCache};
 pub use rows::AuthState;

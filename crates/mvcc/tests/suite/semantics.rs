@@ -157,6 +157,19 @@ fn history_is_in_order_however_little_is_held() {
 }
 
 #[test]
+fn a_watch_may_begin_at_the_compacted_revision_whatever_that_has_undone() {
+    let mut host = Host::new();
+    let nested = |request| op(Request::RequestTxn(txn(vec![], vec![op(request)], vec![])));
+    let ops = [Request::RequestPut(put("a", "1")), Request::RequestDeleteRange(delete("a", "")), Request::RequestPut(put("b", "1"))];
+    host.txn(txn(vec![], ops.map(nested).into(), vec![])).unwrap();
+    host.apply(compact(2)).answer.unwrap();
+    while !host.sweep(9) {}
+    let history = host.reader().history(2, Span::From(b"\0"), HistoryLimits::default()).unwrap();
+    let told = history.revisions[0].1.iter().map(|event| event.kv.clone().map(|kv| (kv.key, kv.version)));
+    assert_eq!(told.flatten().collect::<Vec<_>>(), [(bytes("a"), 0), (bytes("b"), 1)]);
+}
+
+#[test]
 fn a_record_that_is_stored_twice_is_shown_once() {
     let mut host = Host::new();
     for key in ["a", "b", "c"] {

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use std::io;
-use tricorn_mvcc::{Machine, Pending, Place, Span, check_range};
+use tricorn_mvcc::{Machine, Pending, Place, check_range, names_keys};
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::compare::CompareTarget;
 use tricorn_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, TxnRequest, request_op};
@@ -82,9 +82,7 @@ fn is_odd(op: &Op) -> bool {
     }
     match op {
         Op::Txn(txn) => has_unknown(txn),
-        Op::Auth(AuthCommand { op: Some(AuthOp::RoleGrantPermission(grant)) }) => {
-            grant.perm.as_ref().is_some_and(|perm| perm.key.is_empty() || Span::new(&perm.key, &perm.range_end).is_empty())
-        }
+        Op::Auth(AuthCommand { op: Some(AuthOp::RoleGrantPermission(grant)) }) => grant.perm.as_ref().is_some_and(|perm| !names_keys(perm)),
         _ => false,
     }
 }
