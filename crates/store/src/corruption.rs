@@ -9,8 +9,10 @@ use crate::position::AppliedAt;
 use crate::state::{Room, State};
 use crate::ticks::Ticks;
 use crate::types::StoredMembers;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 use tricorn_mvcc::KvHash;
 use tricorn_proto::etcdserverpb::AlarmType;
 use tricorn_proto::peer;
@@ -151,19 +153,30 @@ pub(crate) async fn check_at_start(me: u64, state: &Arc<State>, links: &Links, l
     Ok(())
 }
 
-/// Compares all members again and again, on the leader.
-pub(crate) async fn drive(node: Arc<Node>, moment: Moment, period: Duration) {
+/// Compares all members again and again, on the leader. Those who do so take a `turn`: a follower hashes for one at a time, and may have compacted
+/// before it comes to the second.
+pub(crate) async fn drive(node: Arc<Node>, moment: Moment, period: Duration, turn: Arc<Mutex<()>>) {
     let mut ticks = Ticks::every(period, &node.stop);
-    let mut checked = 0;
+    // The last revision at which all held the same, and who was not compared at a later one.
+    let (mut checked, mut missing) = (0, (0, BTreeSet::new()));
     while ticks.next().await {
+        let _turn = turn.lock().await;
         let at = *node.state.applied.borrow();
         let due = moment.due(at, node.state.compacted(), checked);
         let Some(revision) = due.filter(|_| node.leadership.borrow().is_leader) else { continue };
-        match node.compare(at.index, revision).await {
+        // Those that are there have been compared, and have enough to do.
+        if matches!(moment, Moment::Compacted) && missing.0 == revision && !node.does_any_answer(&missing.1).await {
+            continue;
+        }
+        let compared = node.compare(at.index, revision).await;
+        ticks.rest();
+        match compared {
             Ok(found) => {
                 let strays = found.strays();
                 if strays.is_empty() && found.is_complete() {
                     checked = revision;
+                } else if strays.is_empty() {
+                    missing = (revision, &node.others() - &found.held.iter().map(|(member, _)| *member).collect());
                 }
                 for stray in strays {
                     node.raise(&node.state.room(), AlarmType::Corrupt, stray, "members hold different data: nothing is written any more")
@@ -192,6 +205,11 @@ impl Node {
     /// The checksum of what this member holds up to a revision; see [`hash`].
     pub async fn hash_kv(&self, revision: i64, turn: impl Send + 'static) -> Result<KvHash> {
         hash(&self.state, revision, turn).await
+    }
+
+    async fn does_any_answer(&self, members: &BTreeSet<u64>) -> bool {
+        let asked = members.iter().map(|member| self.group_of(*member, self.election_timeout * 2));
+        futures::future::join_all(asked).await.iter().any(Option::is_some)
     }
 
     /// What all members hold at a revision that was there once `index` had been applied.

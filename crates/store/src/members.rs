@@ -194,17 +194,22 @@ impl Node {
         // The metrics may not tell of the group yet.
         let members = self.raft.with_raft_state(|state| state.membership_state.effective().clone()).await.map_err(|_| Error::Stopped)?;
         let is_here = |listed: &[String]| listed.iter().any(|url| urls.contains(url));
-        let voters: Vec<u64> = members.voter_ids().filter(|voter| *voter != self.id).collect();
-        let Some(own) = members.get_node(&self.id).filter(|own| !voters.is_empty() && !is_here(&own.peer_urls)) else { return Ok(()) };
-        // They may have been told while it was away.
-        let groups = join_all(voters.iter().map(|voter| self.group_of(*voter, self.election_timeout * 4))).await;
-        if groups.iter().flatten().any(|group| member_of(group, self.id).is_some_and(|me| is_here(&me.peer_urls))) {
+        let own = members.get_node(&self.id).map(|own| &own.peer_urls);
+        // One that was stopped while it joined is not in its own log yet.
+        let mut others = if own.is_some() { members.voter_ids().collect() } else { self.links.members() };
+        others.remove(&self.id);
+        if others.is_empty() || own.is_some_and(|own| is_here(own)) {
             return Ok(());
         }
+        // They may have been told while it was away.
+        let groups = join_all(others.iter().map(|other| self.group_of(*other, self.election_timeout * 4))).await;
+        let told = groups.iter().flatten().filter_map(|group| member_of(group, self.id)).map(|me| &me.peer_urls);
+        let listed: Vec<_> = own.into_iter().chain(told).collect();
+        let Some(known) = listed.first().filter(|_| !listed.iter().any(|listed| is_here(listed))) else { return Ok(()) };
         Err(Error::Config(format!(
             "the others know this member at {}, not at {}: start it there, or tell them with `tricorn member update`, or remove the member \
              and let it join again with an empty data directory. If too few are left for that, force a new cluster",
-            own.peer_urls.join(","),
+            known.join(","),
             urls.join(",")
         )))
     }

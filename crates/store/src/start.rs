@@ -30,7 +30,7 @@ use crate::{
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Config, SnapshotPolicy};
 use ring::digest::{Context, SHA256};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -150,7 +150,7 @@ async fn identify(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transpo
         known => {
             let identity = match known {
                 Some(known) => Identity { name: config.name.clone(), ..known },
-                None => begin(config, disk, transport).await?,
+                None => config.give_up.run_until_cancelled(begin(config, disk, transport)).await.ok_or(Error::Stopped)??,
             };
             identity.write(disk)?;
             identity
@@ -209,8 +209,15 @@ async fn refuse_who_has_begun(identity: &Identity, own: &InitialMember, all: &[I
     let links: Vec<_> = others.map(|member| transport.link(None, &member.peer_urls, Lane::Control)).collect();
     for answer in futures::future::join_all(links.iter().map(|link| link.group(ASK))).await {
         let Ok(group) = answer else { continue };
-        if let Some(me) = member_of(&group, identity.member_id).filter(|_| group.cluster_id == identity.cluster_id) {
-            refuse_again(me, "")?;
+        match member_of(&group, identity.member_id) {
+            _ if group.cluster_id != identity.cluster_id => {}
+            Some(me) => refuse_again(me, "")?,
+            // Enough such founders would elect a leader of their own.
+            None if group.committed && group.membership.as_ref().is_some_and(|all| !all.members.is_empty()) => {
+                let text = "has been removed from the cluster: add it anew, and start it with --initial-cluster-state existing";
+                return Err(Error::Config(format!("member {:x} {text}", identity.member_id)));
+            }
+            None => {}
         }
         let members = group.membership.unwrap_or_default().members;
         // A group that has been restored or taken over has other ids than its flags would give it.
@@ -241,37 +248,47 @@ fn refuse_again(me: &peer::Member, or_else: &str) -> Result<()> {
 /// Asks the group, by peer URL, which of its members this one is: the ids of the cluster and of this one, and all members.
 async fn ask_who_i_am(config: &StoreConfig, transport: &dyn Transport, peers: &[String]) -> Result<(u64, u64, Vec<peer::Member>)> {
     let deadline = tokio::time::Instant::now() + JOIN;
+    let peers: Vec<_> = peers.iter().filter(|peer| !config.peer_urls.contains(peer)).collect();
     let (mut last, mut has_warned) = (Error::MemberNotFound, false);
     while tokio::time::Instant::now() < deadline {
-        for peer in peers.iter().filter(|peer| !config.peer_urls.contains(peer)) {
-            let link = transport.link(None, std::slice::from_ref(peer), Lane::Control);
-            match link.group(ASK).await {
-                Ok(group) => {
-                    let members = group.membership.unwrap_or_default().members;
-                    let me = members.iter().find(|member| member.peer_urls.iter().any(|url| config.peer_urls.contains(url)));
-                    match me {
-                        Some(me) => {
-                            refuse_again(me, "")?;
-                            if group.committed {
-                                return Ok((group.cluster_id, me.id, members));
-                            }
-                            // Another leader may undo it, and whoever adds this member again gives it another id.
-                            last = Error::Unhealthy("the last change of members is not committed".into());
-                        }
-                        None => {
-                            if !std::mem::replace(&mut has_warned, true) {
-                                tracing::warn!(peer, urls = ?config.peer_urls, "no member has these peer URLs yet: waiting for `member add`");
-                            }
-                            last = Error::MemberNotFound;
-                        }
-                    }
-                }
-                Err(error) => last = Error::Config(format!("ask {peer} who is in the group: {error}")),
+        let ask = async |peer: &&String| {
+            let answer = transport.link(None, std::slice::from_ref(peer), Lane::Control).group(ASK).await;
+            answer.map_err(|error| Error::Config(format!("ask {peer} who is in the group: {error}")))
+        };
+        let mut groups = Vec::new();
+        for answer in futures::future::join_all(peers.iter().map(ask)).await {
+            match answer {
+                Ok(group) => groups.push(group),
+                Err(error) => last = error,
             }
+        }
+        for group in best_informed(groups) {
+            let members = group.membership.unwrap_or_default().members;
+            let Some(me) = members.iter().find(|member| member.peer_urls.iter().any(|url| config.peer_urls.contains(url))) else {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(urls = ?config.peer_urls, "no member has these peer URLs yet: waiting for `member add`");
+                }
+                last = Error::MemberNotFound;
+                continue;
+            };
+            refuse_again(me, "")?;
+            if group.committed {
+                return Ok((group.cluster_id, me.id, members));
+            }
+            // Another leader may undo it, and whoever adds this member again gives it another id.
+            last = Error::Unhealthy("the last change of members is not committed".into());
         }
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
     Err(last)
+}
+
+/// One answer for each cluster. A member that is cut off may list one that has been replaced, or not know that one has run, and has lost its data.
+fn best_informed(mut groups: Vec<peer::GroupReply>) -> Vec<peer::GroupReply> {
+    groups.sort_by_key(|group| std::cmp::Reverse((group.leader != 0, group.membership_index, group.committed)));
+    let mut clusters = BTreeSet::new();
+    groups.retain(|group| clusters.insert(group.cluster_id));
+    groups
 }
 
 /// The largest request, with room beside it for the other entries of a message.
@@ -417,12 +434,11 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     let handler = Arc::new(Handler::new(node.clone()));
     let mut tasks: Vec<JoinHandle<()>> = Vec::new();
     let enter = async {
-        if config.stays_put {
-            node.check_place(&config.peer_urls).await?;
-        }
         // First: a founder that has lost its data would vote for any candidate while it knows of no group.
         if let Some(founders) = founders.filter(|_| pristine) {
-            found(&node, founders).await?;
+            found(&node, founders, &config.bootstrap).await?;
+        } else if config.stays_put {
+            node.check_place(&config.peer_urls).await?;
         }
         tasks = grpc::serve(listeners, config.peer_tls.as_ref(), grpc::member(handler.clone()), spares, &stop).tasks;
         Ok(())
@@ -448,10 +464,10 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     if config.auto_compaction != AutoCompaction::Off {
         tasks.push(vital(&node, compactor::drive(node.clone(), config.auto_compaction)));
     }
-    let checks = config.corruption_checks;
+    let (checks, turn) = (config.corruption_checks, Arc::new(Mutex::new(())));
     for (moment, period) in [(Moment::Newest, checks.newest_every), (Moment::Compacted, checks.compacted_every)] {
         if !period.is_zero() {
-            tasks.push(vital(&node, corruption::drive(node.clone(), moment, period)));
+            tasks.push(vital(&node, corruption::drive(node.clone(), moment, period, turn.clone())));
         }
     }
     if !config.scrub_interval.is_zero() {
@@ -466,9 +482,13 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     Ok(Store::new(node, handler, tasks, workers))
 }
 
-async fn found(node: &Node, founders: BTreeMap<u64, Member>) -> Result<()> {
-    if !founders.contains_key(&node.id) {
-        let what = "was begun with another name, or other initial peer URLs or token, and holds no data yet: give those, or empty it";
+async fn found(node: &Node, founders: BTreeMap<u64, Member>, bootstrap: &Bootstrap) -> Result<()> {
+    // Those of its first start may have founded a group under this cluster's id.
+    let are_others =
+        matches!(bootstrap, Bootstrap::Group { token, .. } if founded_cluster(founders.keys().copied(), token) != node.cluster_id);
+    if are_others || !founders.contains_key(&node.id) {
+        let what =
+            "was begun with another name, or other initial members, peer URLs or token, and holds no data yet: give those, or empty it";
         return Err(Error::DataDir { path: node.state.disk.location(), reason: what.into() });
     }
     node.raft.initialize(founders).await.map_err(|error| Error::Raft(format!("found the group: {error}")))
@@ -476,4 +496,18 @@ async fn found(node: &Node, founders: BTreeMap<u64, Member>) -> Result<()> {
 
 fn vital(node: &Node, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     host::spawn(node.failure.clone().guard(task))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_joins_believes_the_member_that_knows_most() {
+        let group =
+            |(cluster_id, leader, index)| peer::GroupReply { cluster_id, leader, membership_index: Some(index), ..Default::default() };
+        // Behind; cut off with a change that will be undone; up to date; of another cluster.
+        let heard = [(1, 7, 10), (1, 0, 30), (1, 7, 20), (2, 0, 1)].map(group);
+        assert_eq!(best_informed(heard.to_vec()), heard[2..]);
+    }
 }

@@ -16,11 +16,16 @@ pub(crate) struct Ticks {
 }
 
 impl Ticks {
-    /// Until `stop`. What takes longer than a period is given a whole one before it is done again.
+    /// Until `stop`. Ticks that are missed are not made up for, but one comes at once.
     pub fn every(period: Duration, stop: &CancellationToken) -> Self {
         let mut interval = tokio::time::interval(period);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self { interval, stop: stop.clone() }
+    }
+
+    /// Has a whole period go by before the next, however long the work has taken.
+    pub fn rest(&mut self) {
+        self.interval.reset();
     }
 
     /// Waits for the next tick; false once the member stops.

@@ -31,10 +31,31 @@ struct Done {
     swept: i64,
 }
 
-impl Done {
-    /// Whether enough has been done since `last`, where a snapshot is made every so many `bytes`.
-    fn is_due(&self, last: &Self, bytes: u64) -> bool {
-        self.applied_bytes - last.applied_bytes >= bytes || (self.swept != last.swept && self.at - last.at >= SWEPT)
+/// The snapshots that have been asked for.
+struct Snapshots {
+    last: Done,
+    /// The last one that was for the bytes applied. Those for other reasons may come so often that never much lies between two.
+    marked: Done,
+    /// Such ones before it.
+    earlier: VecDeque<Done>,
+}
+
+impl Snapshots {
+    fn since(last: Done) -> Self {
+        Self { last, marked: last, earlier: VecDeque::new() }
+    }
+
+    /// Whether to ask for one now, where one is made every so many `bytes`.
+    fn is_due(&mut self, now: Done, bytes: u64, is_wanted: bool) -> bool {
+        let is_far = now.applied_bytes - self.marked.applied_bytes >= bytes;
+        if is_far {
+            self.earlier.push_back(std::mem::replace(&mut self.marked, now));
+        }
+        let is_due = is_far || is_wanted || (now.swept != self.last.swept && now.at - self.last.at >= SWEPT);
+        if is_due {
+            self.last = now;
+        }
+        is_due
     }
 }
 
@@ -68,8 +89,8 @@ pub(crate) async fn drive(node: Arc<Node>, Timing { keep_entries, keep_bytes, ..
         swept: *node.state.swept.borrow(),
     };
     // What was replayed at the start counts, too.
-    let mut last = Done { applied_bytes: 0, ..look() };
-    let (mut earlier, mut rebuilt, mut ticks) = (VecDeque::new(), Rebuilt::default(), Ticks::every(PERIOD, &node.stop));
+    let mut snapshots = Snapshots::since(Done { applied_bytes: 0, ..look() });
+    let (mut rebuilt, mut ticks) = (Rebuilt::default(), Ticks::every(PERIOD, &node.stop));
     let (mut has_flushed, mut ordered) = (false, 0);
     while ticks.next().await {
         let now = look();
@@ -84,19 +105,17 @@ pub(crate) async fn drive(node: Arc<Node>, Timing { keep_entries, keep_bytes, ..
         }
         let doomed = node.doomed.load(Ordering::Relaxed);
         let mut asked = Ok(());
-        if now.is_due(&last, keep_bytes / SNAPSHOTS) || (snapshot < doomed && doomed <= now.index) {
-            // One for which nothing was applied takes no place.
-            earlier.extend((now.applied_bytes - last.applied_bytes >= keep_bytes / SNAPSHOTS).then_some(last));
-            last = now;
+        if snapshots.is_due(now, keep_bytes / SNAPSHOTS, snapshot < doomed && doomed <= now.index) {
             asked = node.raft.trigger().snapshot().await;
         }
+        let earlier = &mut snapshots.earlier;
         earlier.retain(|then| then.index > purged);
-        let wanted = snapshot.saturating_sub(keep_entries).max(behind(&earlier, &now, keep_bytes)).max(doomed).min(snapshot);
+        let wanted = snapshot.saturating_sub(keep_entries).max(behind(earlier, &now, keep_bytes)).max(doomed).min(snapshot);
         let followers = node.followers();
         let mut allowed = rebuilt.allow(&followers, purged, wanted);
         if followers.iter().any(|one| one.has < wanted) {
             // Who needs more of the log than the state is large will never catch up, and the disk would fill.
-            let least = behind(&earlier, &now, node.state.engine().size().saturating_add(keep_bytes.saturating_mul(SNAPSHOTS)));
+            let least = behind(earlier, &now, node.state.engine().size().saturating_add(keep_bytes.saturating_mul(SNAPSHOTS)));
             allowed = allowed.max(least);
             // openraft lets nothing go that an open stream is still to carry, and that to a member whose disk hangs stays open.
             node.links.given_up.send_replace(followers.iter().filter(|one| one.has < least).map(|one| one.id).collect());
@@ -133,8 +152,17 @@ mod tests {
             (100_000, 0, 40, false),
         ] {
             let now = Done { at: last.at + Duration::from_secs(seconds), applied_bytes: last.applied_bytes + bytes, swept, ..last };
-            assert_eq!(now.is_due(&last, SNAPSHOT_BYTES), is_due, "{seconds} s, {bytes} bytes, {swept}");
+            assert_eq!(Snapshots::since(last).is_due(now, SNAPSHOT_BYTES, false), is_due, "{seconds} s, {bytes} bytes, {swept}");
         }
+    }
+
+    #[test]
+    fn a_log_that_grows_slowly_is_measured_too() {
+        let begun = Instant::now();
+        let at = |hour: u32| Done { at: begun + SWEPT * hour, index: hour.into(), applied_bytes: u64::from(hour) * 10, swept: hour.into() };
+        let mut snapshots = Snapshots::since(at(0));
+        assert!((1..=100).all(|hour| snapshots.is_due(at(hour), 100, false)));
+        assert_eq!(behind(&snapshots.earlier, &at(100), 400), 60);
     }
 
     #[test]

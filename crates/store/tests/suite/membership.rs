@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tricorn_bench::Port;
 use tricorn_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest, RangeRequest};
-use tricorn_store::{End, Error, MemoryDisk, PeerListen, Store, StoreConfig, Timing};
+use tricorn_store::{Bootstrap, End, Error, MemoryDisk, PeerListen, Store, StoreConfig, Timing};
 
 /// So many heartbeats, ten a second, take longer than it does to notice that somebody does not answer.
 const NOTICED: u64 = 40;
@@ -319,6 +319,59 @@ async fn a_member_that_stays_put_starts_only_where_the_others_look_for_it() {
     until("the others are told", async || group.store(0).member_update(id, urls.clone()).await.is_ok()).await;
     let moved = within(start()).await.unwrap();
     within(moved.shutdown()).await.unwrap();
+    group.shutdown().await;
+}
+
+/// Has a first start end when the member knows who it is, and has no log yet.
+async fn interrupt_first_start(group: &Group, n: usize) {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let config = group.config(n, PeerListen::Addresses(vec![taken.local_addr().unwrap()]));
+    assert!(matches!(within(Store::start(config)).await, Err(Error::Disk { .. })));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_was_stopped_while_it_joined_stays_put_too() {
+    let mut group = Group::of(1, false, calm()).await;
+    group.leader().await;
+    group.seat();
+    within(group.store(0).member_add("s2".into(), vec![group.url(1)], Vec::new(), false)).await.unwrap();
+    interrupt_first_start(&group, 1).await;
+    let moved = StoreConfig { peer_urls: vec!["https://127.0.0.1:1".into()], stays_put: true, ..group.config(1, PeerListen::Nowhere) };
+    let refusal = within(Store::start(moved)).await.err().unwrap().to_string();
+    assert!(refusal.contains(&format!("know this member at {}", group.url(1))), "{refusal}");
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founder_begins_neither_behind_its_removal_nor_with_others_than_at_first() {
+    let mut group = Group::of_three(false, calm()).await;
+    within(group.store(2).settled()).await;
+    let id = group.store(2).member_id();
+    group.stop(2).await;
+    remove(group.store(0), id).await;
+    for n in 0..2 {
+        within(group.store(n).read_index()).await.unwrap();
+    }
+    group.set_disk(2, &MemoryDisk::default());
+    let refusal = within(Store::start(group.config(2, PeerListen::Nowhere))).await.err().unwrap().to_string();
+    assert!(refusal.contains("has been removed"), "{refusal}");
+    for n in 0..2 {
+        group.stop(n).await;
+    }
+    interrupt_first_start(&group, 2).await;
+    let mut alone = group.config(2, PeerListen::Nowhere);
+    let Bootstrap::Group { members, .. } = &mut alone.bootstrap else { panic!("it is a founder") };
+    members.drain(..2);
+    assert!(matches!(within(Store::start(alone)).await, Err(Error::DataDir { .. })));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_waits_to_be_added_can_be_stopped() {
+    let mut group = Group::of(1, false, calm()).await;
+    group.seat();
+    let config = group.config(1, PeerListen::Nowhere);
+    config.give_up.cancel();
+    assert!(matches!(within(Store::start(config)).await, Err(Error::Stopped)));
     group.shutdown().await;
 }
 
