@@ -131,35 +131,37 @@ impl Store {
         })
     }
 
-    /// Holds a password against what is kept of it; the auth revision at which it was right.
+    /// Holds a password against what is kept of it; the auth revision at which it is right. That may take a minute, and users may change meanwhile.
     pub async fn check_password(&self, name: String, password: String) -> Result<u64> {
-        let password = Shown::from(password);
-        self.node().read_barrier().await?;
-        self.check_password_here(name, password, Instant::now() + PATIENCE).await
+        self.check_shown(&name, &Shown::from(password), Instant::now() + PATIENCE).await
     }
 
-    async fn check_password_here(&self, name: String, password: Shown, deadline: Instant) -> Result<u64> {
-        let (hash, revision) = self.read(move |reader, _| reader.password_hash(&name)).await?;
-        if self.node().passwords.matches(password, hash, deadline).await? {
-            Ok(revision)
-        } else {
-            Err(tricorn_mvcc::Error::AuthFailed.into())
+    async fn check_shown(&self, name: &str, password: &Shown, deadline: Instant) -> Result<u64> {
+        let mut matched = None;
+        loop {
+            self.node().read_barrier().await?;
+            let name = name.to_owned();
+            let (hash, revision) = self.read(move |reader, _| reader.password_hash(&name)).await?;
+            if matched.as_ref() == Some(&hash) {
+                return Ok(revision);
+            }
+            if !self.node().passwords.matches(password.clone(), hash.clone(), deadline).await? {
+                return Err(tricorn_mvcc::Error::AuthFailed.into());
+            }
+            matched = Some(hash);
         }
     }
 
     /// Gives a token to whoever has the right password; every member will know it.
     pub async fn authenticate(&self, request: AuthenticateRequest) -> Result<AuthenticateResponse> {
         let (password, deadline) = (Shown::from(request.password), Instant::now() + PATIENCE);
-        self.node().read_barrier().await?;
         loop {
-            let revision = self.check_password_here(request.name.clone(), password.clone(), deadline).await?;
+            let revision = self.check_shown(&request.name, &password, deadline).await?;
             let issue = IssueToken { user: request.name.clone(), secret: secret(), revision };
             match self.change(AuthOp::IssueToken(issue)).await {
                 Ok(AuthAnswer { header, token }) => return Ok(AuthenticateResponse { header, token }),
-                // Users have changed while the password was looked at: it may be another by now.
-                Err(Error::Refused(tricorn_mvcc::Error::AuthOldRevision)) if Instant::now() < deadline => {
-                    self.node().read_barrier().await?;
-                }
+                // Users have changed since: the password may be another by now.
+                Err(Error::Refused(tricorn_mvcc::Error::AuthOldRevision)) if Instant::now() < deadline => {}
                 Err(error) => return Err(error),
             }
         }

@@ -177,32 +177,42 @@ impl Node {
 
     /// Renews a lease on the leader: its seconds, or 0 if there is none. What was written down of its end is cleared before anybody hears of the renewal.
     pub async fn renew_here(self: &Arc<Self>, id: i64) -> Result<i64> {
-        let leadership = self.leadership.borrow().clone();
-        if !self.keeps_time(&leadership) && !active(Mutation::DeposedRenews) {
-            return Err(Error::NotLeader);
-        }
-        let (lease, marked) = match self.state.lessor.renew(id) {
-            Renewal::Renewed { lease, marked } => (lease, marked),
-            Renewal::Gone => return Ok(0),
-            // It is asked for again: who is told that it is gone must find its keys gone, and under the next leader it may live on.
-            Renewal::Ending => return Err(Error::NotLeader),
-        };
-        if marked && !active(Mutation::MarkNotCleared) {
-            // By a task: a stream whose client does not read is not polled, and no lease would end while it held the lock.
-            let node = self.clone();
-            let clearing = host::spawn(async move {
-                let _order = node.marking.read().await;
-                node.write_marks(&[Lease { remaining: 0, ..lease }], leadership.term).await
-            });
-            match AbortOnDropHandle::new(clearing).await.unwrap_or(Err(Error::Stopped)) {
-                Err(Error::Fenced { .. } | Error::Refused(tricorn_mvcc::Error::Fenced { .. }) | Error::LeaderChanged) => {
-                    return Err(Error::NotLeader);
+        let mut has_cleared = false;
+        // Once more behind a write: the client counts from the answer.
+        loop {
+            let leadership = self.leadership.borrow().clone();
+            if !self.keeps_time(&leadership) && !active(Mutation::DeposedRenews) {
+                return Err(Error::NotLeader);
+            }
+            match self.state.lessor.renew(id) {
+                Renewal::Renewed { lease, marked } if !marked || active(Mutation::MarkNotCleared) => {
+                    self.counters.renewed_leases.add(1);
+                    return Ok(lease.granted);
                 }
-                cleared => cleared?,
+                Renewal::Renewed { lease, .. } if !std::mem::replace(&mut has_cleared, true) => {
+                    self.clear_mark(lease, leadership.term).await?
+                }
+                Renewal::Gone => return Ok(0),
+                // It is asked for again: who is told that it is gone must find its keys gone, and under the next leader it may live on.
+                Renewal::Ending | Renewal::Renewed { .. } => return Err(Error::NotLeader),
             }
         }
-        self.counters.renewed_leases.add(1);
-        Ok(lease.granted)
+    }
+
+    /// `NotLeader` has the renewal tried again, also where writes are too many: to refuse it would end a stream, with all its leases.
+    async fn clear_mark(self: &Arc<Self>, lease: Lease, term: u64) -> Result<()> {
+        // By a task: a stream whose client does not read is not polled, and no lease would end while it held the lock.
+        let node = self.clone();
+        let clearing = host::spawn(async move {
+            let _order = node.marking.read().await;
+            node.write_marks(&[Lease { remaining: 0, ..lease }], term).await
+        });
+        match AbortOnDropHandle::new(clearing).await.unwrap_or(Err(Error::Stopped)) {
+            Err(
+                Error::Fenced { .. } | Error::Refused(tricorn_mvcc::Error::Fenced { .. }) | Error::LeaderChanged | Error::TooManyRequests,
+            ) => Err(Error::NotLeader),
+            cleared => cleared,
+        }
     }
 
     /// Whether what this member knows of leases is true: it leads, and no other can yet.
@@ -306,6 +316,25 @@ mod tests {
         let ended = tokio::time::timeout(Duration::from_secs(30), applied.wait_for(|_| lessor.ids() == [1])).await.is_ok();
         assert!(ended);
         drop(left_alone);
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_renewal_outlasts_too_many_writes_and_counts_from_its_answer() {
+        let store = alone().await;
+        store.lease_grant(LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
+        let node = store.node();
+        let Renewal::Renewed { lease, .. } = node.state.lessor.renew(1) else { panic!("it has just been granted") };
+        node.state.lessor.changed(&[LeaseChange::Marked(Lease { remaining: 500, ..lease })]);
+        let crowd = node.permits.acquire_many(node.max_proposals.try_into().unwrap()).await.unwrap();
+        assert!(matches!(node.renew_here(1).await, Err(Error::NotLeader)));
+        drop(crowd);
+        let mut renewal = Box::pin(node.renew_here(1));
+        assert!(renewal.as_mut().now_or_never().is_none());
+        // As if the write had taken most of its time.
+        node.state.lessor.changed(&[LeaseChange::Granted(Lease { granted: 100, ..lease })]);
+        assert_eq!(renewal.await.unwrap(), 600);
+        assert!(node.state.lessor.time_left(1).unwrap().1 > 500);
         store.shutdown().await.unwrap();
     }
 

@@ -312,8 +312,8 @@ impl Store {
 
     pub(crate) async fn command(&self, op: Op, fence: Option<u64>) -> Result<peer::Command> {
         let fence = fence.filter(|_| !active(Mutation::FenceIgnored));
-        // A member that is behind knows tokens that have ended. For keys apply finds that out; for what takes `root` it does not.
-        if matches!(op, Op::Alarm(_) | Op::Auth(_) | Op::Compact(_) | Op::Quota(_)) && self.shows_token() {
+        // A member that is behind knows tokens that have ended. For keys apply finds that out, and a new lease harms nobody.
+        if self.shows_token() && !matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseGrant(_)) {
             Box::pin(self.node().read_barrier()).await?;
         }
         Ok(peer::Command { caller: self.caller().await?, ..command(op, fence) })

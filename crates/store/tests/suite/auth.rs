@@ -212,8 +212,9 @@ async fn a_token_of_root_that_has_ended_changes_nothing_through_a_member_that_is
         group.store(late).leadership().wait_for(|now| now.is_stalled).await.unwrap();
         group.seats[late].hands.let_go();
     };
-    let (granted, ()) = within(async { tokio::join!(thief.user_grant_role(give("alice", "root")), go_on) }).await;
-    assert_eq!(refused(granted), mvcc::Error::InvalidAuthToken);
+    let (granted, revoked, ()) =
+        within(async { tokio::join!(thief.user_grant_role(give("alice", "root")), thief.lease_revoke(1), go_on) }).await;
+    assert_eq!([refused(granted), refused(revoked)], [mvcc::Error::InvalidAuthToken, mvcc::Error::InvalidAuthToken]);
     group.shutdown().await;
 }
 
