@@ -12,6 +12,8 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::listener::Socket;
+
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEADER: usize = 9;
 const HEADERS: u8 = 1;
@@ -271,6 +273,12 @@ impl<S> Mended<S> {
     /// Before the first byte has come.
     pub fn new(stream: S) -> Self {
         Self { stream, mender: Mender::new() }
+    }
+}
+
+impl<S: Socket> Socket for Mended<S> {
+    fn is_left(&self) -> bool {
+        self.stream.is_left()
     }
 }
 

@@ -6,30 +6,39 @@ use std::task::{Context, Poll, ready};
 
 use axum::Error;
 use bytes::{Buf, Bytes};
+use futures::TryFutureExt;
+use futures::stream::iter;
 use hyper::body::{Body, Frame, SizeHint};
 use tonic::Status;
 
 use crate::room::Claim;
-use crate::unary::{PREFIX, check};
+use crate::unary::{PREFIX, check, prefix, read};
 
-/// A request's body. It ends with an error when a message in it says that it has more than `largest` bytes, or than its claim can cover.
+/// The body of a call that has one message, which is passed on when the body has ended. tonic would decode it first and then wait for the end:
+/// a transaction may so take a hundred times its bytes, for as long as its client likes.
+pub(crate) fn whole(mut body: axum::body::Body, largest: usize) -> axum::body::Body {
+    let pieces = async move {
+        let message = read(&mut body, largest).await?;
+        Ok::<_, Status>(iter([Bytes::copy_from_slice(&prefix(message.len())?), message].map(Ok::<_, Status>)))
+    };
+    axum::body::Body::from_stream(pieces.try_flatten_stream())
+}
+
+/// The body of a stream. It ends with an error when a message in it says that it has more than `largest` bytes, or than its claim can cover.
 pub(crate) struct Bounded {
     body: axum::body::Body,
     messages: Messages,
     largest: usize,
-    claim: Option<Claim>,
+    claim: Claim,
 }
 
 impl Bounded {
-    pub fn new(body: axum::body::Body, largest: usize, claim: Option<Claim>) -> Self {
+    pub fn new(body: axum::body::Body, largest: usize, claim: Claim) -> Self {
         Self { body, messages: Messages::default(), largest, claim }
     }
 
     fn pass(&mut self, data: &[u8]) -> Result<(), Status> {
-        self.messages.pass(data, |prefix| {
-            let length = check(prefix, self.largest)?;
-            self.claim.as_mut().zip(length).map_or(Ok(()), |(claim, length)| claim.cover(length))
-        })
+        self.messages.pass(data, |prefix| self.claim.cover(check(prefix, self.largest)?.unwrap_or(0)))
     }
 }
 
@@ -99,7 +108,19 @@ impl Messages {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::room::Room;
+    use futures::{FutureExt, StreamExt};
+    use http_body_util::BodyExt;
     use tonic::Code;
+
+    #[test]
+    fn nothing_of_a_request_is_passed_on_before_its_end() {
+        let sent = || iter([Ok::<_, Status>(&[0_u8, 0, 0, 0, 1, 7][..])]);
+        let mut open = whole(axum::body::Body::from_stream(sent().chain(futures::stream::pending())), 10);
+        assert!(open.frame().now_or_never().is_none());
+        let ended = whole(axum::body::Body::from_stream(sent()), 10).collect().now_or_never().and_then(Result::ok);
+        assert_eq!(ended.map(|all| all.to_bytes().to_vec()), Some(vec![0, 0, 0, 0, 1, 7]));
+    }
 
     #[test]
     fn each_message_is_measured_however_it_is_cut() {
@@ -107,7 +128,7 @@ mod tests {
         let large = [&small[..], &[0, 0, 0, 0, 5]].concat();
         for piece in 1..=large.len() {
             let pass = |bytes: &[u8]| {
-                let mut body = Bounded::new(axum::body::Body::empty(), 4, None);
+                let mut body = Bounded::new(axum::body::Body::empty(), 4, Room::new(0).claim());
                 bytes.chunks(piece).try_for_each(|piece| body.pass(piece))
             };
             let mut messages = Messages::default();

@@ -50,7 +50,6 @@ impl Messages {
         if length > self.largest {
             return Err(too_large(length, self.largest));
         }
-        self.claim.cover(length)?;
         if !self.fill(PREFIX + length).await? {
             return Err(cut_short());
         }
@@ -64,6 +63,8 @@ impl Messages {
             let Some(frame) = self.body.frame().await else { return Ok(false) };
             let frame = frame.map_err(|error| Status::from_error(error.into()))?;
             self.came.put(frame.into_data().unwrap_or_default());
+            // Not what it says that it has: five bytes would take megabytes from the others.
+            self.claim.cover(self.came.len())?;
         }
         Ok(true)
     }

@@ -2,6 +2,8 @@
 //! that the others use too; the oldest key is the one whose turn it is. The key hangs on a lease, so that the turn of one
 //! who has died ends by itself. Locks and elections are such queues.
 
+use std::time::{Duration, Instant};
+
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -13,7 +15,7 @@ use tricorn_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
 use tricorn_proto::mvccpb::KeyValue;
-use tricorn_store::{Store, WatchMessage, WatchOptions};
+use tricorn_store::{Error, Store, WatchMessage, WatchOptions};
 
 use crate::caller::Caller;
 use crate::room::Claim;
@@ -21,6 +23,9 @@ use crate::shared::Shared;
 
 /// Seconds that a lease lives which is made because the client has named none; etcd's number.
 const SESSION_TTL_SECONDS: i64 = 60;
+
+/// So long it is tried to leave a queue while writes are too many or leaders change. A key that stays holds up everybody while its lease is renewed.
+const LEAVING: Duration = Duration::from_secs(5);
 
 /// Times that one who waits has a name in memory, about: in its key, its prefix, its watches and its answer.
 const COPIES_OF_A_NAME: usize = 8;
@@ -209,9 +214,13 @@ impl<'a> Place<'a> {
         };
         let failure = vec![op(Op::RequestTxn(resignation(&self.key, self.revision)))];
         let success = if self.granted { failure.clone() } else { Vec::new() };
+        let (request, until) = (TxnRequest { compare: vec![none_older], success, failure }, Instant::now() + LEAVING);
         // Not in the client's name: it might write the key when it came, and its token may have ended since.
-        if let Err(error) = self.caller.shared.store.txn(TxnRequest { compare: vec![none_older], success, failure }, None).await {
-            tracing::debug!(%error, "a key of one who no longer waits is left to its lease");
+        while let Err(error) = self.caller.shared.store.txn(request.clone(), None).await {
+            if !matches!(error, Error::TooManyRequests | Error::LeaderChanged) || Instant::now() > until {
+                return tracing::debug!(%error, "a key of one who no longer waits is left to its lease");
+            }
+            tokio::time::sleep(LEAVING / 100).await;
         }
     }
 }

@@ -20,7 +20,7 @@ const LINGER: Duration = Duration::from_secs(1);
 
 /// Adds the bytes that pass to the metrics.
 pub(crate) struct Counted<T> {
-    inner: T,
+    pub inner: T,
     metrics: Arc<Metrics>,
     /// To be set with its first call. What only asks for health or metrics is no client.
     pub has_called: Arc<AtomicBool>,

@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::{Path, RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, Request, StatusCode, header};
 use serde_json::json;
 use tricorn_proto::etcdserverpb::{AlarmType, RangeRequest};
 use tricorn_store::{Error, Store};
@@ -16,16 +16,27 @@ use tricorn_store::{Error, Store};
 use crate::config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, STORAGE_VERSION};
 use crate::gateway;
 use crate::metrics::Metrics;
+use crate::room::{Room, in_place};
 use crate::shared::Shared;
 
 /// A health check that has no answer after this long has failed.
 const CHECK_DEADLINE: Duration = Duration::from_secs(5);
+/// Room for some hundred answers with metrics. Anybody may ask, ten thousand times on one connection, and never read.
+const METRICS_BYTES: usize = 32 << 20;
 
 /// What the endpoints need.
 #[derive(Clone)]
 pub(crate) struct Endpoints {
-    pub shared: Shared,
-    pub metrics: Arc<Metrics>,
+    shared: Shared,
+    metrics: Arc<Metrics>,
+    /// For metrics until they have been taken.
+    room: Room,
+}
+
+impl Endpoints {
+    pub fn new(shared: Shared, metrics: Arc<Metrics>) -> Self {
+        Self { shared, metrics, room: Room::new(METRICS_BYTES) }
+    }
 }
 
 /// The endpoints that are served on every address but those for gRPC alone.
@@ -43,10 +54,19 @@ pub(crate) fn routes(endpoints: Endpoints) -> Router {
         .with_state(endpoints)
 }
 
+fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Refuses a call that does not say it is one, as gRPC demands. No page can have a browser say so without asking first.
+pub(crate) async fn only_grpc(request: Request<Body>) -> Result<Request<Body>, (StatusCode, &'static str)> {
+    let refusal = (StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid gRPC request content-type\n");
+    if is_grpc(request.headers()) { Ok(request) } else { Err(refusal) }
+}
+
 /// The answer to what nobody serves here, in the words of whoever asks.
 pub(crate) async fn unknown(headers: HeaderMap, uri: http::Uri) -> Response {
-    let grpc = headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    if grpc {
+    if is_grpc(&headers) {
         let status = tonic::Status::unimplemented(format!("unknown service or method {}", uri.path()));
         return status.into_http::<Body>();
     }
@@ -62,7 +82,11 @@ async fn version() -> Response {
 
 async fn metrics(State(endpoints): State<Endpoints>) -> Response {
     let text = endpoints.metrics.render(&endpoints.shared).await;
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
+    let mut claim = endpoints.room.claim();
+    if claim.cover(text.capacity()).is_err() {
+        return (StatusCode::SERVICE_UNAVAILABLE, "too many answers with metrics are waiting for their clients\n").into_response();
+    }
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], in_place(text.into(), claim)).into_response()
 }
 
 fn json_response(status: StatusCode, value: &serde_json::Value) -> Response {

@@ -67,6 +67,7 @@ impl SignedTokens {
         let method = option("sign-method").ok_or("signed tokens need a sign-method")?;
         let read = |name: &str| option(name).map(|file| fs::read(file).map_err(|error| format!("{name} {file}: {error}")));
         let (private, public) = (read("priv-key").transpose()?, read("pub-key").transpose()?);
+        let duration = |text| tricorn_meta::time::parse_duration(text).ok().filter(|ttl| !ttl.is_zero());
         let ttl = option("ttl").map_or(Ok(TTL), |text| duration(text).ok_or_else(|| format!("ttl {text}: want a time as 5m or 90s")))?;
         Ok(Self { method: Method::read(method, private.as_deref(), public.as_deref())?, ttl })
     }
@@ -127,8 +128,9 @@ impl Keys {
     fn read(algorithm: Algorithm, private: Option<&[u8]>, public: Option<&[u8]>) -> Result<Self, String> {
         let read = match algorithm {
             Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 => {
-                // The bytes of the file are the secret.
-                let secret = private.ok_or("a sign-method with a shared secret needs it as priv-key")?;
+                // The bytes of the file are the secret. Without any, everybody could sign.
+                let secret = private.filter(|secret| !secret.is_empty());
+                let secret = secret.ok_or("a sign-method with a shared secret needs it as priv-key, in a file that is not empty")?;
                 return Ok(Self { signer: Some(EncodingKey::from_secret(secret)), checker: DecodingKey::from_secret(secret) });
             }
             Algorithm::ES256 => Self::p256,
@@ -194,7 +196,7 @@ fn read_keys<K>(
     fit: fn(&K, &K) -> bool,
 ) -> Result<K, String> {
     let unfit = || format!("the key is not one for {method}, or not in PEM");
-    let read = |pem: &[u8], is_private| read(&String::from_utf8_lossy(pem), is_private).ok_or_else(unfit);
+    let read = |pem: &[u8], is_private| tricorn_pki::first_key(pem).and_then(|key| read(&key, is_private)).ok_or_else(unfit);
     let given = private.or(public).ok_or("signed tokens need a priv-key, or a pub-key to check them only")?;
     let keys = read(given, private.is_some())?;
     if let (Some(_), Some(public)) = (private, public)
@@ -203,28 +205,6 @@ fn read_keys<K>(
         return Err("priv-key and pub-key do not belong together".into());
     }
     Ok(keys)
-}
-
-/// A time as Go writes it, in whole numbers: `1h30m`, `90s`, `500ms`.
-fn duration(text: &str) -> Option<Duration> {
-    let mut total = Duration::ZERO;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let (number, tail) = rest.split_at(digits);
-        let unit = tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len());
-        let (unit, next) = tail.split_at(unit);
-        let number: u64 = number.parse().ok()?;
-        total = total.checked_add(match unit {
-            "h" => Duration::from_secs(number.checked_mul(3600)?),
-            "m" => Duration::from_secs(number.checked_mul(60)?),
-            "s" => Duration::from_secs(number),
-            "ms" => Duration::from_millis(number),
-            _ => return None,
-        })?;
-        rest = next;
-    }
-    (total > Duration::ZERO).then_some(total)
 }
 
 #[cfg(test)]
@@ -283,6 +263,13 @@ mod tests {
     }
 
     #[test]
+    fn a_certificate_stands_for_its_key_and_more_may_follow_either() {
+        let authority = tricorn_pki::Authority::create("a", SystemTime::now(), TTL).unwrap();
+        let (key, certificate) = (authority.key_pem(), authority.certificate_pem());
+        round("ES256", &format!("{key}\n{certificate}"), &format!("subject=a\n{certificate}\n"));
+    }
+
+    #[test]
     fn what_does_not_fit_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let secret = file(dir.path(), "secret", "secret");
@@ -292,6 +279,8 @@ mod tests {
             &[("sign-method", "HS257"), ("priv-key", &secret)],
             &[("sign-method", "RS256"), ("priv-key", &secret)],
             &[("sign-method", "HS256"), ("priv-key", "/no/such/file")],
+            &[("sign-method", "HS256"), ("priv-key", &file(dir.path(), "empty", ""))],
+            &[("sign-method", "HS256"), ("priv-key", &secret), ("ttl", "0s")],
             &[("sign-method", "HS256"), ("priv-key", &secret), ("ttl", "soon")],
         ] {
             assert!(SignedTokens::new(wrong).is_err(), "{wrong:?}");
@@ -309,16 +298,6 @@ mod tests {
                 let token = tokens.method.sign(&Claims { username: "alice".into(), revision: 7, exp, nbf }).unwrap().unwrap();
                 assert_eq!(tokens.verify(&token).is_some(), holds, "{method} {nbf:?} {exp}");
             }
-        }
-    }
-
-    #[test]
-    fn times_are_read_as_go_writes_them() {
-        for (text, seconds) in [("5m", 300), ("1h30m", 5400), ("90s", 90), ("1m1000ms", 61)] {
-            assert_eq!(duration(text), Some(Duration::from_secs(seconds)), "{text}");
-        }
-        for wrong in ["", "5", "m", "0s", "5x", "-5m"] {
-            assert_eq!(duration(wrong), None, "{wrong}");
         }
     }
 }

@@ -19,7 +19,7 @@ use tonic::{Response, Status};
 use tricorn_store::{Counter, Error, Result, Store};
 
 use crate::error::status_of;
-use crate::room::{Claim, FREE_BYTES, Room};
+use crate::room::{Claim, FREE_BYTES, Room, in_place};
 
 /// A read that has found no room after this long is told "too many requests".
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -202,14 +202,8 @@ impl Keeper {
 
     /// A part of the answer, which keeps its place for as long as it is anywhere: HTTP/2 may hold it for longer than the body that it came from.
     pub fn keeping(&self, part: Bytes) -> Bytes {
-        struct Kept(Bytes, #[allow(dead_code)] Share);
-        impl AsRef<[u8]> for Kept {
-            fn as_ref(&self) -> &[u8] {
-                &self.0
-            }
-        }
         match self.share().clone() {
-            Some(share) => Bytes::from_owner(Kept(part, share)),
+            Some(share) => in_place(part, share),
             None => part,
         }
     }

@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, fs, io};
 
+use futures::FutureExt;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, Ready};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio_rustls::server::TlsStream;
 
 /// A place to listen at.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,9 +37,38 @@ impl fmt::Display for Address {
 }
 
 /// A connection of either sort.
-pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send {
+    /// Whether the client has hung up, also behind bytes that nobody has read.
+    fn is_left(&self) -> bool;
+}
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
+impl Socket for TcpStream {
+    fn is_left(&self) -> bool {
+        has_ended(self.ready(Interest::READABLE))
+    }
+}
+
+impl Socket for UnixStream {
+    fn is_left(&self) -> bool {
+        has_ended(self.ready(Interest::READABLE))
+    }
+}
+
+impl Socket for Box<dyn Socket> {
+    fn is_left(&self) -> bool {
+        (**self).is_left()
+    }
+}
+
+impl<S: Socket> Socket for Box<TlsStream<S>> {
+    fn is_left(&self) -> bool {
+        self.get_ref().0.is_left()
+    }
+}
+
+fn has_ended(ready: impl Future<Output = io::Result<Ready>>) -> bool {
+    matches!(ready.now_or_never(), Some(Ok(ready)) if ready.is_read_closed())
+}
 
 pub(crate) enum Listener {
     Tcp(TcpListener),

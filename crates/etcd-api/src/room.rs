@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 use tricorn_store::Error;
@@ -10,6 +11,17 @@ use crate::error::status_of;
 
 /// So much of each takes no room, as its headers take none: usual calls get through whatever others hold.
 pub(crate) const FREE_BYTES: usize = 16 << 10;
+
+/// The same bytes, which keep a place for as long as any of them is around.
+pub(crate) fn in_place(bytes: Bytes, place: impl Send + 'static) -> Bytes {
+    struct Kept<P>(Bytes, #[allow(dead_code)] P);
+    impl<P> AsRef<[u8]> for Kept<P> {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+    Bytes::from_owner(Kept(bytes, place))
+}
 
 /// Bytes of memory that callers share.
 #[derive(Clone)]

@@ -4,21 +4,21 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::body::Body;
-use futures::future::BoxFuture;
+use futures::future::{self, BoxFuture};
 use futures::{FutureExt, TryFutureExt};
+use http::header::ORIGIN;
 use http::{HeaderMap, Method, Request, Response, Version};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
@@ -41,7 +41,7 @@ use tricorn_store::{Store, outbox};
 
 use crate::arriving::{Arriving, is_endless};
 use crate::authority::Mended;
-use crate::bounded::{Bounded, Messages};
+use crate::bounded::{self, Bounded, Messages};
 use crate::compressed;
 use crate::config::EtcdApiConfig;
 use crate::counted::Counted;
@@ -49,7 +49,7 @@ use crate::error::ServeError;
 use crate::gateway;
 use crate::gateway::pages::{self, Pages};
 use crate::gateway::socket::{self, Sequel};
-use crate::http::{Endpoints, routes, unknown};
+use crate::http::{Endpoints, only_grpc, routes, unknown};
 use crate::leaving;
 use crate::listener::{Address, Listener, Socket};
 use crate::metrics::Metrics;
@@ -62,6 +62,8 @@ use crate::{streams, watch};
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// How long a connection of HTTP/1 may be without a request. etcd has no end to that, and a request that meets the end fails: Patroni asks every ten seconds.
 const IDLE: Duration = Duration::from_secs(600);
+/// Between two looks whether a client of HTTP/1 is still there.
+const HANG_UP: Duration = Duration::from_secs(5);
 /// Between two warnings of handshakes that failed.
 const WARNING_GAP: Duration = Duration::from_secs(1);
 /// What a client may send on a stream before it must wait.
@@ -101,7 +103,7 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
     let config = Arc::new(config);
     let shared = Shared::new(store, config.clone(), shutdown.clone());
     let metrics = Arc::new(Metrics::new());
-    let endpoints = routes(Endpoints { shared: shared.clone(), metrics: metrics.clone() });
+    let endpoints = || routes(Endpoints::new(shared.clone(), metrics.clone()));
     let mut tasks = JoinSet::new();
     let (reporter, health) = tonic_health::server::health_reporter();
     tasks.spawn(report_health(shared.clone(), reporter));
@@ -110,17 +112,18 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
     let largest = config.largest_message();
     let [room, of_streams] = [config.max_arriving_bytes, config.max_streaming_bytes].map(Room::new);
     let rooms = (room.clone(), of_streams.clone());
-    let bound = MapRequestLayer::new(move |request: Request<Body>| {
-        let of_stream = is_endless(request.uri().path()).then_some(&rooms.1);
-        if compressed::is_gzip(&request) {
-            return compressed::plain(request, largest, of_stream.unwrap_or(&rooms.0));
-        }
-        request.map(|body| Body::new(Bounded::new(body, largest, of_stream.map(Room::claim))))
-    });
+    let bound =
+        MapRequestLayer::new(move |request: Request<Body>| match (is_endless(request.uri().path()), compressed::is_gzip(&request)) {
+            (true, true) => compressed::plain(request, largest, &rooms.1),
+            (true, false) => request.map(|body| Body::new(Bounded::new(body, largest, rooms.1.claim()))),
+            (false, true) => compressed::plain(request, largest, &rooms.0).map(|body| bounded::whole(body, largest)),
+            (false, false) => request.map(|body| bounded::whole(body, largest)),
+        });
     let services = counting(services.layer((bound, MapResponseLayer::new(leaving::kept))), metrics.clone());
+    let services = services.route_layer(axum::middleware::map_request(only_grpc));
     let most_ops = shared.store.limits().all_ops();
     let gateway = if config.gateway { gateway::routes(&services, largest, most_ops, &of_streams) } else { Ok(Router::new()) };
-    let http = gateway.map_err(ServeError::Gateway)?.merge(endpoints.clone());
+    let http = gateway.map_err(ServeError::Gateway)?.merge(endpoints());
     let clients = if config.http_listen.is_empty() { services.merge(http.clone()) } else { services.fallback(unknown) };
 
     let tls = config.tls.as_ref().map(|tls| acceptor(tls));
@@ -130,7 +133,7 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
     for (service, app, all) in [
         (Service::Clients, clients, &config.listen),
         (Service::Http, http, &config.http_listen),
-        (Service::Metrics, endpoints, &config.metrics_listen),
+        (Service::Metrics, endpoints(), &config.metrics_listen),
     ] {
         for wanted in all {
             let listener = Listener::bind(wanted).await.map_err(|source| ServeError::Listen { address: wanted.clone(), source })?;
@@ -234,6 +237,8 @@ fn counting(app: Router, metrics: Arc<Metrics>) -> Router {
                 return next.run(request).await;
             };
             let method = answering.method;
+            // What the gateway reads in parts may fail behind its headers, too.
+            let is_stream = metrics.is_stream(method) || gateway::as_called(&request) != request.uri().path();
             let request = if is_endless(request.uri().path()) {
                 let (metrics, mut messages) = (metrics.clone(), Messages::default());
                 request.map(|body| {
@@ -247,7 +252,7 @@ fn counting(app: Router, metrics: Arc<Metrics>) -> Router {
             };
             let response = next.run(request).await;
             // An error before the first message is in the headers; a stream that is left by its client has none.
-            let (code, is_stream) = (grpc_code(response.headers()), metrics.is_stream(method));
+            let code = grpc_code(response.headers());
             let otherwise = if is_stream { Code::Cancelled } else { Code::Ok };
             answering.code = code.unwrap_or(otherwise as usize);
             if code.is_some() || !is_stream {
@@ -366,10 +371,7 @@ impl Door {
         warned.is_none_or(|last| last.elapsed() >= WARNING_GAP).then(|| *warned = Some(Instant::now())).is_some()
     }
 
-    async fn converse<S>(self: &Arc<Self>, stream: S, name: Option<ClientName>, watcher: Watcher)
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
+    async fn converse(self: &Arc<Self>, stream: impl Socket + 'static, name: Option<ClientName>, watcher: Watcher) {
         let stream = Counted::new(stream, self.metrics.clone(), HANDSHAKE);
         let has_called = stream.has_called.clone();
         let (stream, postman) = outbox(stream);
@@ -387,7 +389,20 @@ impl Door {
             .keep_alive_interval(self.config.ping_interval)
             .keep_alive_timeout(self.config.ping_timeout);
         let (door, (sequel, mut sequels)) = (self.clone(), mpsc::channel(1));
+        let (is_http2, is_left) = (Arc::new(AtomicBool::new(false)), postman.asking(|stream| stream.inner.is_left()));
+        // In HTTP/1 hyper reads no further behind a body that broke off, or a byte too many. A watch with nothing to say would be there for ever.
+        let left = Box::pin(async {
+            while !is_http2.load(Ordering::Relaxed) {
+                tokio::time::sleep(HANG_UP).await;
+                if is_left() {
+                    return;
+                }
+            }
+            std::future::pending().await
+        });
+        let is_http2 = is_http2.clone();
         let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
+            is_http2.store(request.version() == Version::HTTP_2, Ordering::Relaxed);
             if request.method() == Method::POST || gateway::owns(request.uri().path()) {
                 has_called.store(true, Ordering::Relaxed);
             }
@@ -403,7 +418,7 @@ impl Door {
         // Unboxed, each future that it is handed to would have room for it once more.
         let connection = Box::pin(watcher.watch(builder.serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned()));
         let whole = async {
-            if let Err(error) = connection.await {
+            if let future::Either::Left((Err(error), _)) = future::select(connection, left).await {
                 tracing::debug!(%error, "an etcd client's connection ended");
             }
             if let Ok(socket) = sequels.try_recv() {
@@ -426,11 +441,13 @@ impl Door {
             }
             return Ok(response.map(Either::Short));
         }
-        if let Some(refusal) = request.extensions().get::<Sequel>().and_then(|_| self.pages.refuse_socket(request.headers())) {
+        let acts = request.method() == Method::POST || request.extensions().get::<Sequel>().is_some();
+        if let Some(refusal) = acts.then(|| self.pages.refuse_stranger(request.headers())).flatten() {
             return Ok(refusal.map(Either::Long));
         }
         let reader = self.pages.reader(request.headers());
-        let mut response = if reader.is_some() && request.method() == Method::OPTIONS {
+        let is_probe = request.uri().path() == "/health" && !request.headers().contains_key(ORIGIN);
+        let mut response = if reader.is_some() && request.method() == Method::OPTIONS && !is_probe {
             // The browser asks before a page may: the headers are the answer.
             Response::new(Body::empty())
         } else {

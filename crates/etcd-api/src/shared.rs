@@ -56,8 +56,7 @@ impl Shared {
     /// The store as the client of this request may use it. Refuses what [`Shared::screen`] does.
     pub fn admit<T: 'static>(&self, request: &Request<T>) -> Result<Store, Status> {
         self.screen(request)?;
-        let credential = self.credential(request).map_err(|error| status_of(&error))?;
-        Ok(self.store.for_client(credential))
+        Ok(self.store.for_client(self.credential(request)))
     }
 
     /// Refuses a request when this member is new and has nothing yet, one that a learner may not answer when it stays one, and one that wants a leader when there is none,
@@ -87,15 +86,15 @@ impl Shared {
     }
 
     /// How a client has said who it is. A token counts for more than a certificate.
-    fn credential<T>(&self, request: &Request<T>) -> Result<Credential> {
+    fn credential<T>(&self, request: &Request<T>) -> Credential {
         let metadata = request.metadata();
         if let Some(token) = TOKENS.iter().find_map(|name| metadata.get(*name)) {
             // What is not text is no token that anybody was given.
             let token = token.to_str().unwrap_or_default();
-            return self.tokens.read(&self.store, token.strip_prefix("Bearer ").unwrap_or(token));
+            return self.tokens.read(token.strip_prefix("Bearer ").unwrap_or(token));
         }
         let certified = request.extensions().get::<ClientName>().filter(|_| metadata.get(GATEWAY).is_none());
-        Ok(certified.map_or(Credential::Nobody, |ClientName(name)| Credential::Name(name.to_string())))
+        certified.map_or(Credential::Nobody, |ClientName(name)| Credential::Name(name.to_string()))
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tonic::Status;
 use tricorn_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
-use tricorn_store::{Caller, Credential, Error, Result, Store, mvcc};
+use tricorn_store::{Caller, Credential, Store};
 
 use crate::error::status_of;
 use crate::jwt::SignedTokens;
@@ -54,15 +54,14 @@ impl TokenMode {
     }
 
     /// What a token that was shown says. It counts only while authentication is on.
-    pub(crate) fn read(&self, store: &Store, token: &str) -> Result<Credential> {
+    pub(crate) fn read(&self, token: &str) -> Credential {
         match self {
-            Self::Simple => Ok(Credential::Token(token.to_owned())),
-            Self::Signed(signed) => match signed.verify(token) {
-                // Also while it is off here: this member may be behind, and a stream keeps what is said now.
-                Some((caller, until)) => Ok(Credential::Signed(caller, until)),
-                None if store.auth_state().enabled => Err(Error::Refused(mvcc::Error::InvalidAuthToken)),
-                None => Ok(Credential::Nobody),
-            },
+            Self::Simple => Credential::Token(token.to_owned()),
+            Self::Signed(signed) => {
+                // A false one counts as one that has ended, and is refused when it is used: clients log in again for the words that cancel a watch.
+                let (caller, until) = signed.verify(token).unwrap_or_default();
+                Credential::Signed(caller, until)
+            }
         }
     }
 }

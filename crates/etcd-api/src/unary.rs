@@ -118,11 +118,14 @@ pub(crate) fn prefix(length: usize) -> Result<[u8; PREFIX], Status> {
 
 /// Reads the one message of a request. Where there is none to be had, that is said in the words of tonic, and in those of Go's gRPC when it
 /// is too large: clients know them.
-async fn read(body: &mut Arriving, largest: usize) -> Result<Bytes, Status> {
+pub(crate) async fn read<B>(body: &mut B, largest: usize) -> Result<Bytes, Status>
+where
+    B: Body<Data = Bytes, Error: Into<axum::BoxError>> + Unpin,
+{
     let mut whole = Bytes::new();
     while !body.is_end_stream() {
         let Some(frame) = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await else { break };
-        let Ok(data) = frame?.into_data() else { continue };
+        let Ok(data) = frame.map_err(|error| Status::from_error(error.into()))?.into_data() else { continue };
         append(&mut whole, data);
         check(&whole, largest)?;
         // Who says that it is short may go on sending.

@@ -92,6 +92,12 @@ impl<S: AsyncWrite + Unpin> Postman<S> {
         .await
     }
 
+    /// A way for the same task to ask the connection itself a question, while it is served.
+    pub fn asking(&self, question: fn(&S) -> bool) -> impl Fn() -> bool + use<S> {
+        let pipe = self.0.clone();
+        move || question(&lock(&pipe).stream)
+    }
+
     fn send(&self, context: &mut Context<'_>, more: bool) {
         let mut pipe = lock(&self.0);
         if !pipe.out.has_remaining() && !pipe.kept_back {

@@ -34,12 +34,12 @@ impl Pages {
         Some((StatusCode::MISDIRECTED_REQUEST, text).into_response())
     }
 
-    /// The answer to the page of a stranger that wants a WebSocket: what comes through one the browser lets any page read.
-    pub fn refuse_socket(&self, headers: &HeaderMap) -> Option<Response> {
+    /// The answer to the page of a stranger that posts, or wants a WebSocket. Browsers let any page do both, with the certificate of their user.
+    pub fn refuse_stranger(&self, headers: &HeaderMap) -> Option<Response> {
         let origin = headers.get(header::ORIGIN)?.to_str().unwrap_or_default();
         // Libraries that are no browsers name the server itself.
         let is_own = origin.split_once("://").zip(headers.get(header::HOST)).is_some_and(|((_, from), host)| host == from);
-        let text = || format!("pages of {origin:?} may not open a WebSocket here: name that origin in --cors\n");
+        let text = || format!("pages of {origin:?} may not call here: name that origin in --cors\n");
         (!is_own && self.reader(headers).is_none()).then(|| (StatusCode::FORBIDDEN, text()).into_response())
     }
 
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn sockets_are_for_programs_and_for_pages_of_named_origins() {
+    fn calls_are_for_programs_and_for_pages_of_named_origins() {
         for (origins, origin, is_refused) in [
             ("", None, false),
             ("", Some("http://etcd:2379"), false),
@@ -104,7 +104,7 @@ mod tests {
             let mut headers = HeaderMap::from_iter([(header::HOST, HeaderValue::from_static("etcd:2379"))]);
             headers.extend(origin.map(|origin| (header::ORIGIN, HeaderValue::from_static(origin))));
             let pages = Pages { hosts: Vec::new(), origins: words(origins) };
-            assert_eq!(pages.refuse_socket(&headers).is_some(), is_refused, "{origins}: {origin:?}");
+            assert_eq!(pages.refuse_stranger(&headers).is_some(), is_refused, "{origins}: {origin:?}");
         }
     }
 

@@ -134,6 +134,9 @@ async fn signed_tokens_are_checked_and_age() {
     within(clients.kv.range(ask(&token))).await.unwrap();
     let wrong = within(clients.kv.range(ask("a.b.c"))).await.unwrap_err();
     assert_eq!((wrong.code(), wrong.message()), (Code::Unauthenticated, "etcdserver: invalid auth token"));
+    let mut told = within(clients.watch.watch(with("a.b.c", futures::stream::iter([watching("k", 0)])))).await.unwrap().into_inner();
+    assert!(within(told.message()).await.unwrap().unwrap().cancel_reason.ends_with("invalid auth token"));
+    drop(told);
     ours.store.role_add(AuthRoleAddRequest { name: "new".into() }).await.unwrap();
     let old = within(clients.kv.range(ask(&token))).await.unwrap_err();
     assert_eq!((old.code(), old.message()), (Code::InvalidArgument, "etcdserver: revision of auth store is old"));

@@ -52,6 +52,79 @@ async fn a_call_that_its_client_gives_up_counts_as_failed() {
     ours.stop().await;
 }
 
+/// All that is answered to one request of HTTP/1.1, whose head ends with these lines.
+async fn answer_to(ours: &Ours, line: &str, headers: &str, body: &str) -> String {
+    let mut socket = tokio::net::TcpStream::connect(ours.address).await.unwrap();
+    let request = format!("{line} HTTP/1.1\r\nHost: t\r\nConnection: close\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());
+    socket.write_all(request.as_bytes()).await.unwrap();
+    let mut answer = String::new();
+    within(socket.read_to_string(&mut answer)).await.unwrap();
+    answer
+}
+
+#[tokio::test]
+async fn what_a_page_may_post_anywhere_is_no_call_and_a_probe_is_no_page() {
+    let ours = Ours::start(|config| config.origins = vec!["*".into()]).await;
+    let before = ours.store.revision();
+    let answer = answer_to(&ours, "POST /etcdserverpb.KV/Put", "Content-Type: text/plain\r\n", "\0\0\0\0\x03\n\x01k").await;
+    assert!(answer.starts_with("HTTP/1.1 415") && ours.store.revision() == before, "{answer}");
+    assert!(answer_to(&ours, "OPTIONS /health", "", "").await.ends_with(r#"{"health":"true","reason":""}"#));
+    ours.stop().await;
+}
+
+#[tokio::test]
+async fn the_page_of_a_stranger_writes_nothing() {
+    let ours = Ours::start(|_| {}).await;
+    let answer = answer_to(&ours, "POST /v3/kv/put", "Origin: https://evil.example\r\n", r#"{"key":"aw=="}"#).await;
+    assert!(answer.starts_with("HTTP/1.1 403"), "{answer}");
+    ours.stop().await;
+}
+
+#[tokio::test]
+async fn a_range_of_the_gateway_that_fails_counts_so() {
+    let ours = Ours::start(|_| {}).await;
+    answer_to(&ours, "POST /v3/kv/range", "", r#"{"key":"AA==","range_end":"AA==","revision":999}"#).await;
+    let (_, metrics) = get(ours.address, "/metrics").await;
+    let failed = r#"{grpc_code="OutOfRange",grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#;
+    assert!(metrics.contains(failed), "{metrics}");
+    ours.stop().await;
+}
+
+#[tokio::test]
+async fn a_quiet_watch_of_the_gateway_ends_with_its_client() {
+    let ours = Ours::start(|_| {}).await;
+    let open = async |streams: usize| {
+        while !get(ours.address, "/metrics").await.1.contains(&format!("\netcd_debugging_mvcc_watch_stream_total {streams}\n")) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let mut sockets = Vec::new();
+    // A body that has not ended, and one with a byte too many.
+    for rest in ["Transfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n", "Content-Length: 2\r\n\r\n{}X"] {
+        let mut socket = tokio::net::TcpStream::connect(ours.address).await.unwrap();
+        socket.write_all(format!("POST /v3/watch HTTP/1.1\r\nHost: t\r\n{rest}").as_bytes()).await.unwrap();
+        sockets.push(socket);
+    }
+    within(open(2)).await;
+    drop(sockets);
+    within(open(0)).await;
+    ours.stop().await;
+}
+
+#[tokio::test]
+async fn metrics_that_nobody_takes_have_a_bound() {
+    let ours = Ours::start(|_| {}).await;
+    let mut socket = tokio::net::TcpStream::connect(ours.address).await.unwrap();
+    // No window; then GET and http from the static table of RFC 7541, and :path spelled out.
+    let mut said = [preface(), frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])].concat();
+    said.extend((1..1000).step_by(2).flat_map(|stream| frame(HEADERS, 5, stream, &[&[0x82, 0x86, 0x04, 8][..], b"/metrics"].concat())));
+    socket.write_all(&said).await.unwrap();
+    within(async { while get(ours.address, "/metrics").await.0 != 503 {} }).await;
+    drop(socket);
+    within(async { while get(ours.address, "/metrics").await.0 != 200 {} }).await;
+    ours.stop().await;
+}
+
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
