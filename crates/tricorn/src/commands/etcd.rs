@@ -166,6 +166,9 @@ impl Args {
         // Nothing is made before all flags are understood, and work: a directory keeps the ids that its first flags have given it.
         if !Store::has_begun(&dir) && !Store::takes_over(&dir) {
             try_ports(&config.peer_listen, &door)?;
+            if let Bootstrap::Group { members, .. } = &config.bootstrap {
+                check_is_listed(&self.name, &config.peer_urls, members).await?;
+            }
         }
         let wal_dir = log_dir::named(&dir, self.wal_dir.as_deref())?;
         let _held = lock::take_closed(&dir)?;
@@ -174,7 +177,10 @@ impl Args {
         found?;
         let takes_over = matches!(config.bootstrap, Bootstrap::Takeover { .. });
         let store = tokio::select! {
-            store = Store::start(StoreConfig { give_up: stop.clone(), ..config }) => store?,
+            store = Store::start(StoreConfig { give_up: stop.clone(), ..config }) => match store {
+                Err(tricorn_store::Error::Stopped) if stop.is_cancelled() => return Ok(()),
+                store => store?,
+            },
             never = ask_systemd_for_time(), if takes_over => match never {},
         };
         // Not sooner: nothing is added to the directory of an etcd until it has been taken over.
@@ -405,6 +411,25 @@ fn check_urls(members: &[InitialMember]) -> Result<()> {
     }
 }
 
+/// Refuses a founder whose name is listed at another place than its own: two that have been given one name would be one voter. A host that has
+/// no address yet proves nothing, nor does a member that has not said where it is.
+async fn check_is_listed(name: &str, urls: &[String], members: &[InitialMember]) -> Result<()> {
+    let Some(me) = members.iter().find(|member| member.name == name) else { return Ok(()) };
+    let lists = |member: &InitialMember| member.peer_urls.iter().any(|url| urls.contains(url));
+    if lists(me) || urls == [USUAL_PEER_URL] {
+        return Ok(());
+    }
+    let places = async |urls: &[String]| try_join_all(urls.iter().map(|url| addresses(url, ""))).await.map(|all| all.concat());
+    let are_apart = async || matches!((places(urls).await, places(&me.peer_urls).await), (Ok(own), Ok(listed)) if !own.iter().any(|one| listed.contains(one)));
+    if members.iter().any(lists) || are_apart().await {
+        let (listed, own) = (me.peer_urls.join(","), urls.join(","));
+        bail!(
+            "--initial-cluster has {name}={listed} but missing from --initial-advertise-peer-urls={own}: is --name {name} another member's?"
+        );
+    }
+    Ok(())
+}
+
 /// The socket address that a URL means.
 async fn resolve(url: &str, flag: &str) -> Result<SocketAddr> {
     // A name may stand for an IPv4 and an IPv6 address; one of them does.
@@ -447,6 +472,20 @@ mod tests {
         let refused = check_urls(&members("a=http://1:2380,b=http://1:2380")).unwrap_err().to_string();
         assert!(refused.contains("duplicate url http://1:2380"), "{refused}");
         assert!(initial_members(&["http://1:2380".to_owned()]).is_err());
+    }
+
+    #[tokio::test]
+    async fn a_founder_is_where_its_name_is_listed() {
+        let all = members("a=http://127.0.0.1:1,b=http://127.0.0.1:2");
+        for (own, is_listed) in [
+            ("http://127.0.0.1:1", true),
+            ("http://localhost:1", true),
+            (USUAL_PEER_URL, true),
+            ("http://127.0.0.1:2", false),
+            ("http://127.0.0.2:1", false),
+        ] {
+            assert_eq!(check_is_listed("a", &[own.to_owned()], &all).await.is_ok(), is_listed, "{own}");
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]
