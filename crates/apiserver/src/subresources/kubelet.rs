@@ -43,7 +43,7 @@ pub(super) async fn kubelet_of(server: &Server, node: &str) -> Result<Upstream, 
         status["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0);
     let tls = server.config.kubelet_tls.clone();
     let tls = tls.ok_or_else(|| Status::service_unavailable("this server has no credentials for kubelets"))?;
-    Ok(Upstream { host, port: port.unwrap_or(KUBELET_PORT), tls: Some(tls) })
+    Ok(Upstream { host, port: port.unwrap_or(KUBELET_PORT), tls: Some(tls), user: Some(format!("system:node:{}", node.name())) })
 }
 
 /// The pod's node and the container that is meant.
@@ -275,16 +275,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_node_sends_nobody_elsewhere() {
+    async fn a_node_sends_nobody_elsewhere_and_answers_for_no_other() {
         use crate::testing::{World, within};
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
         let tls = Arc::new(tricorn_pki::unverified_client_config().unwrap());
         let world = World::start().await;
-        let kubelet = Upstream { host: "127.0.0.1".into(), port, tls: Some(tls) };
-        let asked = ask_kubelet(&world.server, kubelet, "/containerLogs/n/p/c", Request::default());
-        let refusal = within(futures::future::join(asked, crate::subresources::proxy::tests::redirect_one(listener))).await.0.unwrap_err();
-        assert!(refusal.message().ends_with("redirects forbidden"), "{refusal}");
+        for (user, why) in [("pod", "redirects forbidden"), ("system:node:n", "invalid node name")] {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let port = listener.local_addr().unwrap().port();
+            let site = tokio::spawn(crate::subresources::proxy::tests::redirect_one(listener));
+            let kubelet = Upstream { host: "127.0.0.1".into(), port, tls: Some(tls.clone()), user: Some(user.into()) };
+            let refusal = within(ask_kubelet(&world.server, kubelet, "/containerLogs/n/p/c", Request::default())).await.unwrap_err();
+            site.abort();
+            assert!(refusal.message().contains(why), "{refusal}");
+        }
         world.stop().await;
     }
 }

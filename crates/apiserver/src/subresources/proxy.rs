@@ -42,6 +42,8 @@ pub(super) struct Upstream {
     pub port: u16,
     /// How TLS is spoken with it, if it is.
     pub tls: Option<Arc<ClientConfig>>,
+    /// Whom its certificate must name, if anybody: a node may have one for any address that it claims.
+    pub user: Option<String>,
 }
 
 /// nodes/proxy, pods/proxy, services/proxy.
@@ -109,7 +111,7 @@ fn elsewhere(address: &str, port: u16, tls: bool) -> Result<Upstream, Status> {
     if !address.parse().is_ok_and(is_elsewhere) {
         return Err(Status::bad_request("address not allowed"));
     }
-    Ok(Upstream { host: address.to_owned(), port, tls: tls.then(unverified).transpose()? })
+    Ok(Upstream { host: address.to_owned(), port, tls: tls.then(unverified).transpose()?, user: None })
 }
 
 /// TLS to pods and what is behind Services: they sign for themselves.
@@ -159,7 +161,7 @@ async fn service(server: &Server, endpoint: &Endpoint, target: Target<'_>) -> Re
         let host = text(address, "ip");
         match server.registry.read(&pods.stored, target.namespace, text(address, "targetRef.name")).await {
             Ok(pod) if list(pod.value(), "status.podIPs").iter().any(|own| own["ip"] == host) => {
-                return Ok(Upstream { host: host.to_owned(), port, tls: tls.then(unverified).transpose()? });
+                return Ok(Upstream { host: host.to_owned(), port, tls: tls.then(unverified).transpose()?, user: None });
             }
             Err(refusal) if !refusal.is_not_found() => return Err(refusal),
             _ => {}
@@ -257,6 +259,13 @@ async fn connect(upstream: &Upstream) -> Result<Box<dyn Stream>, String> {
     let Some(config) = upstream.tls.clone() else { return Ok(Box::new(stream)) };
     let name = ServerName::try_from(upstream.host.clone()).map_err(|error| error.to_string())?;
     let stream = TlsConnector::from(config).connect(name, stream).await.map_err(|error| error.to_string())?;
+    if let Some(user) = &upstream.user {
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let named = certificate.and_then(|der| tricorn_pki::subject(der).ok()).unwrap_or_default().common_name;
+        if named != *user {
+            return Err(format!("invalid node name; expected {user:?}, got {named:?}"));
+        }
+    }
     Ok(Box::new(stream))
 }
 
@@ -350,7 +359,7 @@ pub(super) mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (port, tls) = (listener.local_addr().unwrap().port(), Some(Arc::new(unverified_client_config().unwrap())));
         let request = Request::post("/").header(UPGRADE, "SPDY/3.1").body(Body::empty()).unwrap();
-        let asked = forward(&world.server, Upstream { host: "127.0.0.1".into(), port, tls }, "/", request, None);
+        let asked = forward(&world.server, Upstream { host: "127.0.0.1".into(), port, tls, user: None }, "/", request, None);
         let refusal = within(futures::future::join(asked, redirect_one(listener))).await.0.unwrap_err();
         assert!(refusal.message().ends_with("invalid upgrade response: status code 302"), "{refusal}");
         world.stop().await;
@@ -368,7 +377,7 @@ pub(super) mod tests {
         }
         let pods = world.server.any_version("", "pods").unwrap();
         let target = Target { endpoint: &pods, subresource: "proxy", namespace: "default", name: "https:p0:8443" };
-        let Upstream { host, port, tls } = pod(&world.server, &pods, target).await.unwrap();
+        let Upstream { host, port, tls, .. } = pod(&world.server, &pods, target).await.unwrap();
         assert_eq!((host.as_str(), port, tls.is_some()), ("10.42.0.2", 8443, true));
         world.stop().await;
     }

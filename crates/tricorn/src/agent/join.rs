@@ -148,9 +148,20 @@ async fn renewal(config: &Config, known: &Membership) {
 /// Asks for new certificates, with the node's present one: no join token is needed. None if they could not be had.
 async fn renewed(config: &Config, known: &Membership) -> Option<Membership> {
     let renew = async {
-        let wish = wish(config, &known.pki)?;
-        let request = http::Request::post(DOOR).header(http::header::CONTENT_TYPE, "application/json").body(serde_json::to_vec(&wish)?)?;
-        let kit = tokio::time::timeout(DEADLINE, known.client("node")?.request(request)).await.context("no answer in time")??;
+        let wish = serde_json::to_vec(&wish(config, &known.pki)?)?;
+        let ask = async |through: &Membership| {
+            let request = http::Request::post(DOOR).header(http::header::CONTENT_TYPE, "application/json").body(wish.clone())?;
+            tokio::time::timeout(DEADLINE, through.client("node")?.request::<AgentKit>(request)).await.context("no answer in time")
+        };
+        let kit = match ask(known).await? {
+            // On a server's machine it may have that server's name, if it comes the way by which it joined.
+            Err(kube::Error::Api(refusal)) if refusal.code == 409 && !config.servers.is_empty() => {
+                let named = Membership { servers: Vec::new(), in_use: Arc::default(), ..known.clone() };
+                named.use_servers(config)?;
+                ask(&named).await??
+            }
+            kit => kit?,
+        };
         keep(config, known.pki.clone(), kit)
     };
     match renew.await {

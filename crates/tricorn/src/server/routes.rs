@@ -285,10 +285,7 @@ async fn join_agent(
     let kit = AgentKit {
         ca_crt: desk.trust.ca.certificate_pem().to_owned(),
         node_crt: certify(Profile::client(&node, &[NODES], CERTIFICATE_LIFETIME), &wish.node_key)?,
-        serving_crt: certify(
-            Profile::server(&node, vec![wish.name.clone(), address.to_string()], CERTIFICATE_LIFETIME),
-            &wish.serving_key,
-        )?,
+        serving_crt: certify(Profile::server(&node, desk.hosts_of_worker(&wish.name, address), CERTIFICATE_LIFETIME), &wish.serving_key)?,
         proxy_crt: certify(Profile::client("system:kube-proxy", &[], CERTIFICATE_LIFETIME), &wish.proxy_key)?,
         servers: desk.servers().await?,
         settings: desk.settings.clone(),
@@ -421,6 +418,13 @@ impl Desk {
         }
     }
 
+    /// What a worker's certificate is good for. Not for a name under a wildcard of the API's, which may lead to a server; servers call it by its address.
+    fn hosts_of_worker(&self, name: &str, address: IpAddr) -> Vec<String> {
+        let wildcard = name.split_once('.').map(|(_, zone)| plain(&format!("*.{zone}")));
+        let is_free = self.answers_at.iter().all(|host| Some(plain(host)) != wildcard);
+        is_free.then(|| name.to_owned()).into_iter().chain([address.to_string()]).collect()
+    }
+
     async fn members(&self) -> Result<Vec<MemberInfo>, Refusal> {
         let members = self.store.members(true).await?;
         let leader = self.store.leadership().borrow().leader;
@@ -477,7 +481,7 @@ mod tests {
             address: IpAddr::from([10, 0, 0, 11]),
             service: IpAddr::from([10, 43, 0, 1]),
             domain: settings.cluster_domain.clone(),
-            further: vec!["API.example.org".into()],
+            further: vec!["API.example.org".into(), "*.k8s.example.org".into()],
         };
         Desk {
             name: "a".into(),
@@ -553,6 +557,8 @@ mod tests {
         }
         let user = || UserInfo::new("tricorn:joiner:1", [AGENT_JOINERS]);
         assert_eq!(joined(&desk, user(), "w1", "10.0.0.1", [&key; 3]).await, (200, String::new()));
+        let hosts = |name| desk.hosts_of_worker(name, IpAddr::from([10, 0, 0, 1])).join(" ");
+        assert_eq!(["w1.example.org", "api.k8s.example.org"].map(hosts), ["w1.example.org 10.0.0.1", "10.0.0.1"]);
         // A worker on the machine of the server `b`.
         for (name, address, code) in
             [("b", "10.0.0.12", 200), ("a", "10.0.0.12", 409), ("b", "10.0.0.11", 409), ("kubernetes", "10.0.0.12", 409)]
