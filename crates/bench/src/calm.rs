@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
@@ -81,8 +81,6 @@ type Write = (Instant, Option<Duration>);
 /// Writes evenly, and keeps house meanwhile. The cluster should be new; it must be whole, and is again at the end.
 pub async fn run(cluster: &mut EtcdCluster, load: EvenLoad) -> Result<Calm> {
     cluster.ready().await?;
-    let leader = cluster.leader().await?;
-    let follower = (leader + 1) % cluster.size();
     let members = cluster.target().connect(cluster.size()).await?;
     let shape =
         Shape { clients: CLIENTS, keys: load.keys, value_bytes: load.value_bytes, until: Until::Elapsed(REQUEST), rate: Some(load.rate) };
@@ -94,6 +92,7 @@ pub async fn run(cluster: &mut EtcdCluster, load: EvenLoad) -> Result<Calm> {
     at_rest(&cluster.target().pids).await;
     // What the system still has to write, or to give back, is not the store's.
     tokio::task::spawn_blocking(nix::unistd::sync).await.context("sync the disks")?;
+    let follower = (cluster.leader().await? + 1) % cluster.size();
     // Nobody writes through the member that will be away.
     let stop = Arc::new(AtomicBool::new(false));
     let mut writers = JoinSet::new();
@@ -145,6 +144,9 @@ async fn disturb(cluster: &mut EtcdCluster, members: &[Channel], follower: usize
     spans.push(("quiet", begun, begun, Instant::now()));
     // The first catching up begins with the start of a process, on the cores and the disk of the others. The second is nothing else.
     for name in ["compaction", "snapshot", "defragment", "follower away", "follower catches up", "follower paused", "follower goes on"] {
+        if ["follower away", "follower paused"].contains(&name) {
+            ensure!(cluster.leader().await? != follower, "there has been an election, and the member that was to be away leads: try again");
+        }
         let begun = Instant::now();
         match name {
             "compaction" => compact(members).await?,
@@ -152,10 +154,14 @@ async fn disturb(cluster: &mut EtcdCluster, members: &[Channel], follower: usize
             "defragment" => defragment(members).await?,
             "follower away" => cluster.kill(follower)?,
             "follower paused" => cluster.freeze(follower)?,
-            "follower goes on" => cluster.thaw(follower)?,
+            "follower goes on" => {
+                cluster.thaw(follower)?;
+                cluster.caught_up(follower).await?;
+            }
             _ => {
                 cluster.restart(follower)?;
                 cluster.ready().await?;
+                cluster.caught_up(follower).await?;
             }
         }
         let done = Instant::now();

@@ -32,12 +32,12 @@ pub struct CompareArgs {
     /// Where that etcd keeps its data: best on the disk that our servers use
     #[arg(long)]
     pub etcd_dir: PathBuf,
-    /// Turns; of each number the median counts, and the CPU of all
+    /// Turns; of throughput and memory the median counts, times and CPU are of all
     #[arg(long, default_value_t = 3)]
     pub rounds: usize,
 }
 
-/// One load on both sides: medians over all rounds, but for the CPU, which is that of the whole rounds together, or of all if there is none.
+/// One load on both sides: medians and percentiles over all rounds; the CPU is that of the whole rounds together, or of all if there is none.
 #[derive(Clone, Debug, Serialize)]
 pub struct Pair {
     /// Our servers.
@@ -70,7 +70,9 @@ impl Comparison {
 pub async fn run(args: &CompareArgs, progress: Steps<'_>) -> Result<Comparison> {
     std::fs::create_dir_all(&args.etcd_dir).with_context(|| format!("make {}", args.etcd_dir.display()))?;
     progress("starting etcd");
-    let etcd = EtcdCluster::start(&args.etcd, &[], &args.etcd_dir, args.etcd_members.max(1)).await?;
+    // On the data of an earlier run it would look for its peers at their old ports.
+    let dir = tempfile::tempdir_in(&args.etcd_dir).with_context(|| format!("make a directory in {}", args.etcd_dir.display()))?;
+    let etcd = EtcdCluster::start(&args.etcd, &[], dir.path(), args.etcd_members.max(1)).await?;
     between(&args.load, &args.target, &etcd.target(), args.rounds, progress).await
 }
 
@@ -136,7 +138,7 @@ fn cpu_of_all(runs: &[Measurement]) -> Option<f64> {
     (operations > 0).then(|| cpu / operations as f64)
 }
 
-/// The median of each number by itself; no CPU.
+/// The median of each number by itself; no CPU. Percentiles are of all operations: a median would leave out the round in which a table is written.
 fn median(runs: &[Measurement]) -> Measurement {
     let of = |pick: &dyn Fn(&Measurement) -> f64| {
         let mut values: Vec<f64> = runs.iter().map(pick).collect();
@@ -147,20 +149,18 @@ fn median(runs: &[Measurement]) -> Measurement {
     // Bytes of memory fit into the 53 bits.
     #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
     let rss = of(&|run| run.rss_bytes.unwrap_or_default() as f64) as u64;
-    Measurement {
+    let medians = Measurement {
         workload: first.map(|run| run.workload.clone()).unwrap_or_default(),
         operations: runs.iter().map(|run| run.operations).sum(),
         errors: runs.iter().map(|run| run.errors).sum(),
         first_error: runs.iter().find_map(|run| run.first_error.clone()),
         seconds: of(&|run| run.seconds),
         per_second: of(&|run| run.per_second),
-        p50_ms: of(&|run| run.p50_ms),
-        p99_ms: of(&|run| run.p99_ms),
-        max_ms: of(&|run| run.max_ms),
-        cpu_us_per_operation: None,
         stayed_busy: runs.iter().any(|run| run.stayed_busy),
         rss_bytes: first.and_then(|run| run.rss_bytes).map(|_| rss),
-    }
+        ..Measurement::default()
+    };
+    Measurement { times: Vec::new(), ..medians.timed(runs.iter().flat_map(|run| &run.times).copied().collect()) }
 }
 
 #[cfg(test)]
@@ -169,11 +169,14 @@ mod tests {
     use std::cell::RefCell;
 
     #[test]
-    fn medians_are_taken_of_each_number_and_the_cpu_of_all_operations() {
-        let run = |(p50_ms, operations, cpu)| Measurement { p50_ms, operations, cpu_us_per_operation: Some(cpu), ..Measurement::default() };
-        let runs = [(9.0, 4, 1.0), (1.0, 3, 2.0), (5.0, 1, 30.0)].map(run);
+    fn medians_are_taken_of_each_number_and_times_and_cpu_of_all_operations() {
+        let run = |(per_second, operations, cpu, micros)| {
+            Measurement { per_second, operations, cpu_us_per_operation: Some(cpu), ..Measurement::default() }.timed(vec![micros])
+        };
+        let runs = [(9.0, 4, 1.0, 1000), (1.0, 3, 2.0, 70_000), (5.0, 1, 30.0, 2000)].map(run);
         let found = pair(&runs, &runs).ours;
-        assert_eq!((found.p50_ms, found.cpu_us_per_operation, found.operations), (5.0, Some(5.0), 8));
+        assert_eq!((found.per_second, found.cpu_us_per_operation, found.operations), (5.0, Some(5.0), 8));
+        assert_eq!((found.p50_ms, found.p99_ms), (2.0, 70.0));
         assert_eq!(found.rss_bytes, None);
     }
 

@@ -145,7 +145,7 @@ impl EtcdCluster {
     pub async fn ready(&mut self) -> Result<()> {
         let begun = Instant::now();
         loop {
-            if self.led().await {
+            if tokio::time::timeout(READY, self.led()).await == Ok(true) {
                 return Ok(());
             }
             for member in &mut self.members {
@@ -158,6 +158,22 @@ impl EtcdCluster {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+    }
+
+    /// Waits until a member has applied all that any had when it is called. One may know its leader long before.
+    pub async fn caught_up(&self, n: usize) -> Result<()> {
+        let applied = async |n| {
+            let channel = self.only(n).connect(1).await?.pop().context("no connection")?;
+            anyhow::Ok(MaintenanceClient::new(channel).status(StatusRequest {}).await?.into_inner().raft_applied_index)
+        };
+        let wait = async {
+            let wanted = futures::future::try_join_all((0..self.size()).map(applied)).await?.into_iter().max().unwrap_or(0);
+            while applied(n).await? < wanted {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            Ok(())
+        };
+        tokio::time::timeout(READY, wait).await.with_context(|| format!("member {n} has not caught up after {READY:?}"))?
     }
 
     async fn led(&self) -> bool {

@@ -56,6 +56,9 @@ impl Load {
         if let Some(rate) = self.rate {
             title += &format!(" {rate}/s");
         }
+        if let Some(total) = self.total {
+            title += &format!(" n{total}");
+        }
         title
     }
 

@@ -33,6 +33,18 @@ pub struct Measurement {
     pub stayed_busy: bool,
     /// Resident memory of all given servers at the last answer, in bytes.
     pub rss_bytes: Option<u64>,
+    /// Microseconds of each operation, sorted.
+    #[serde(skip)]
+    pub times: Vec<u32>,
+}
+
+impl Measurement {
+    /// The same with the percentiles of these operations, in microseconds.
+    pub(crate) fn timed(self, mut times: Vec<u32>) -> Self {
+        times.sort_unstable();
+        let millis = |share| at_share(&times, share).map_or(0.0, |micros| f64::from(micros) / 1000.0);
+        Self { p50_ms: millis(0.50), p99_ms: millis(0.99), max_ms: millis(1.0), times, ..self }
+    }
 }
 
 /// What one client has done; merged with the others' at the end.
@@ -74,30 +86,27 @@ impl Run {
     }
 
     /// Returns when the servers are at rest.
-    pub async fn end(self, workload: &str, mut tally: Tally) -> Measurement {
+    pub async fn end(self, workload: &str, tally: Tally) -> Measurement {
         let seconds = self.begun.elapsed().as_secs_f64();
         let (after, rested) = (usage(&self.pids), at_rest(&self.pids).await);
-        tally.times.sort_unstable();
         let operations = tally.times.len();
         // Counts and times of a run fit into the 53 bits many times over.
         #[allow(clippy::cast_precision_loss)]
         let count = operations as f64;
         let cpu = self.before.zip(rested).map(|(before, (rested, _))| rested.cpu.saturating_sub(before.cpu));
-        let millis = |share| at_share(&tally.times, share).map_or(0.0, |micros| f64::from(micros) / 1000.0);
-        Measurement {
+        let counted = Measurement {
             workload: workload.to_owned(),
             operations: operations as u64,
             errors: tally.errors,
             first_error: tally.first_error,
             seconds,
             per_second: count / seconds.max(1e-9),
-            p50_ms: millis(0.50),
-            p99_ms: millis(0.99),
-            max_ms: millis(1.0),
             cpu_us_per_operation: cpu.filter(|_| operations > 0).map(|cpu| cpu.as_secs_f64() * 1e6 / count),
             stayed_busy: rested.is_some_and(|(_, rests)| !rests),
             rss_bytes: after.map(|usage| usage.rss_bytes),
-        }
+            ..Measurement::default()
+        };
+        counted.timed(tally.times)
     }
 }
 

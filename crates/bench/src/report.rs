@@ -42,8 +42,11 @@ pub fn comparison(comparison: &Comparison) -> String {
             _ => {}
         }
     }
-    let _ =
-        writeln!(text, "medians of {} rounds, taken in turns; CPU of all of them; ratio = ours / {}", comparison.rounds, comparison.peer);
+    let _ = writeln!(
+        text,
+        "medians of {} rounds, taken in turns; times and CPU of all of them; ratio = ours / {}",
+        comparison.rounds, comparison.peer
+    );
     text
 }
 

@@ -16,7 +16,7 @@ use tricorn_proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, 
 
 use crate::fan_out;
 use crate::measure::Measurement;
-use crate::workload::{Budget, Pace, Shape, key, value};
+use crate::workload::{Budget, Pace, Shape, in_time, key, value};
 
 /// Clients that write at once: enough to keep the servers busy, few enough that the watches are the load.
 const WRITERS: usize = 8;
@@ -79,7 +79,7 @@ async fn write(mut kv: KvClient<Channel>, number: usize, epoch: Instant, budget:
     let mut pace = Pace::new(shape.rate, number, WRITERS);
     while budget.take() {
         let due = pace.due().await.duration_since(epoch);
-        kv.put(PutRequest { key: key.clone(), value: stamped(due, &padding), ..PutRequest::default() }).await?;
+        in_time(kv.put(PutRequest { key: key.clone(), value: stamped(due, &padding), ..PutRequest::default() })).await?;
         written += 1;
     }
     Ok(written)

@@ -165,6 +165,11 @@ const LARGE_AT_ONCE: usize = 8;
 /// No lease ends while it is renewed.
 const LEASE_SECONDS: i64 = 60;
 
+/// Waits for an answer, but not for ever.
+pub(crate) async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    tokio::time::timeout(REQUEST, call).await.map_err(|_| Status::deadline_exceeded("no answer within 10 s"))?
+}
+
 pub(crate) fn key(prefix: &str, number: u64) -> Bytes {
     Bytes::from(format!("{prefix}/{number:010}"))
 }
@@ -216,7 +221,7 @@ pub(crate) async fn fill(channels: &[Channel], shape: Shape) -> Result<()> {
                 if number >= shape.keys {
                     return Ok::<_, Status>(());
                 }
-                kv.put(PutRequest { key: key("bench", number), value: value(shape.value_bytes), ..PutRequest::default() }).await?;
+                in_time(kv.put(PutRequest { key: key("bench", number), value: value(shape.value_bytes), ..PutRequest::default() })).await?;
             }
         });
     }
@@ -234,11 +239,9 @@ async fn client(workload: Workload, kv: KvClient<Channel>, number: usize, budget
     while budget.take() {
         let random = key("bench", below(shape.keys.max(1)));
         let begun = pace.due().await;
-        let done = tokio::time::timeout(REQUEST, own.operation(workload, random, value.clone())).await;
-        match done {
-            Ok(Ok(())) => tally.success(begun.elapsed()),
-            Ok(Err(status)) => tally.failure(status),
-            Err(_) => tally.failure("no answer within 10 s"),
+        match in_time(own.operation(workload, random, value.clone())).await {
+            Ok(()) => tally.success(begun.elapsed()),
+            Err(status) => tally.failure(status),
         }
     }
     tally
@@ -255,24 +258,23 @@ async fn keep_alive(channel: Channel, number: usize, budget: Arc<Budget>, shape:
 
 async fn renew(channel: Channel, number: usize, budget: &Budget, shape: Shape, tally: &mut Tally) -> Result<(), Status> {
     let mut leases = LeaseClient::new(channel);
-    let id = leases.lease_grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 }).await?.into_inner().id;
+    let id = in_time(leases.lease_grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 })).await?.into_inner().id;
     let (ask, asks) = tokio::sync::mpsc::channel(1);
     let asks = futures::stream::unfold(asks, |mut asks| async move { Some((asks.recv().await?, asks)) });
     // etcd opens its half of the stream with its first answer, so there has to be a question by then.
     let _room = ask.send(LeaseKeepAliveRequest { id }).await;
-    let mut answers = leases.lease_keep_alive(asks).await?.into_inner();
-    answers.message().await?;
+    let mut answers = in_time(leases.lease_keep_alive(asks)).await?.into_inner();
+    in_time(answers.message()).await?;
     let mut pace = Pace::new(shape.rate, number, shape.clients);
     while budget.take() {
         let begun = pace.due().await;
         ask.send(LeaseKeepAliveRequest { id }).await.map_err(|_| Status::unavailable("the stream has ended"))?;
-        let answer = tokio::time::timeout(REQUEST, answers.message()).await;
-        match answer.map_err(|_| Status::deadline_exceeded("no answer within 10 s"))?? {
+        match in_time(answers.message()).await? {
             Some(answer) if answer.ttl > 0 => tally.success(begun.elapsed()),
             _ => return Err(Status::not_found("the lease has ended")),
         }
     }
-    leases.lease_revoke(LeaseRevokeRequest { id }).await.map(drop)
+    in_time(leases.lease_revoke(LeaseRevokeRequest { id })).await.map(drop)
 }
 
 /// A client and the key that it alone writes.

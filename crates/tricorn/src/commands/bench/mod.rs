@@ -7,8 +7,9 @@ mod distance;
 mod report;
 mod stores;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde::Serialize;
 use tricorn_bench::{api, compare, kv};
 
@@ -29,6 +30,9 @@ pub struct Args {
 #[derive(Subcommand)]
 enum Verb {
     /// Loads on any servers that speak etcd v3
+    ///
+    /// Keys that begin with `bench` are written, and stay, as does their history: with large values that is gigabytes, and may use up a
+    /// quota. Afterwards: `etcdctl del --prefix bench`, compact and defragment
     Kv(kv::KvArgs),
     /// Loads on any Kubernetes API server
     Api(api::ApiArgs),
@@ -58,7 +62,6 @@ impl Args {
     async fn measure(self) -> Result<()> {
         let shown = crate::progress::shown();
         let progress = |what: &str| shown.step(what);
-        let scratch = || tempfile::Builder::new().prefix("tricorn-bench-").tempdir().context("make a directory for the servers");
         let (json, text) = match self.verb {
             Verb::Kv(args) => forms(&kv::run(&args, &progress).await?, kv::KvReport::to_text),
             Verb::Api(args) => forms(&api::run(&args, &progress).await?, api::ApiReport::to_text),
@@ -76,6 +79,14 @@ impl Args {
         print!("{}", if self.output.is_some() { json } else { text });
         Ok(())
     }
+}
+
+/// A directory for the servers. In memory a sync costs nothing, and no figure would mean what it says.
+fn scratch() -> Result<tempfile::TempDir> {
+    let dir = tempfile::Builder::new().prefix("tricorn-bench-").tempdir().context("make a directory for the servers")?;
+    let is_memory = statfs(dir.path()).is_ok_and(|system| system.filesystem_type() == TMPFS_MAGIC);
+    ensure!(!is_memory, "{} is in memory: name a directory on a disk in TMPDIR, such as /var/tmp", std::env::temp_dir().display());
+    Ok(dir)
 }
 
 /// A report as a line of JSON, and for people.

@@ -26,7 +26,7 @@ const BUSY_RATE: u64 = 2000;
 /// The figures of both.
 #[derive(Serialize)]
 pub struct Stores {
-    /// As much as they take: every load, then other numbers of clients and sizes of values; then at the same rate.
+    /// As much as they take: every load, then other numbers of clients and sizes of values; then at the same rate; then for long.
     loads: Vec<Comparison>,
     /// Milliseconds from the leader's SIGKILL to the first write, ours and etcd's.
     first_write_ms: [Vec<f64>; 2],
@@ -62,10 +62,12 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Stores>
     let crowds = crowds::run(&crowds::Args { etcd: args.etcd.clone(), percent: 100 }, dir, progress).await?;
     let apart = distance::Args { etcd: args.etcd.clone(), round_trips: distance::USUAL_MS.to_vec(), duration: args.duration };
     let distances = distance::run(&apart, dir, progress).await?;
-    let (ours, etcd) = (start(sides[0], "loads").await?, start(sides[1], "loads").await?);
     let mut compared = Vec::new();
-    for load in loads(args.duration).into_iter().filter(|_| args.rounds > 0) {
-        compared.push(compare::between(&load, &ours.target(), &etcd.target(), args.rounds, progress).await?);
+    for (purpose, loads) in [("loads", loads(args.duration)), ("lasting", lasting_loads())].into_iter().filter(|_| args.rounds > 0) {
+        let (ours, etcd) = (start(sides[0], purpose).await?, start(sides[1], purpose).await?);
+        for load in loads {
+            compared.push(compare::between(&load, &ours.target(), &etcd.target(), args.rounds, progress).await?);
+        }
     }
     let calm = calms.try_into().ok().context("both stores were measured")?;
     Ok(Stores { loads: compared, first_write_ms, first_write_after_silence_ms, calm, crowds, distances })
@@ -97,6 +99,12 @@ fn loads(duration: u64) -> Vec<Load> {
     loads.extend([1, 256, 1000].map(|clients| Load { clients, ..some.clone() }));
     loads.extend([1 << 10, 10 << 10].map(|value_size| Load { value_size, ..some.clone() }));
     loads
+}
+
+/// Puts enough for what ours does seldom: it writes tables every 20,000, and merges history every 340,000. Short loads leave that to others.
+fn lasting_loads() -> Vec<Load> {
+    let puts = |total, rate| Load { workloads: vec![Workload::Put], total: Some(total), rate, ..usual_load(0) };
+    vec![puts(250_000, None), puts(25_000, Some(BUSY_RATE))]
 }
 
 impl Stores {
