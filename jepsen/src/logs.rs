@@ -25,13 +25,13 @@ fn wrong<'a>(name: &'a str, log: &'a str, were_damaged: bool) -> impl Iterator<I
     })
 }
 
-/// Judges the logs of members, whose files `were_damaged` on purpose or not.
-pub fn check(logs: &[(String, PathBuf)], were_damaged: bool) -> Verdict {
+/// Judges the logs of members, of whom some had their files `damaged` on purpose.
+pub fn check(logs: &[(String, PathBuf)], damaged: &[&str]) -> Verdict {
     let mut findings = Vec::new();
     for (name, log) in logs {
         let text = std::fs::read(log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
-        findings.extend(wrong(name, &text, were_damaged).map(|what| Finding { what, indexes: Vec::new() }));
+        findings.extend(wrong(name, &text, damaged.contains(&name.as_str())).map(|what| Finding { what, indexes: Vec::new() }));
     }
     let valid = if findings.is_empty() { Validity::Valid } else { Validity::Invalid };
     Verdict { checker: "no-panic".into(), valid, findings, stats: Default::default() }
@@ -45,7 +45,7 @@ mod tests {
     fn judged(log: &str) -> Validity {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), log).unwrap();
-        check(&[("n1".to_owned(), file.path().to_owned())], false).valid
+        check(&[("n1".to_owned(), file.path().to_owned())], &[]).valid
     }
 
     #[test]

@@ -94,7 +94,9 @@ pub async fn run(plan: Plan, folder: &Path) -> Result<Outcome> {
     worked?;
     let mut verdicts = check::all(&history, &bounds(&target));
     if ours {
-        verdicts.push(logs::check(&logs, faults.iter().any(|fault| fault.name() == check::damage::CORRUPT)));
+        let done = check::available::faults(&history);
+        let damaged = done.iter().filter(|fault| fault.f == check::damage::CORRUPT).filter_map(|fault| fault.value["member"].as_str());
+        verdicts.push(logs::check(&logs, &damaged.collect::<Vec<_>>()));
     }
     let info = RunInfo {
         name: folder.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default(),

@@ -126,6 +126,8 @@ const SERVED: [&str; 8] =
 const UNSERVED: [&str; 6] = ["no answer within", "no leader", "timed out", "leader changed", "server stopped", "unhealthy cluster"];
 /// So many operations of one kind that go unanswered after the heal, and none that is served, are no chance.
 const UNANSWERED: usize = 3;
+/// Nor are so many that wait for a turn.
+const IN_VAIN: usize = 20;
 
 fn is_local(entry: &Entry) -> bool {
     // A renewal may tell an old revision, but takes a leader.
@@ -191,6 +193,7 @@ pub fn check_with(history: &History, bounds: Bounds) -> Verdict {
     let mut judge = Judge::new("available");
     let attempts = attempts(history);
     after_heal(&mut judge, history, &attempts, bounds);
+    turns(&mut judge, history);
     if let Some(bound) = bounds.majority_seconds {
         majorities(&mut judge, history, &attempts, bound);
     }
@@ -262,6 +265,18 @@ fn after_heal(judge: &mut Judge, history: &History, attempts: &[Attempt<'_>], bo
         judge.stat("not-seen-to-serve-before-the-end", in_time);
     }
     judge.stat("seconds-after-heal", (longest * 1000.0).round() / 1000.0);
+}
+
+/// Nobody can say when a lock is due or a leader is to be seen, but where that has stopped for good there is nothing left for their checkers to judge.
+fn turns(judge: &mut Judge, history: &History) {
+    let later = &history.entries[history.entries.len() / 2..];
+    for kind in [super::lock::ACQUIRE, super::election::FOLLOW] {
+        let ends: Vec<&Entry> = later.iter().filter(|entry| entry.f == kind && entry.phase != Phase::Invoke).collect();
+        let has_got = |end: &&Entry| end.phase == Phase::Ok && end.value["seen"].as_array().is_none_or(|seen| !seen.is_empty());
+        if ends.len() >= IN_VAIN && !ends.iter().any(has_got) {
+            judge.unsure(format!("all {} of {kind} in the second half of the run were in vain", ends.len()), [ends[0].index]);
+        }
+    }
 }
 
 fn majorities(judge: &mut Judge, history: &History, attempts: &[Attempt<'_>], bound: f64) {

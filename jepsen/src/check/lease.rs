@@ -7,12 +7,15 @@ use super::kv::sightings::{Calls, KvCall, Sightings, shown};
 use super::kv::store::{branch, touches};
 use super::{Judge, Verdict};
 use crate::history::{Call, History, Malformed, Outcome, Process};
-use crate::kv::{Answer, Op, Request, Result};
+use crate::kv::{Answer, Op, Request, Result, Txn};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// Asks what is left of a lease. Its request is a [`TimeToLive`], its answer a [`Remaining`].
 pub const TIME_TO_LIVE: &str = "time-to-live";
+
+/// What etcd says of a lease that is not there.
+pub(crate) const NO_LEASE: &str = "requested lease not found";
 
 /// `{"id": 7}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -144,6 +147,7 @@ fn judge(history: &History, bounds: Bounds) -> std::result::Result<Verdict, Malf
     let leases = leases(&mut judge, &calls);
     let asked: Vec<Call<TimeToLive, Remaining>> = history.calls(TIME_TO_LIVE)?;
     check_answers(&mut judge, &calls, &leases, bounds);
+    check_refusals(&mut judge, &calls, &leases, bounds);
     check_remaining(&mut judge, &asked, &leases, bounds);
     check_ends(&mut judge, &calls, &leases, bounds);
     check_late(&mut judge, history, &calls, &leases, bounds);
@@ -168,6 +172,26 @@ fn check_answers(judge: &mut Judge, calls: &Calls, leases: &BTreeMap<i64, Lease>
             }
             _ if *ttl <= 0 && lease.there_before(call.invoked) => gone(judge, lease, *id, ended, index, bounds, "could not be renewed"),
             _ => {}
+        }
+    }
+}
+
+/// A put and a revocation find a lease that must be there.
+fn check_refusals(judge: &mut Judge, calls: &Calls, leases: &BTreeMap<i64, Lease>, bounds: Bounds) {
+    for call in
+        calls.kv.iter().filter(|call| matches!(call.answer(), Some(Answer { result: Result::Refused(why), .. }) if why.contains(NO_LEASE)))
+    {
+        let id = match &call.request {
+            Request::Revoke { id } => id,
+            Request::Txn(Txn { then, otherwise, .. }) => match (&then[..], &otherwise[..]) {
+                ([Op::Put { lease, .. }], []) => lease,
+                _ => continue,
+            },
+            _ => continue,
+        };
+        let lease = leases.get(id).filter(|lease| lease.there_before(call.invoked));
+        if let (Some(lease), Some(ended), Some(index)) = (lease, call.ended, call.returned) {
+            gone(judge, lease, *id, ended, index, bounds, "was not found");
         }
     }
 }

@@ -157,7 +157,7 @@ fn check_kept(judge: &mut Judge, fills: &[FillCall], clears: &[ClearCall], kept:
         judge.checked(1);
         for fill in fills.iter().filter(|fill| !keys.contains(&fill.request.key) && fill.ended.is_some_and(|ended| ended < look.begun)) {
             let (Some(done), Some(index)) = (fill.answer(), fill.returned) else { continue };
-            let deleted = clears.iter().any(|clear| may_delete(clear, fill.request.key, done.revision));
+            let deleted = clears.iter().any(|clear| clear.invoked < shows && may_delete(clear, fill.request.key, done.revision));
             if !deleted {
                 judge.wrong(format!("{} was written at revision {} and is lost", fill.request.key, done.revision), [index, shows]);
             }

@@ -27,6 +27,8 @@ const LOOK: Duration = Duration::from_millis(300);
 const STAY: u64 = 20;
 
 static NEXT: AtomicU64 = AtomicU64::new(1);
+/// The highest key that is known to be written. Those that are refused have numbers, too.
+static WRITTEN: AtomicU64 = AtomicU64::new(0);
 
 /// See above.
 pub struct Quota;
@@ -85,7 +87,8 @@ async fn cure(actor: &mut Actor) {
         return tokio::time::sleep(LOOK).await;
     };
     tokio::time::sleep(FULL).await;
-    let below = NEXT.load(Ordering::Relaxed).saturating_sub(STAY).max(1);
+    look_at_keys(actor).await;
+    let below = WRITTEN.load(Ordering::Relaxed).saturating_sub(STAY).max(1);
     let Some(done) = actor.noted(CLEAR, &Clear { below }, async |client| clear(client, below).await).await else { return };
     let Some(group) = actor.system.store() else { return };
     let (mut revision, mut tidied) = (done.revision, true);
@@ -99,6 +102,11 @@ async fn cure(actor: &mut Actor) {
         tidied &= client.ask(&kv::Request::Defragment).await.is_ok() && revision == 0;
     }
     actor.noted(DISARM, &json!({ "tidied": tidied }), async |client| disarm(client).await.map(|()| json!({}))).await;
+    look_at_keys(actor).await;
+}
+
+async fn look_at_keys(actor: &mut Actor) {
+    actor.noted(KEPT, &json!({}), async |client| kept(client).await).await;
 }
 
 #[async_trait]
@@ -116,14 +124,16 @@ impl Workload for Quota {
             return cure(actor).await;
         }
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        actor.noted(FILL, &Fill { key: number }, async |client| fill(client, number).await).await;
+        if actor.noted(FILL, &Fill { key: number }, async |client| fill(client, number).await).await.is_some() {
+            WRITTEN.fetch_max(number, Ordering::Relaxed);
+        }
         tokio::time::sleep(Duration::from_millis(actor.rng.random_range(0..60))).await;
     }
 
     async fn finish(&self, actor: &mut Actor) {
         for node in actor.system.names() {
             actor.turn_to(&node);
-            actor.noted(KEPT, &json!({}), async |client| kept(client).await).await;
+            look_at_keys(actor).await;
         }
     }
 }

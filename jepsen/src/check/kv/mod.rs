@@ -20,9 +20,10 @@ mod timeline;
 
 pub use timeline::{Timeline, timeline};
 
+use super::lease::NO_LEASE;
 use super::{Judge, Verdict};
 use crate::history::{History, Outcome};
-use crate::kv::{Answer, Request, Result};
+use crate::kv::{Answer, Op, Request, Result};
 use replay::Replay;
 use search::Search;
 use sightings::{Calls, Sightings};
@@ -52,6 +53,7 @@ pub fn check_with(history: &History, options: Options) -> Verdict {
     realtime::check(&mut judge, &calls, &sightings);
     realtime::check_window(&mut judge, &calls, &sightings, options);
     check_refused(&mut judge, &calls, &sightings);
+    check_reasons(&mut judge, &calls);
     let (replay, collisions) = Replay::new(&calls, &sightings, options);
     for collision in collisions {
         let of = |place: usize| calls.kv[place].returned.unwrap_or(calls.kv[place].invoked);
@@ -92,6 +94,32 @@ fn check_refused(judge: &mut Judge, calls: &Calls, sightings: &Sightings) {
     for (call, txn) in txns().filter(|(call, _)| refused(&call.outcome)) {
         if let Some((key, value)) = store::puts(txn).find(|put| seen.contains_key(put) && !writers.contains_key(put)) {
             judge.wrong(format!("{key}={value:?} was refused, and yet it was seen"), std::iter::once(call.invoked).chain(call.returned));
+        }
+    }
+}
+
+/// A request is refused only for what can be wrong with its kind. Whether that was so is looked at with revisions and with leases.
+fn check_reasons(judge: &mut Judge, calls: &Calls) {
+    const REVISION: &str = "required revision";
+    for call in &calls.kv {
+        let Some(Answer { result: Result::Refused(why), .. }) = call.answer() else { continue };
+        let reasons: &[&str] = match &call.request {
+            Request::Range(_) | Request::Compact { .. } => &[REVISION],
+            Request::Txn(txn) => {
+                let ops = || txn.then.iter().chain(&txn.otherwise);
+                let reads_past = ops().any(|op| matches!(op, Op::Range(range) if range.revision > 0));
+                let has_lease = ops().any(|op| matches!(op, Op::Put { lease, .. } if *lease != 0));
+                &[(reads_past, REVISION), (has_lease, NO_LEASE)]
+                    .into_iter()
+                    .filter_map(|(may, reason)| may.then_some(reason))
+                    .collect::<Vec<_>>()
+            }
+            Request::Grant { .. } => &["lease already exists"],
+            Request::Revoke { .. } => &[NO_LEASE],
+            Request::KeepAlive { .. } | Request::Defragment => &[],
+        };
+        if !reasons.iter().chain(&["not supported for learner"]).any(|reason| why.contains(reason)) {
+            judge.wrong(format!("a request was refused without cause: {why}"), std::iter::once(call.invoked).chain(call.returned));
         }
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use tricorn_jepsen::check::ids::{self, ID};
 use tricorn_jepsen::check::lock::{self, ACQUIRE, Acquire, Acquired, GUARDED, Guarded, Held, OBSERVE, Observed, RELEASE, Released};
 use tricorn_jepsen::check::set::{self, ADD, Add, Elements, READ, Read};
-use tricorn_jepsen::check::{Validity, Verdict};
+use tricorn_jepsen::check::{Validity, Verdict, available};
 
 impl Scene {
     fn add(&mut self, process: u64, value: i64) -> &mut Self {
@@ -161,4 +161,17 @@ proptest! {
 
 fn valid_or_nothing(verdict: &Verdict) {
     assert!(matches!(verdict.valid, Validity::Valid | Validity::NothingToCheck), "{verdict}");
+}
+
+#[test]
+fn locks_that_nobody_gets_any_more_prove_nothing() {
+    let mut scene = Scene::new();
+    let acquire = |scene: &mut Scene| _ = scene.call(1, ACQUIRE, Acquire::default(), Acquired { token: 1, revision: 1 });
+    acquire(&mut scene);
+    for _ in 0..50 {
+        scene.invoke(1, ACQUIRE, Acquire::default()).failed(1, ACQUIRE, "did not come to the front");
+    }
+    assert_eq!(available::check(&scene.history()).valid, Validity::Unknown);
+    acquire(&mut scene);
+    assert!(available::check(&scene.history()).valid.passes());
 }

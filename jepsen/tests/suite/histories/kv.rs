@@ -272,3 +272,12 @@ fn two_writes_have_two_revisions() {
     scene.invoke(1, "kv", put("a", "1")).invoke(2, "kv", put("b", "1")).ok(1, "kv", done(2)).ok(2, "kv", done(2));
     invalid(&check(&scene.history()), "two writes have revision 2");
 }
+
+#[test]
+fn a_refusal_has_a_reason_that_fits_the_request() {
+    for request in [put("a", "1"), get("a")] {
+        let mut scene = Scene::new();
+        scene.kv(1, request, refused("etcdserver: requested lease not found"));
+        invalid(&check(&scene.history()), "refused without cause");
+    }
+}

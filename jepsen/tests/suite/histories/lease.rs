@@ -1,4 +1,4 @@
-use super::kv::{all, delete, deleted, event, get, gone, kv, message, put_op, read};
+use super::kv::{all, delete, deleted, event, get, gone, kv, message, put_op, read, refused};
 use super::{Scene, invalid, valid};
 use serde_json::json;
 use tricorn_jepsen::check::lease::{Remaining, TIME_TO_LIVE, TimeToLive, check};
@@ -51,6 +51,11 @@ fn a_lease_that_ends_early_is_bad() {
     let mut renewed = Scene::leased();
     renewed.wait(5.0).kv(1, Request::KeepAlive { id: 7 }, ttl(0));
     invalid(&check(&renewed.history()), "could not be renewed");
+    for request in [Request::Revoke { id: 7 }, Request::Txn(Txn { then: vec![put_op("b", "1", 7)], ..Txn::default() })] {
+        let mut used = Scene::leased();
+        used.wait(5.0).kv(1, request, refused("etcdserver: requested lease not found"));
+        invalid(&check(&used.history()), "lease 7 was not found 5.0 s before its time");
+    }
 }
 
 #[test]

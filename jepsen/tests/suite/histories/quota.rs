@@ -68,6 +68,9 @@ fn what_is_lost_deleted_in_vain_or_nobodys_is_found() {
     let mut lost = Scene::new();
     lost.filled(1, 2).filled(2, 3).cleared(2, 4).kept(&[]);
     invalid(&check(&lost.history()), "2 was written at revision 3 and is lost");
+    let mut too_soon = Scene::new();
+    too_soon.filled(1, 2).kept(&[]).cleared(2, 3);
+    invalid(&check(&too_soon.history()), "1 was written at revision 2 and is lost");
     let mut there = Scene::new();
     there.filled(1, 2).cleared(2, 3).kept(&[1]);
     invalid(&check(&there.history()), "1 was deleted, and is there");
