@@ -143,7 +143,7 @@ impl Log {
         let inner = Arc::new(Mutex::new(inner));
         let (jobs, queue) = mpsc::channel(QUEUE);
         let writer = Writer { engine: engine.clone(), inner: inner.clone(), counters, failed: None, failure };
-        let worker = Worker::start("raft-log", queue, |queue| writer.run(queue))?;
+        let worker = Worker::start("raft-log", queue, |queue| writer.failure.clone().guard(writer.run(queue)))?;
         Ok((Self { inner, engine, jobs, room: Arc::new(Semaphore::new(QUEUE_BYTES as usize)), commits: Arc::default() }, worker))
     }
 

@@ -52,7 +52,7 @@ impl StateMachine {
         let mut applier = Applier::new(state.clone())?;
         applier.logged_before = logged;
         let (tasks, queue) = mpsc::channel(1);
-        let worker = Worker::start("apply", queue, |queue| run(applier, queue))?;
+        let worker = Worker::start("apply", queue, |queue| state.damage.failure.clone().guard(run(applier, queue)))?;
         let Identity { cluster_id, member_id, .. } = *identity;
         Ok((Self { state, tasks, under_way: None, cluster_id, member_id, is_running: Arc::default() }, worker))
     }

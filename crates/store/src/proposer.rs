@@ -19,7 +19,7 @@ use futures::stream::FuturesUnordered;
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tricorn_proto::peer;
@@ -28,6 +28,10 @@ use tricorn_proto::peer::command::Op;
 
 /// Asks that may wait to be taken into a group.
 const QUEUE: usize = 16_384;
+/// An ask of up to so many bytes takes no room.
+const SMALL_BYTES: u32 = 4 << 10;
+/// Room for all others. Who gives up gives back all else that he holds, and his command stays here for as long as a disk hangs.
+const QUEUE_BYTES: usize = 512 << 20;
 /// Bytes of commands after which no more are taken into a group.
 const GROUP_BYTES: usize = 1 << 20;
 
@@ -71,6 +75,7 @@ pub(crate) struct Ask {
     pub forwarded: bool,
     pub came: Instant,
     pub done: oneshot::Sender<Result<Attempt<Reply>>>,
+    _room: Option<OwnedSemaphorePermit>,
 }
 
 impl Ask {
@@ -84,6 +89,7 @@ impl Ask {
 pub(crate) struct Proposals {
     asks: mpsc::Sender<Ask>,
     count: Arc<Semaphore>,
+    room: Arc<Semaphore>,
 }
 
 /// Where they are taken from. Who asks may run on another thread, and to wake one costs more than all else of an ask: so they are counted,
@@ -96,12 +102,16 @@ pub(crate) struct Proposed {
 /// The queue of a member's asks.
 pub(crate) fn queue() -> (Proposals, Proposed) {
     let ((put, taken), count) = (mpsc::channel(QUEUE), Arc::new(Semaphore::new(0)));
-    (Proposals { asks: put, count: count.clone() }, Proposed { asks: taken, count })
+    (Proposals { asks: put, count: count.clone(), room: Arc::new(Semaphore::new(QUEUE_BYTES)) }, Proposed { asks: taken, count })
 }
 
 impl Proposals {
     fn put(&self, load: Load, forwarded: bool) -> Result<oneshot::Receiver<Result<Attempt<Reply>>>> {
-        let answer = enqueue(&self.asks, |done| Ask { load, forwarded, came: Instant::now(), done })?;
+        // Small ones are bounded by their number, and need not pay for this.
+        let bytes = u32::try_from(load.bytes()).unwrap_or(u32::MAX);
+        let room = (bytes > SMALL_BYTES).then(|| self.room.clone().try_acquire_many_owned(bytes));
+        let _room = room.transpose().map_err(|_| Error::TooManyRequests)?;
+        let answer = enqueue(&self.asks, |done| Ask { load, forwarded, came: Instant::now(), done, _room })?;
         self.count.add_permits(1);
         Ok(answer)
     }
@@ -430,7 +440,7 @@ mod tests {
 
     fn ask(load: Load) -> (Ask, Waiter) {
         let (done, waiter) = oneshot::channel();
-        (Ask { load, forwarded: false, came: Instant::now(), done }, waiter)
+        (Ask { load, forwarded: false, came: Instant::now(), done, _room: None }, waiter)
     }
 
     fn command(name: &str) -> Bytes {
@@ -471,5 +481,15 @@ mod tests {
         let (last, _last) = ask(Load::One(command("c")));
         let sizes: Vec<_> = groups(&mut vec![first, gone, large, last]).iter().map(Vec::len).collect();
         assert_eq!(sizes, [1, 1, 1]);
+    }
+
+    #[test]
+    fn asks_that_nobody_waits_for_keep_their_room_until_they_are_taken() {
+        let ((asks, mut queue), large) = (queue(), Bytes::from(vec![0; 1 << 20]));
+        let put = |command: &Bytes| asks.put(Load::One(command.clone()), false).map(drop);
+        assert_eq!((0..1000).take_while(|_| put(&large).is_ok()).count(), QUEUE_BYTES >> 20);
+        assert!(matches!((put(&large), put(&Bytes::new())), (Err(Error::TooManyRequests), Ok(()))));
+        queue.take(&mut Vec::new());
+        assert!(put(&large).is_ok());
     }
 }

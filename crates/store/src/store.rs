@@ -63,6 +63,8 @@ struct Inner {
     handler: Arc<Handler>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     workers: Mutex<Vec<Worker>>,
+    /// The thread that runs its tasks, if it has its own.
+    runtime: Mutex<Option<Worker>>,
 }
 
 impl Drop for Inner {
@@ -97,14 +99,14 @@ pub(crate) use complete;
 
 impl Store {
     pub(crate) fn new(node: Arc<Node>, handler: Arc<Handler>, tasks: Vec<JoinHandle<()>>, workers: Vec<Worker>) -> Self {
-        let inner = Inner { node, handler, tasks: Mutex::new(tasks), workers: Mutex::new(workers) };
+        let inner = Inner { node, handler, tasks: Mutex::new(tasks), workers: Mutex::new(workers), runtime: Mutex::default() };
         Self { inner: Arc::new(inner), client: None, meter: None }
     }
 
-    /// One more task and one more thread to end with it, each after the others.
+    /// One more task to end with it, and the thread that runs all of them.
     pub(crate) fn owning(self, task: JoinHandle<()>, worker: Worker) -> Self {
         self.inner.tasks.lock().push(task);
-        self.inner.workers.lock().push(worker);
+        *self.inner.runtime.lock() = Some(worker);
         self
     }
 
@@ -451,13 +453,19 @@ impl Store {
             let _ended = task.await;
         }
         let stopped = node.raft.shutdown().await.map_err(|error| Error::Raft(format!("stop: {error}")));
-        let engine = node.state.engine();
         let workers = std::mem::take(&mut *self.inner.workers.lock());
         for worker in workers {
             worker.finish().await;
         }
-        let flushed = host::blocking(move || engine.flush().inspect(|()| engine.cease())).await.map_err(|_| Error::Stopped)?;
-        flushed.map_err(|error| Error::disk("make the state durable", &error))?;
+        // Not sooner: apply may have put another in its place.
+        let engine = node.state.engine();
+        let flushed = host::blocking(move || engine.flush().inspect(|()| engine.cease())).await;
+        // Last: it waits for a defragmentation that one of its tasks has begun, which has just been given up.
+        let runtime = self.inner.runtime.lock().take();
+        if let Some(runtime) = runtime {
+            runtime.finish().await;
+        }
+        flushed.map_err(|_| Error::Stopped)?.map_err(|error| Error::disk("make the state durable", &error))?;
         stopped
     }
 }
