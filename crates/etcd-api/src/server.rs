@@ -447,8 +447,8 @@ impl Door {
         }
         let reader = self.pages.reader(request.headers());
         let is_probe = request.uri().path() == "/health" && !request.headers().contains_key(ORIGIN);
-        let mut response = if reader.is_some() && request.method() == Method::OPTIONS && !is_probe {
-            // The browser asks before a page may: the headers are the answer.
+        let mut response = if request.method() == Method::OPTIONS && !is_probe {
+            // The browser asks before a page may: the headers are the answer. And HAProxy asks so for `/`, unless it is told otherwise.
             Response::new(Body::empty())
         } else {
             let request = if is_endless(request.uri().path()) { request.map(Body::new) } else { request.map(arriving).map(Body::new) };

@@ -77,6 +77,8 @@ async fn the_page_of_a_stranger_writes_nothing() {
     let ours = Ours::start(|_| {}).await;
     let answer = answer_to(&ours, "POST /v3/kv/put", "Origin: https://evil.example\r\n", r#"{"key":"aw=="}"#).await;
     assert!(answer.starts_with("HTTP/1.1 403"), "{answer}");
+    let answer = answer_to(&ours, "OPTIONS /", "Origin: https://evil.example\r\n", "").await;
+    assert!(answer.starts_with("HTTP/1.1 200") && !answer.contains("access-control"), "{answer}");
     ours.stop().await;
 }
 
