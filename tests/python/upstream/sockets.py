@@ -5,6 +5,7 @@ import http.server
 import json
 import re
 import ssl
+import subprocess
 import threading
 import urllib.parse
 
@@ -104,10 +105,14 @@ def passed_on(server, path):
 
 
 def node(ours):
-    """One whose kubelet shows the certificate of our server; upstream takes any."""
+    """One whose kubelet shows a certificate of our authority that names it; upstream takes any."""
     kubelet = http.server.ThreadingHTTPServer((ours.connection.host, 0), Kubelet)
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(*(ours.kubeconfig.parent / f"pki/server.{part}" for part in ["crt", "key"]))
+    pki = ours.kubeconfig.parent / "pki"
+    make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=system:node:sockets -CA ca.crt -CAkey ca.key"
+    make += f" -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:{ours.connection.host} -out sockets.crt -keyout sockets.key"
+    subprocess.run(make.split(), cwd=pki, check=True, capture_output=True)
+    tls.load_cert_chain(pki / "sockets.crt", pki / "sockets.key")
     kubelet.socket = tls.wrap_socket(kubelet.socket, server_side=True)
     threading.Thread(target=kubelet.serve_forever, daemon=True).start()
     host, port = kubelet.server_address
