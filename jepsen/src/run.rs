@@ -94,9 +94,7 @@ pub async fn run(plan: Plan, folder: &Path) -> Result<Outcome> {
     worked?;
     let mut verdicts = check::all(&history, &bounds(&target));
     if ours {
-        let done = check::available::faults(&history);
-        let damaged = done.iter().filter(|fault| fault.f == check::damage::CORRUPT).filter_map(|fault| fault.value["member"].as_str());
-        verdicts.push(logs::check(&logs, &damaged.collect::<Vec<_>>()));
+        verdicts.push(logs::check(&logs, &check::available::faults(&history)));
     }
     let info = RunInfo {
         name: folder.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default(),
