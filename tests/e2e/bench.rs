@@ -15,7 +15,8 @@ async fn bench(kubeconfig: &Path, line: &str) -> Ran {
 
 #[tokio::test]
 async fn a_bench_that_is_interrupted_leaves_no_data() {
-    let dir = tempfile::tempdir().unwrap();
+    // It passes over a directory in memory.
+    let dir = tempfile::tempdir_in("/var/tmp").unwrap();
     let mut bench =
         tokio::process::Command::new(binary()).args(["bench", "calm"]).env("TMPDIR", dir.path()).kill_on_drop(true).spawn().unwrap();
     let is_empty = || dir.path().read_dir().unwrap().next().is_none();

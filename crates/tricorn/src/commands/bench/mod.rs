@@ -7,7 +7,9 @@ mod distance;
 mod report;
 mod stores;
 
-use anyhow::{Context, Result, ensure};
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
 use clap::Subcommand;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde::Serialize;
@@ -81,12 +83,17 @@ impl Args {
     }
 }
 
-/// A directory for the servers. In memory a sync costs nothing, and no figure would mean what it says.
+/// A directory for the servers.
 fn scratch() -> Result<tempfile::TempDir> {
-    let dir = tempfile::Builder::new().prefix("tricorn-bench-").tempdir().context("make a directory for the servers")?;
-    let is_memory = statfs(dir.path()).is_ok_and(|system| system.filesystem_type() == TMPFS_MAGIC);
-    ensure!(!is_memory, "{} is in memory: name a directory on a disk in TMPDIR, such as /var/tmp", std::env::temp_dir().display());
-    Ok(dir)
+    let place = on_disk([std::env::temp_dir(), "/var/tmp".into()]);
+    let place = place.context("temporary files are in memory here: name a directory on a disk in TMPDIR")?;
+    let made = tempfile::Builder::new().prefix("tricorn-bench-").tempdir_in(&place);
+    made.with_context(|| format!("make a directory for the servers in {}", place.display()))
+}
+
+/// The first that is not in memory, as `/tmp` often is. There a sync costs nothing, and no figure would mean what it says.
+fn on_disk(places: impl IntoIterator<Item = PathBuf>) -> Option<PathBuf> {
+    places.into_iter().find(|place| !statfs(place).is_ok_and(|system| system.filesystem_type() == TMPFS_MAGIC))
 }
 
 /// A report as a line of JSON, and for people.
@@ -95,6 +102,18 @@ fn forms<R: Serialize>(report: &R, to_text: fn(&R) -> String) -> Result<(String,
 }
 
 /// The servers that are measured are of this very program.
-fn own_file() -> Result<std::path::PathBuf> {
+fn own_file() -> Result<PathBuf> {
     std::env::current_exe().context("find this program's own file")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_are_not_measured_in_memory() {
+        let [memory, disk] = ["/dev/shm", "/usr"].map(PathBuf::from);
+        assert_eq!(on_disk([memory.clone(), disk.clone()]), Some(disk));
+        assert_eq!(on_disk([memory]), None);
+    }
 }
