@@ -42,16 +42,21 @@ impl Endpoints {
 /// The endpoints that are served on every address but those for gRPC alone.
 pub(crate) fn routes(endpoints: Endpoints) -> Router {
     Router::new()
-        // HAProxy checks with OPTIONS unless it is told otherwise.
         .route("/health", get(health).options(health))
-        .route("/livez", get(livez))
-        .route("/livez/{check}", get(livez_one))
-        .route("/readyz", get(readyz))
-        .route("/readyz/{check}", get(readyz_one))
+        .route("/livez", get(livez).options(livez))
+        .route("/livez/{check}", get(livez_one).options(livez_one))
+        .route("/readyz", get(readyz).options(readyz))
+        .route("/readyz/{check}", get(readyz_one).options(readyz_one))
         .route("/version", get(version))
         .route("/metrics", get(metrics))
         .fallback(unknown)
         .with_state(endpoints)
+}
+
+/// Whether a request asks how the member is. HAProxy does so with OPTIONS, and names no origin as a browser would.
+pub(crate) fn is_probe<T>(request: &Request<T>) -> bool {
+    let first = request.uri().path().split('/').nth(1);
+    matches!(first, Some("health" | "livez" | "readyz")) && !request.headers().contains_key(header::ORIGIN)
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
+use tricorn_proto::etcdserverpb::AlarmType;
 use tricorn_store::mvcc::Census;
 use tricorn_store::{BUCKETS, Counter, Counters, Peer, Store, TimingSnapshot, process_metrics};
 
@@ -278,6 +279,12 @@ fn store_metrics(text: &mut Text, store: &Store) {
         u8::from(store.is_stalled()),
     );
     text.gauge("tricorn_store_is_damaged", "1 when its state is known to be damaged.", u8::from(now.is_damaged));
+    // etcd's alert goes by the size, which falls by itself here while the alarm stays.
+    text.head("tricorn_store_alarm", "gauge", "1 while that alarm is on, for any member.");
+    for kind in [AlarmType::Nospace, AlarmType::Corrupt] {
+        let is_on = store.alarms().iter().any(|alarm| alarm.alarm() == kind);
+        text.sample("tricorn_store_alarm", &format!("alarm=\"{}\"", kind.as_str_name()), u8::from(is_on));
+    }
     text.gauge("etcd_server_is_learner", "1 when this member does not vote.", u8::from(now.is_learner));
     text.gauge("etcd_server_proposals_committed_total", "Last entry known to be committed.", now.committed_index);
     text.gauge("etcd_server_proposals_applied_total", "Last entry applied here.", now.applied_index);

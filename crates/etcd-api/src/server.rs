@@ -12,7 +12,6 @@ use axum::Router;
 use axum::body::Body;
 use futures::future::{self, BoxFuture};
 use futures::{FutureExt, TryFutureExt};
-use http::header::ORIGIN;
 use http::{HeaderMap, Method, Request, Response, Version};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -49,7 +48,7 @@ use crate::error::ServeError;
 use crate::gateway;
 use crate::gateway::pages::{self, Pages};
 use crate::gateway::socket::{self, Sequel};
-use crate::http::{Endpoints, only_grpc, routes, unknown};
+use crate::http::{Endpoints, is_probe, only_grpc, routes, unknown};
 use crate::leaving;
 use crate::listener::{Address, Listener, Socket};
 use crate::metrics::Metrics;
@@ -210,21 +209,26 @@ struct Answering<M: Deref<Target = Metrics>> {
     metrics: M,
     method: usize,
     begun: Instant,
-    code: usize,
+    /// How long its client has said that it would wait.
+    timeout: Option<Duration>,
+    /// None until it is answered.
+    code: Option<usize>,
 }
 
 impl<M: Deref<Target = Metrics>> Answering<M> {
-    /// Counts a call, if it is a known one. Until it is answered it has the code of one that its client has given up.
+    /// Counts a call, if it is a known one.
     fn begin(metrics: M, path: &str, headers: &HeaderMap) -> Option<Self> {
         let method = metrics.started(path)?;
-        let code = if headers.contains_key("grpc-timeout") { Code::DeadlineExceeded } else { Code::Cancelled };
-        Some(Self { metrics, method, begun: Instant::now(), code: code as usize })
+        Some(Self { metrics, method, begun: Instant::now(), timeout: gateway::headers::timeout(headers).ok().flatten(), code: None })
     }
 }
 
 impl<M: Deref<Target = Metrics>> Drop for Answering<M> {
     fn drop(&mut self) {
-        self.metrics.handled(self.method, self.code, self.begun.elapsed());
+        let took = self.begun.elapsed();
+        // Alerts count the one and not the other, and a client does not say which it was. A busy member has seen the call begin late.
+        let left = if self.timeout.is_some_and(|timeout| took >= timeout / 2) { Code::DeadlineExceeded } else { Code::Cancelled };
+        self.metrics.handled(self.method, self.code.unwrap_or(left as usize), took);
     }
 }
 
@@ -254,7 +258,7 @@ fn counting(app: Router, metrics: Arc<Metrics>) -> Router {
             // An error before the first message is in the headers; a stream that is left by its client has none.
             let code = grpc_code(response.headers());
             let otherwise = if is_stream { Code::Cancelled } else { Code::Ok };
-            answering.code = code.unwrap_or(otherwise as usize);
+            answering.code = code.or(Some(otherwise as usize));
             if code.is_some() || !is_stream {
                 return response;
             }
@@ -264,7 +268,7 @@ fn counting(app: Router, metrics: Arc<Metrics>) -> Router {
                     // All of it moves in here, not only its code.
                     let answering = &mut answering;
                     answering.metrics.streamed_out(method, frame.data_ref().map_or(0, |data| messages.count(data)));
-                    answering.code = frame.trailers_ref().and_then(grpc_code).unwrap_or(answering.code);
+                    answering.code = frame.trailers_ref().and_then(grpc_code).or(answering.code);
                     frame
                 }))
             })
@@ -437,17 +441,16 @@ impl Door {
             let answering = Answering::begin(&*self.metrics, request.uri().path(), request.headers());
             let (response, code) = call.answer(shared, request.map(arriving), self.config.largest_message()).await;
             if let Some(mut answering) = answering {
-                answering.code = code as usize;
+                answering.code = Some(code as usize);
             }
             return Ok(response.map(Either::Short));
         }
         let acts = request.method() == Method::POST || request.extensions().get::<Sequel>().is_some();
-        if let Some(refusal) = acts.then(|| self.pages.refuse_stranger(request.headers())).flatten() {
+        if let Some(refusal) = acts.then(|| self.pages.refuse_stranger(&request)).flatten() {
             return Ok(refusal.map(Either::Long));
         }
         let reader = self.pages.reader(request.headers());
-        let is_probe = request.uri().path() == "/health" && !request.headers().contains_key(ORIGIN);
-        let mut response = if request.method() == Method::OPTIONS && !is_probe {
+        let mut response = if request.method() == Method::OPTIONS && !is_probe(&request) {
             // The browser asks before a page may: the headers are the answer. And HAProxy asks so for `/`, unless it is told otherwise.
             Response::new(Body::empty())
         } else {

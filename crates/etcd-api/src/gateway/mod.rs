@@ -2,7 +2,7 @@
 //! of the services of this very door, so that it is checked, counted and answered as any other.
 
 mod answer;
-mod headers;
+pub(crate) mod headers;
 pub(crate) mod json;
 pub(crate) mod pages;
 mod raw;

@@ -35,10 +35,13 @@ impl Pages {
     }
 
     /// The answer to the page of a stranger that posts, or wants a WebSocket. Browsers let any page do both, with the certificate of their user.
-    pub fn refuse_stranger(&self, headers: &HeaderMap) -> Option<Response> {
+    pub fn refuse_stranger<T>(&self, request: &Request<T>) -> Option<Response> {
+        let headers = request.headers();
         let origin = headers.get(header::ORIGIN)?.to_str().unwrap_or_default();
+        // HTTP/2 has it in the URI.
+        let host = request.uri().authority().map(Authority::as_str).or_else(|| headers.get(header::HOST)?.to_str().ok());
         // Libraries that are no browsers name the server itself.
-        let is_own = origin.split_once("://").zip(headers.get(header::HOST)).is_some_and(|((_, from), host)| host == from);
+        let is_own = origin.split_once("://").is_some_and(|(_, from)| host == Some(from));
         let text = || format!("pages of {origin:?} may not call here: name that origin in --cors\n");
         (!is_own && self.reader(headers).is_none()).then(|| (StatusCode::FORBIDDEN, text()).into_response())
     }
@@ -101,10 +104,12 @@ mod tests {
             ("https://ui", Some("https://evil"), true),
             ("*", Some("https://evil"), false),
         ] {
-            let mut headers = HeaderMap::from_iter([(header::HOST, HeaderValue::from_static("etcd:2379"))]);
-            headers.extend(origin.map(|origin| (header::ORIGIN, HeaderValue::from_static(origin))));
             let pages = Pages { hosts: Vec::new(), origins: words(origins) };
-            assert_eq!(pages.refuse_stranger(&headers).is_some(), is_refused, "{origins}: {origin:?}");
+            for request in [Request::post("/").header(header::HOST, "etcd:2379"), Request::post("http://etcd:2379/")] {
+                let mut request = request.body(()).unwrap();
+                request.headers_mut().extend(origin.map(|origin| (header::ORIGIN, HeaderValue::from_static(origin))));
+                assert_eq!(pages.refuse_stranger(&request).is_some(), is_refused, "{origins}: {request:?}");
+            }
         }
     }
 

@@ -11,6 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 use tricorn_etcd_api::Address;
+use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::range_request::SortTarget;
 use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
 use tricorn_proto::etcdserverpb::*;
@@ -30,6 +31,11 @@ async fn keys_are_counted_for_who_asks_and_housekeeping_is_timed() {
     ours.clients().await.maintenance.defragment(tricorn_proto::etcdserverpb::DefragmentRequest {}).await.unwrap();
     has("etcd_disk_backend_defrag_duration_seconds_count 1").await;
     has("etcd_disk_backend_snapshot_duration_seconds_count 0").await;
+    has(r#"tricorn_store_alarm{alarm="NOSPACE"} 0"#).await;
+    let raise = AlarmRequest { action: AlarmAction::Activate.into(), member_id: 1, alarm: AlarmType::Nospace.into() };
+    ours.store.alarm(raise).await.unwrap();
+    has(r#"tricorn_store_alarm{alarm="NOSPACE"} 1"#).await;
+    ours.store.alarm(AlarmRequest { action: AlarmAction::Deactivate.into(), ..raise }).await.unwrap();
     crate::auth::guard(&ours.store).await;
     has("etcd_debugging_mvcc_keys_total 2").await;
     ours.stop().await;
@@ -40,14 +46,22 @@ async fn keys_are_counted_for_who_asks_and_housekeeping_is_timed() {
 async fn a_call_that_its_client_gives_up_counts_as_failed() {
     let ours = Ours::start(|_| {}).await;
     let has = async |line: &str| within(async { while !get(ours.address, "/metrics").await.1.contains(line) {} }).await;
-    let put = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#;
     let mut socket = tokio::net::TcpStream::connect(ours.address).await.unwrap();
-    // POST and http from the static table of RFC 7541, then :path and content-type spelled out. No message follows.
-    let headers = [&[0x83, 0x86, 0x04, 20][..], b"/etcdserverpb.KV/Put", &[0x0f, 0x10, 16], b"application/grpc"].concat();
-    socket.write_all(&[preface(), frame(HEADERS, 4, 1, &headers)].concat()).await.unwrap();
-    has(&format!("grpc_server_started_total{{{put}")).await;
-    socket.write_all(&frame(RST_STREAM, 0, 1, &[0, 0, 0, 8])).await.unwrap();
-    has(&format!(r#"grpc_server_handled_total{{grpc_code="Canceled",{put}"#)).await;
+    socket.write_all(&preface()).await.unwrap();
+    let spelled = |text: &str| [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
+    for (stream, method, timeout, code) in
+        [(1, "Put", None, "Canceled"), (3, "Txn", Some("9H"), "Canceled"), (5, "Range", Some("1n"), "DeadlineExceeded")]
+    {
+        let labels = format!(r#"grpc_method="{method}",grpc_service="etcdserverpb.KV",grpc_type="unary"}} 1"#);
+        // POST and http from the static table of RFC 7541, then :path and content-type. No message follows.
+        let path = spelled(&format!("/etcdserverpb.KV/{method}"));
+        let mut headers = [vec![0x83, 0x86, 0x04], path, vec![0x0f, 0x10], spelled("application/grpc")].concat();
+        headers.extend(timeout.into_iter().flat_map(|timeout| [vec![0], spelled("grpc-timeout"), spelled(timeout)].concat()));
+        socket.write_all(&frame(HEADERS, 4, stream, &headers)).await.unwrap();
+        has(&format!("grpc_server_started_total{{{labels}")).await;
+        socket.write_all(&frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])).await.unwrap();
+        has(&format!(r#"grpc_server_handled_total{{grpc_code="{code}",{labels}"#)).await;
+    }
     drop(socket);
     ours.stop().await;
 }
@@ -69,6 +83,10 @@ async fn what_a_page_may_post_anywhere_is_no_call_and_a_probe_is_no_page() {
     let answer = answer_to(&ours, "POST /etcdserverpb.KV/Put", "Content-Type: text/plain\r\n", "\0\0\0\0\x03\n\x01k").await;
     assert!(answer.starts_with("HTTP/1.1 415") && ours.store.revision() == before, "{answer}");
     assert!(answer_to(&ours, "OPTIONS /health", "", "").await.ends_with(r#"{"health":"true","reason":""}"#));
+    for probe in ["/livez", "/readyz", "/livez/serializable_read", "/readyz/linearizable_read"] {
+        let answer = answer_to(&ours, &format!("OPTIONS {probe}"), "", "").await;
+        assert!(answer.ends_with("ok\n"), "{probe}: {answer}");
+    }
     ours.stop().await;
 }
 
