@@ -59,10 +59,13 @@ pub struct Outcomes {
 }
 
 impl Outcomes {
-    /// Counts one, and hands it on.
-    pub fn count<T, E>(&self, outcome: Result<T, E>) -> Result<T, E> {
-        if outcome.is_ok() { &self.successes } else { &self.failures }.add(1);
-        outcome
+    /// Counts how `work` ends. What is given up has failed: so ends the call of a peer that is cut off.
+    pub(crate) async fn count<T, E>(&self, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        let failed = self.failures.one_more();
+        let done = work.await?;
+        failed.take_back();
+        self.successes.add(1);
+        Ok(done)
     }
 }
 

@@ -9,6 +9,7 @@ use crate::error::{Error, Result};
 use crate::identity::Identity;
 use crate::log;
 use crate::members::amended;
+use crate::mend;
 use crate::position::Position;
 use crate::start::random_id;
 use crate::types::{Member, Members, log_id};
@@ -26,14 +27,25 @@ fn forget_others(disk: &dyn Disk, mine: &Member) -> Result<()> {
     let Some(identity) = Identity::read(disk)? else { return Ok(()) };
     let failed = |error: io::Error| Error::disk(format!("begin a new cluster in {}", disk.location()), &error);
     let position = Position::stored(disk).map_err(failed)?;
-    let cure = "move the directory raft away to go on with the state alone, which lacks the latest writes";
+    let cure = match position.applied {
+        Some(_) => "move the files in raft away to go on with the state alone, which lacks the latest writes",
+        None => "restore a snapshot: there is no state to go on with",
+    };
     let with_cure = |error: io::Error| if is_damage(&error) { io::Error::new(error.kind(), format!("{error}: {cure}")) } else { error };
     let log = disk.open(log::ENGINE, Purpose::Log).map_err(with_cure).map_err(failed)?;
     // A snapshot, or what the others had committed, may have come to the state and not to the log: that goes on behind it then.
     position.applied.map_or(Ok(()), |applied| log::fit(log.as_ref(), applied, identity.member_id)).map_err(failed)?;
     let tail = log::tail(log.as_ref()).map_err(failed)?;
-    // So does one that is gone.
+    // Under a new id no other member would send it a state any more.
+    mend::reaches(&position, tail.purged).map_err(|error| {
+        let reason = format!("{error}: start once without --force-new-cluster, to have another member send it; or {cure}");
+        Error::DataDir { path: disk.location(), reason }
+    })?;
+    // The new group goes on behind the state also where the log is gone.
     let ahead = position.applied.filter(|applied| Some(*applied) > tail.last);
+    if ahead.is_some() && tail.last.is_none() {
+        tracing::warn!("the log is gone: the latest writes, which only it had, are lost");
+    }
     let members = tail.members.as_ref().filter(|_| ahead.is_none()).unwrap_or_else(|| position.members.membership());
     let me = identity.member_id;
     let known: BTreeSet<u64> = members.nodes().map(|(id, _)| *id).collect();
@@ -100,6 +112,18 @@ mod tests {
         let tail = log::tail(raft.as_ref()).unwrap();
         assert_eq!(tail.last, Some(log_id(3, 151)));
         assert!(tail.members.unwrap().voter_ids().eq([1]));
+    }
+
+    #[test]
+    fn a_state_that_the_log_does_not_reach_is_left_to_be_mended() {
+        let (earlier, gone) = (member_at(log_id(3, 5)), member_at(log_id(3, 100)));
+        gone.remove(current::FIRST).unwrap();
+        for disk in [earlier, gone] {
+            log::seed(disk.open(log::ENGINE, Purpose::Log).unwrap().as_ref(), log_id(3, 100), 1).unwrap();
+            let refusal = alone(&disk, &Member::default()).unwrap_err().to_string();
+            assert!(refusal.contains("start once without --force-new-cluster"), "{refusal}");
+            assert_eq!(Identity::read(&disk).unwrap().unwrap().cluster_id, 7);
+        }
     }
 
     /// A crash has come between a state that was sent anew and the log that is made to fit it.

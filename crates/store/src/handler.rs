@@ -130,7 +130,7 @@ impl Handler {
 
     /// Takes a whole state from a leader, beside the present one, and puts it in its place once it is known to be whole.
     pub async fn install(&self, chunks: BoxStream<'static, peer::SnapshotChunk>) -> io::Result<peer::SnapshotReply> {
-        let taken = self.node.counters.snapshots_received.count(self.take_state(chunks).await);
+        let taken = self.node.counters.snapshots_received.count(self.take_state(chunks)).await;
         taken.inspect_err(|error| tracing::warn!(%error, "the state that the leader sent could not be taken"))
     }
 

@@ -352,6 +352,7 @@ impl Hub {
 
     /// The state has been replaced by a snapshot: everybody reads history from where they are.
     pub fn replaced(&self, revision: i64) {
+        self.past.forget();
         let mut sleepers = Sleepers::default();
         let mut inner = self.inner.lock();
         let before = inner.revision;

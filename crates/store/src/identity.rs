@@ -74,7 +74,8 @@ impl Identity {
             let engines = disk.engines().map_err(|error| Error::disk(format!("list {}", disk.location()), &error))?;
             if engines.iter().any(|name| name == log::ENGINE) {
                 return Err(refuse(format!(
-                    "there is a log but no {FILE}; restore the file, or empty the directory and restore a snapshot"
+                    "there is a log but no {FILE}; bring the file back, or remove this member, empty the directory and add it anew. Restore a \
+                     snapshot only if no other member is left: that begins another cluster, without the later writes"
                 )));
             }
             if !engines.is_empty() {

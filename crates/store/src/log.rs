@@ -371,6 +371,8 @@ fn own_vote(at: LogId, member: u64) -> Change {
 pub(crate) struct Tail {
     /// The last entry.
     pub last: Option<LogId>,
+    /// The index behind which it begins.
+    pub purged: Option<u64>,
     /// The term that was voted in.
     pub term: u64,
     /// Who was in the group according to the last entry that says so, if one does.
@@ -380,7 +382,8 @@ pub(crate) struct Tail {
 /// Looks at a stopped member's log.
 pub(crate) fn tail(engine: &dyn Engine) -> io::Result<Tail> {
     let Inner { purged, last, vote, .. } = load(engine)?;
-    let mut tail = Tail { last, term: vote.map_or(0, |vote| vote.leader_id.term), members: None };
+    let mut tail =
+        Tail { last, purged: purged.map(|purged| purged.index), term: vote.map_or(0, |vote| vote.leader_id.term), members: None };
     let mut next = purged.map_or(0, |purged| purged.index + 1);
     loop {
         let entries = read_rows(engine, next, u64::MAX, READ_BYTES)?;

@@ -269,7 +269,7 @@ impl Node {
         match change {
             Change::Add(member) => self.add(&members, member).await,
             Change::Remove(id) => self.remove(&members, id).await,
-            Change::Promote(id) => self.counters.promotions.count(self.promote(&members, id).await),
+            Change::Promote(id) => self.counters.promotions.count(self.promote(&members, id)).await,
             Change::Update(member) => {
                 let (id, news) = member_from_wire(member);
                 let fresh = amended(members.get_node(&id).ok_or(Error::MemberNotFound)?, &news);

@@ -17,6 +17,7 @@ use crate::link::{Lane, Link, Transport};
 use crate::log;
 use crate::mutation::{Mutation, active};
 use crate::node::Node;
+use crate::position::Position;
 use crate::retired::Retired;
 use crate::snapshot;
 use crate::state::State;
@@ -75,7 +76,7 @@ impl Starting<'_> {
     async fn state_for(&self, log: log::Whole, open: impl Fn() -> io::Result<State> + Clone + Send + 'static) -> io::Result<State> {
         let (damage, purged) = (self.damage.clone(), log.purged);
         let noted = blocking_io(move || damage.recall()).await?;
-        let open = move || open().and_then(|state| reaches(state, purged));
+        let open = move || open().and_then(|state| reaches(&state.position()?, purged).map(|()| state));
         let reason = match noted {
             Some(reason) => reason,
             None => match blocking_io(open.clone()).await {
@@ -251,9 +252,9 @@ impl Starting<'_> {
 }
 
 /// A state that has lost its files, or the end of their list, opens as an earlier one. That is damage if the log no longer reaches back to it.
-fn reaches(state: State, purged: Option<u64>) -> io::Result<State> {
-    let applied = state.position()?.applied.map(|applied| applied.index);
-    let Some(purged) = purged.filter(|purged| applied < Some(*purged)) else { return Ok(state) };
+pub(crate) fn reaches(position: &Position, purged: Option<u64>) -> io::Result<()> {
+    let applied = position.applied.map(|applied| applied.index);
+    let Some(purged) = purged.filter(|purged| applied < Some(*purged)) else { return Ok(()) };
     let what = format!("the state is damaged: it ends with entry {}, and the log begins behind {purged}", applied.unwrap_or(0));
     Err(io::Error::new(io::ErrorKind::InvalidData, what))
 }

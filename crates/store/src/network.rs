@@ -381,7 +381,7 @@ impl RaftNetworkV2<Types> for Network {
         let unreachable = |error: &LinkError| StreamingError::Unreachable(Unreachable::new(error));
         let link = self.links.get(self.target, Lane::Bulk).map_err(|error| unreachable(&error))?;
         let sent = async {
-            let reply = self.counters.snapshots_sent.count(link.install(stream).await);
+            let reply = self.counters.snapshots_sent.count(link.install(stream)).await;
             if let Err(error @ LinkError { unsent: false, .. }) = &reply {
                 // Where there is no room for it, all of it would be read, sent and written without a pause.
                 self.rest = (self.rest * 2).clamp(REDIAL, LONGEST_REST);

@@ -45,6 +45,11 @@ impl Default for Past {
 }
 
 impl Past {
+    /// Nobody who comes from now on is given what has been read so far.
+    pub fn forget(&self) {
+        *self.shelf.lock() = Weak::new();
+    }
+
     fn shelf(&self) -> Arc<Shelf> {
         let mut known = self.shelf.lock();
         let shelf = known.upgrade().unwrap_or_default();

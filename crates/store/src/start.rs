@@ -144,8 +144,13 @@ pub(crate) async fn listen(listen: &PeerListen) -> Result<Vec<TcpListener>> {
 
 /// Finds out who this member is, and with whom it founds a group. What its directory says counts; how it begins is only looked at when it
 /// does, as etcd has it.
-async fn identify(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transport) -> Result<(Identity, Founders)> {
-    let identity = match Identity::read(disk)? {
+async fn identify(
+    known: Option<Identity>,
+    config: &StoreConfig,
+    disk: &dyn Disk,
+    transport: &dyn Transport,
+) -> Result<(Identity, Founders)> {
+    let identity = match known {
         Some(known) if known.name == config.name => known,
         known => {
             let identity = match known {
@@ -187,7 +192,7 @@ async fn begin(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transport)
             let me = me.ok_or_else(|| Error::Config(format!("member {} is not in its own initial group", config.name)))?;
             let cluster_id = founded_cluster(all.iter().map(|member| founder_id(member, token)), token);
             let identity = new(cluster_id, founder_id(me, token));
-            refuse_who_has_begun(&identity, me, all, transport).await?;
+            refuse_who_has_begun(&identity, me, all, token, transport).await?;
             let members = all.iter().map(|member| (founder_id(member, token), &member.peer_urls[..]));
             mend::write_peers(disk, identity.member_id, members).map_err(unwritten)?;
             Ok(identity)
@@ -204,7 +209,13 @@ async fn begin(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transport)
 /// A member that has promised votes and acknowledged writes, and comes back without them, would let the group lose what the others were told:
 /// the others know that it was there. Where none of them can be reached nobody can tell, and it begins, as with etcd. One that
 /// began alone ends when the group finds it: see `handler`.
-async fn refuse_who_has_begun(identity: &Identity, own: &InitialMember, all: &[InitialMember], transport: &dyn Transport) -> Result<()> {
+async fn refuse_who_has_begun(
+    identity: &Identity,
+    own: &InitialMember,
+    all: &[InitialMember],
+    token: &str,
+    transport: &dyn Transport,
+) -> Result<()> {
     let others = all.iter().filter(|member| *member != own);
     let links: Vec<_> = others.map(|member| transport.link(None, &member.peer_urls, Lane::Control)).collect();
     for answer in futures::future::join_all(links.iter().map(|link| link.group(ASK))).await {
@@ -223,10 +234,11 @@ async fn refuse_who_has_begun(identity: &Identity, own: &InitialMember, all: &[I
         // A group that has been restored or taken over has other ids than its flags would give it.
         let mut here = members.iter().filter(|member| member.peer_urls.iter().any(|url| own.peer_urls.contains(url)));
         here.try_for_each(|me| refuse_again(me, "; to begin another cluster at these addresses, first stop all members of that one"))?;
-        // Lists that are looked up change, and others have begun with an earlier one.
-        if own.name.is_empty() && group.cluster_id != identity.cluster_id {
+        // Lists that are looked up change, and others have begun with an earlier one. And one that has been forced keeps its own id.
+        let has_founder = members.iter().any(|member| all.iter().any(|founder| founder_id(founder, token) == member.id));
+        if (own.name.is_empty() || has_founder) && group.cluster_id != identity.cluster_id {
             return Err(Error::Config(format!(
-                "one of the members that were found has begun cluster {:x} with others: add this one there, and start it with --initial-cluster-state existing",
+                "one of the initial members has begun cluster {:x}, alone or with others: add this one there, and start it with --initial-cluster-state existing",
                 group.cluster_id
             )));
         }
@@ -332,7 +344,10 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         let disk = disk.clone();
         host::blocking(move || force::alone(disk.as_ref(), &mine)).await.map_err(|_| Error::Stopped)??;
     }
-    let (identity, founders) = identify(&config, disk.as_ref(), transport.as_ref()).await?;
+    let known = Identity::read(disk.as_ref())?;
+    // A new member has just been found by its address: to ask again would wait once more for all who are silent.
+    let may_have_moved = known.is_some();
+    let (identity, founders) = identify(known, &config, disk.as_ref(), transport.as_ref()).await?;
     transport.belongs_to(identity.cluster_id);
     let counters = Arc::new(Counters::default());
     let (remover, to_remove) = Remover::new();
@@ -366,7 +381,8 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     let run = async {
         if pristine && (identity.has_log || state.position()?.applied.is_some()) {
             let what = "the log is gone, and with it what this member has promised to the others: bring the directory raft back, or, if \
-                        it is gone for good, make a file raft.lost beside it to have all sent anew; where it is all that is left, force a new cluster of what its state holds";
+                        it is gone for good, make a file raft.lost in the data directory to have all sent anew; where this member is all that is \
+                        left, force a new cluster of what its state holds, or restore a snapshot if that is gone too";
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, what));
         }
         let (machine, apply_worker) = StateMachine::start(state.clone(), &identity, log.last())?;
@@ -437,7 +453,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         // First: a founder that has lost its data would vote for any candidate while it knows of no group.
         if let Some(founders) = founders.filter(|_| pristine) {
             found(&node, founders, &config.bootstrap).await?;
-        } else if config.stays_put {
+        } else if config.stays_put && may_have_moved {
             node.check_place(&config.peer_urls).await?;
         }
         tasks = grpc::serve(listeners, config.peer_tls.as_ref(), grpc::member(handler.clone()), spares, &stop).tasks;

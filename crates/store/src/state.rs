@@ -44,9 +44,22 @@ const BATCH_BYTES: usize = 4 << 20;
 pub(crate) const ANSWERS_BYTES: usize = 256 << 20;
 const SHORT_ANSWER: usize = 1 << 10;
 
+/// The engine in use, and what is remembered of its rows. That goes with it: revisions do not tell whether the next holds the same.
 struct Current {
     name: String,
     engine: Arc<dyn Engine>,
+    rights: Mutex<RightsCache>,
+    counts: Counts,
+    answers: Answers,
+    /// See [`State::size`].
+    size: AtomicU64,
+}
+
+impl Current {
+    fn new(name: String, engine: Arc<dyn Engine>) -> Arc<Self> {
+        let size = AtomicU64::new(u64::MAX);
+        Arc::new(Self { name, engine, rights: Mutex::default(), counts: Counts::default(), answers: Answers::default(), size })
+    }
 }
 
 /// What readers see.
@@ -66,13 +79,8 @@ pub(crate) struct State {
     pub tokens: Tokens,
     /// The auth revision, doubled, and one more while authentication is on.
     auth: AtomicU64,
-    rights: Mutex<RightsCache>,
-    counts: Counts,
-    answers: Answers,
     /// What watches over space, as the state machine has it.
     room: ArcSwap<Room>,
-    /// See [`State::size`].
-    size: AtomicU64,
     counters: Arc<Counters>,
 }
 
@@ -125,7 +133,7 @@ impl State {
             applied: watch::Sender::new(position.at(revision)),
             swept: watch::Sender::new(i64::MIN),
             compacted: AtomicI64::new(machine.compacted()),
-            current: ArcSwap::from_pointee(Current { name, engine }),
+            current: ArcSwap::new(Current::new(name, engine)),
             disk,
             damage,
             staging: Arc::new(Semaphore::new(1)),
@@ -133,11 +141,7 @@ impl State {
             lessor,
             tokens,
             auth: AtomicU64::new(packed(machine.auth())),
-            rights: Mutex::default(),
-            counts: Counts::default(),
-            answers: Answers::default(),
             room: ArcSwap::from_pointee(Room::of(&machine)),
-            size: AtomicU64::new(u64::MAX),
             counters,
         })
     }
@@ -163,12 +167,13 @@ impl State {
 
     /// About the bytes that the state takes, never less; exact when that would be more than `enough`.
     pub fn size(&self, enough: u64) -> u64 {
-        let about = self.size.load(Ordering::Relaxed);
+        let current = self.current.load_full();
+        let about = current.size.load(Ordering::Relaxed);
         if about <= enough {
             return about;
         }
-        let exact = self.engine().size();
-        self.size.store(exact, Ordering::Relaxed);
+        let exact = current.engine.size();
+        current.size.store(exact, Ordering::Relaxed);
         exact
     }
 
@@ -194,11 +199,11 @@ impl State {
         caller: Option<&peer::Caller>,
         ask: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T>,
     ) -> Result<T> {
-        let engine = self.engine();
-        let view = look(engine.as_ref()).map_err(|error| Error::disk("read the state", &error))?;
-        let reader = Reader::open(view.as_ref())?.counting(&self.counts).reusing(&self.answers);
+        let current = self.current.load_full();
+        let view = look(current.engine.as_ref()).map_err(|error| Error::disk("read the state", &error))?;
+        let reader = Reader::open(view.as_ref())?.counting(&current.counts).reusing(&current.answers);
         let auth = if caller.is_some() { reader.auth_state()? } else { AuthState::default() };
-        let access = if auth.enabled { Access::of(caller, auth, view.as_ref(), &mut self.rights.lock())? } else { Access::unlimited() };
+        let access = if auth.enabled { Access::of(caller, auth, view.as_ref(), &mut current.rights.lock())? } else { Access::unlimited() };
         Ok(ask(&reader, &access)?)
     }
 
@@ -376,14 +381,14 @@ impl Applier {
     }
 
     fn apply_some(&mut self, entries: &mut std::vec::IntoIter<(EntryOf, Option<ApplyResponder<Types>>)>) -> io::Result<()> {
-        let (taken, engine) = (std::time::Instant::now(), self.state.engine());
+        let (taken, current) = (std::time::Instant::now(), self.state.current.load_full());
+        let engine = &current.engine;
         let view = engine.view()?;
         let recent = std::mem::take(&mut self.recent);
         recent.borrow_mut().is_thrifty = engine.is_thrifty();
         let rows = Remembered { base: view.as_ref(), recent: &recent };
         let recalls = self.state.hub.recalling.load(Ordering::Relaxed) > 0;
-        let state = self.state.clone();
-        let mut pending = Pending::new(&rows).apart_from(engine.apart_from()).recalling(recalls).counting(&state.counts);
+        let mut pending = Pending::new(&rows).apart_from(engine.apart_from()).recalling(recalls).counting(&current.counts);
         let mut effects = Effects::default();
         let mut answers = Vec::new();
         while pending.bytes() < BATCH_BYTES {
@@ -405,7 +410,7 @@ impl Applier {
         // Rows take more than their bytes in memory, and then less on disk.
         let bytes = pending.bytes() as u64 * 2 + 1024;
         // A sum that has not been taken yet stays at its most.
-        let _sum = self.state.size.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| Some(sum.saturating_add(bytes)));
+        let _sum = current.size.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| Some(sum.saturating_add(bytes)));
         let began = std::time::Instant::now();
         pending.store(|changes| {
             recent.borrow_mut().written(&changes);
@@ -517,9 +522,8 @@ impl Applier {
         // Even if this fails, the next start may find it named: so it stays, and no other snapshot may take its place.
         let name = staged.keep()?;
         current::write(state.disk.as_ref(), &name).inspect_err(|_| state.staging.close())?;
-        let old = state.current.swap(Arc::new(Current { name, engine }));
+        let old = state.current.swap(Current::new(name, engine));
         state.compacted.store(machine.compacted(), Ordering::Release);
-        state.size.store(u64::MAX, Ordering::Relaxed);
         state.lessor.replace(leases);
         state.tokens.clear();
         state.set_auth(machine.auth());
@@ -664,6 +668,35 @@ mod tests {
         assert_eq!(disk.engines().unwrap().len(), 2, "apply does not wait for the files to go");
         drop(to_remove.try_recv().unwrap());
         assert_eq!(disk.engines().unwrap(), ["state-2"]);
+    }
+
+    #[test]
+    fn what_was_read_of_a_state_is_not_told_of_the_next() {
+        let filled = |keys: u64, byte: u8| {
+            let mut applier = Applier::new(open(&Doubtful::default())).unwrap();
+            for index in 0..2000 {
+                let (key, value) = (format!("k{:04}", index % keys).into(), vec![byte; 1000].into());
+                applier
+                    .apply(batch_of(index, Op::Put(tricorn_proto::etcdserverpb::PutRequest { key, value, ..Default::default() })))
+                    .unwrap();
+            }
+            applier
+        };
+        let told = |state: &State| {
+            let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
+            let count = state.read(|reader| reader.range(&RangeRequest { limit: 1, ..all.clone() })).unwrap().count;
+            (count, state.read(|reader| reader.range_encoded(&all)).unwrap())
+        };
+        // As many revisions, and other rows.
+        let (mut stray, sound) = (filled(2000, 1), filled(1999, 2));
+        assert!(told(&stray.state) == told(&stray.state));
+        let staged = stray.state.stage().unwrap();
+        let (mut loader, (head, _known)) =
+            (crate::snapshot::Loader::new(staged.engine().unwrap().clone()), tokio::sync::oneshot::channel());
+        crate::snapshot::stream_rows(sound.state.engine().as_ref(), 7, head, &mut |chunk| loader.feed(&chunk?)).unwrap();
+        loader.finish().unwrap();
+        stray.install(staged).unwrap();
+        assert!(told(&stray.state) == told(&sound.state));
     }
 
     #[test]

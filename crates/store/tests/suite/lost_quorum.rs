@@ -4,7 +4,7 @@ use crate::group::{Group, calm, get, put, until, value, within};
 use std::net::TcpListener;
 use std::time::Duration;
 use tricorn_proto::etcdserverpb::RangeRequest;
-use tricorn_store::{Error, PeerListen, Store, Timing};
+use tricorn_store::{Error, MemoryDisk, PeerListen, Store, Timing};
 
 /// The same member, started with the order to go on alone.
 async fn forced(group: &mut Group, n: usize) {
@@ -121,6 +121,21 @@ async fn who_is_left_with_the_leader_among_too_few_has_no_leader() {
     }
     group.revive(next).await;
     until("three go on", async || mate.put(put("k", "w"), None).await.is_ok()).await;
+    group.shutdown().await;
+}
+
+/// Two such would be a quorum of the old cluster, and serve an empty store at their addresses.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founder_that_comes_back_empty_does_not_begin_beside_one_that_was_forced() {
+    let mut group = Group::of_three(false, calm()).await;
+    group.leader().await;
+    for n in 0..3 {
+        group.stop(n).await;
+    }
+    forced(&mut group, 0).await;
+    group.set_disk(1, &MemoryDisk::default());
+    let refusal = within(Store::start(group.config(1, PeerListen::Nowhere))).await.err().unwrap().to_string();
+    assert!(refusal.contains(&format!("has begun cluster {:x}", group.store(0).cluster_id())), "{refusal}");
     group.shutdown().await;
 }
 
