@@ -78,7 +78,9 @@ async fn the_lead_is_moved_and_a_backup_saved_by_who_logs_in() {
             listed.iter().find(|one| one["leader"] == true).unwrap()["name"].as_str().unwrap().to_owned()
         };
         let next = if leader().await == "m0" { "m1" } else { "m0" };
-        tricorn(&format!("member move-leader {next} {root}")).await.ok();
+        // A pipe can be read once only, and this logs in at several members.
+        let piped = format!("echo swordfish | \"$0\" member move-leader {next} {at} --user root --password-file /dev/stdin");
+        run("sh", &["-c", &piped, &binary().display().to_string()], &[]).await.ok();
         until("it leads", SOON, async || Some(leader().await).filter(|name| name == next).ok_or("another does")).await;
 
         tricorn(&format!("snapshot save {file} {root}")).await.ok();

@@ -1,6 +1,6 @@
 //! What an administrator can ask of a store, be it that of servers or one that runs alone.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -29,6 +29,7 @@ impl Place {
             return Ok(Box::new(self.endpoints.admin().await?));
         }
         self.endpoints.check_unused()?;
+        self.cluster.path().map_err(|none| anyhow!("{none}; members of `tricorn etcd` are named with --endpoints"))?;
         Ok(Box::new(self.cluster.admin().await?))
     }
 }

@@ -31,7 +31,7 @@ use gates::Gates;
 use logs::LogArgs;
 
 use super::etcd_tls::{Named, TlsArgs};
-use crate::server::close_store;
+use crate::server::{close_store, open_store};
 use crate::{lock, memory, open_files, signals};
 
 const PEERS: &str = "--listen-peer-urls";
@@ -177,12 +177,10 @@ impl Args {
         found?;
         let takes_over = matches!(config.bootstrap, Bootstrap::Takeover { .. });
         let store = tokio::select! {
-            store = Store::start(StoreConfig { give_up: stop.clone(), ..config }) => match store {
-                Err(tricorn_store::Error::Stopped) if stop.is_cancelled() => return Ok(()),
-                store => store?,
-            },
+            store = open_store(config, &stop) => store?,
             never = ask_systemd_for_time(), if takes_over => match never {},
         };
+        let Some(store) = store else { return Ok(()) };
         // Not sooner: nothing is added to the directory of an etcd until it has been taken over.
         doors.keep()?;
         if let Err(error) = shut_out_etcd(&dir) {

@@ -33,7 +33,7 @@ use crate::protocol::{JoinServer, ServerKit, Settings};
 use crate::{lock, open_files};
 use lead::Lead;
 use routes::Desk;
-use state::Forcing;
+use state::{Forcing, JOIN_ANEW, OR_RESTORE};
 use tokens::Tokens;
 use trust::{Certificates, Names, Trust};
 
@@ -169,7 +169,8 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     // From now on: certificates that were issued by a wrong clock would keep this server from ever finding a leader.
     let _renewing = AbortOnDropHandle::new(tokio::spawn(certificates.clone().keep()));
     let is_forced = entry.is_forced;
-    let store = open_store(&config, &trust, &certificates, entry.bootstrap, is_forced, &stop).await?;
+    let store = store_config(&config, &trust, &certificates, entry.bootstrap, is_forced)?;
+    let Some(store) = open_store(store, &stop).await.context("open the store")? else { return Ok(()) };
     let mut file = ServerFile::new(&config.name, store.cluster_id(), &trust.ca.hash(), entry.founder, &entry.settings);
     file.forcing = is_forced.then_some(Forcing::Done);
     if !is_forced {
@@ -287,18 +288,14 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
         known.check(&config.name, &config.data_dir)?;
         let Some(trust) = Trust::load(&pki)? else {
             bail!(
-                "the data directory {} has lost its keys ({}/service-account.key): restore them from a backup, or empty it and join again",
+                "the data directory {} has lost its keys ({}/service-account.key): restore them from a backup, or {JOIN_ANEW}",
                 config.data_dir.display(),
                 pki.display()
             );
         };
         // Its founder would begin an empty cluster, which workers and clients trust as they do the real one.
         let Some((stored, _)) = Store::ids_in(&config.data_dir)? else {
-            bail!(
-                "the data directory {} is a server's and has lost its store: `tricorn snapshot restore` into it, or `tricorn member remove` this \
-                 server, empty the directory and join again",
-                config.data_dir.display()
-            );
+            bail!("the data directory {} is a server's and has lost its store: {JOIN_ANEW}. {OR_RESTORE}", config.data_dir.display());
         };
         if !config.join.is_empty() {
             check_directory(&config.data_dir, &trust.ca.hash(), config.token.as_deref(), config.token_file.as_deref())?;
@@ -371,14 +368,7 @@ fn mark_keys(file: &Path, text: &str) -> Result<()> {
     if file.exists() { Ok(()) } else { Ok(tricorn_pki::files::write_public(file, text)?) }
 }
 
-async fn open_store(
-    config: &Config,
-    trust: &Trust,
-    certificates: &Certificates,
-    bootstrap: Bootstrap,
-    is_forced: bool,
-    stop: &CancellationToken,
-) -> Result<Store> {
+fn store_config(config: &Config, trust: &Trust, certificates: &Certificates, bootstrap: Bootstrap, is_forced: bool) -> Result<StoreConfig> {
     let peers = ClientAuth::Required(trust.etcd_ca.certificate_pem().to_owned());
     // The same authority signs for etcd's clients, and a peer may do anything.
     let only_peers = Handshake { allowed: Allowed::Servers, ..Handshake::default() };
@@ -403,8 +393,15 @@ async fn open_store(
     store.scrub_interval = config.scrub_interval;
     store.timing = config.timing;
     store.limits = config.limits;
-    store.give_up = stop.clone();
-    Store::start(store).await.context("open the store")
+    Ok(store)
+}
+
+/// Starts a store. None if `stop` has come while it waited for others, which is no error.
+pub async fn open_store(config: StoreConfig, stop: &CancellationToken) -> Result<Option<Store>> {
+    match Store::start(StoreConfig { give_up: stop.clone(), ..config }).await {
+        Err(tricorn_store::Error::Stopped) if stop.is_cancelled() => Ok(None),
+        started => Ok(Some(started?)),
+    }
 }
 
 /// Ends with the store in `data_dir`. When nobody asked for the end, the store itself is the reason: its disk failed, and it may be tried

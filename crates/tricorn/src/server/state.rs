@@ -31,6 +31,12 @@ pub struct ServerFile {
     pub settings: Settings,
 }
 
+/// The cure for a data directory that is of no use any more. Emptied and not removed, the server would be refused.
+pub(super) const JOIN_ANEW: &str = "`tricorn member remove` this server, empty its data directory and join again";
+/// Never to be named first: the others may have everything.
+pub(super) const OR_RESTORE: &str =
+    "Only if no other server is left, `tricorn snapshot restore` into it: that begins another cluster, without the later writes";
+
 /// How far `--force-new-cluster` has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -69,7 +75,7 @@ impl ServerFile {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
         };
-        let damaged = || format!("{} is damaged: restore it from a backup, or empty the data directory and join again", path.display());
+        let damaged = || format!("{} is damaged: restore it from a backup, or {JOIN_ANEW}", path.display());
         let header: Header = serde_json::from_slice(&bytes).with_context(damaged)?;
         if header.format > FORMAT {
             bail!(
@@ -110,8 +116,8 @@ impl ServerFile {
         Ok(match self.forcing {
             Some(Forcing::Begun) if !is_same => Some(Forcing::Begun),
             _ if !is_same => bail!(
-                "the store in {} is of cluster {stored:x}, and {FILE} beside it of cluster {}: `tricorn snapshot restore` into the directory. If \
-                 that store is the right one, and {FILE} only older, put its id there",
+                "the store in {} is of cluster {stored:x}, and {FILE} beside it of cluster {}: if that store is the right one, and {FILE} \
+                 only older, put its id there; else {JOIN_ANEW}. {OR_RESTORE}",
                 dir.display(),
                 self.cluster_id
             ),

@@ -53,7 +53,9 @@ fn lead(dir: &Path, elsewhere: &Path) -> Result<()> {
     let is_there = fs::read_dir(&log).is_ok_and(|mut files| files.next().is_some());
     let (new, old) = (log.display(), link.display());
     match fs::read_link(&link) {
-        Ok(known) if known == log && !log.is_dir() => bail!("the log is not in {new}: is its file system mounted?"),
+        Ok(known) if known == log && !log.is_dir() => {
+            bail!("the log is not in {new}: is its file system mounted? If it is gone for good, make that directory, and start again")
+        }
         Ok(known) if known == log || is_same(&link, &log) => Ok(()),
         // Its file system is mounted at another place now.
         Ok(_) if !link.exists() && is_there && Store::has_begun(dir) => {
