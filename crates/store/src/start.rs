@@ -192,7 +192,7 @@ async fn begin(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transport)
             let me = me.ok_or_else(|| Error::Config(format!("member {} is not in its own initial group", config.name)))?;
             let cluster_id = founded_cluster(all.iter().map(|member| founder_id(member, token)), token);
             let identity = new(cluster_id, founder_id(me, token));
-            refuse_who_has_begun(&identity, me, all, token, transport).await?;
+            refuse_who_has_begun(&identity, me, all, transport).await?;
             let members = all.iter().map(|member| (founder_id(member, token), &member.peer_urls[..]));
             mend::write_peers(disk, identity.member_id, members).map_err(unwritten)?;
             Ok(identity)
@@ -209,13 +209,7 @@ async fn begin(config: &StoreConfig, disk: &dyn Disk, transport: &dyn Transport)
 /// A member that has promised votes and acknowledged writes, and comes back without them, would let the group lose what the others were told:
 /// the others know that it was there. Where none of them can be reached nobody can tell, and it begins, as with etcd. One that
 /// began alone ends when the group finds it: see `handler`.
-async fn refuse_who_has_begun(
-    identity: &Identity,
-    own: &InitialMember,
-    all: &[InitialMember],
-    token: &str,
-    transport: &dyn Transport,
-) -> Result<()> {
+async fn refuse_who_has_begun(identity: &Identity, own: &InitialMember, all: &[InitialMember], transport: &dyn Transport) -> Result<()> {
     let others = all.iter().filter(|member| *member != own);
     let links: Vec<_> = others.map(|member| transport.link(None, &member.peer_urls, Lane::Control)).collect();
     for answer in futures::future::join_all(links.iter().map(|link| link.group(ASK))).await {
@@ -234,11 +228,12 @@ async fn refuse_who_has_begun(
         // A group that has been restored or taken over has other ids than its flags would give it.
         let mut here = members.iter().filter(|member| member.peer_urls.iter().any(|url| own.peer_urls.contains(url)));
         here.try_for_each(|me| refuse_again(me, "; to begin another cluster at these addresses, first stop all members of that one"))?;
-        // Lists that are looked up change, and others have begun with an earlier one. And one that has been forced keeps its own id.
-        let has_founder = members.iter().any(|member| all.iter().any(|founder| founder_id(founder, token) == member.id));
+        // Lists that are looked up change, and others have begun with an earlier one. And one may have been forced to go on alone.
+        let has_founder =
+            members.iter().flat_map(|member| &member.peer_urls).any(|url| all.iter().any(|founder| founder.peer_urls.contains(url)));
         if (own.name.is_empty() || has_founder) && group.cluster_id != identity.cluster_id {
             return Err(Error::Config(format!(
-                "one of the initial members has begun cluster {:x}, alone or with others: add this one there, and start it with --initial-cluster-state existing",
+                "one of the initial members has begun cluster {:x}, alone or with others: add this one there unless it is listed, and start it with --initial-cluster-state existing",
                 group.cluster_id
             )));
         }
