@@ -49,18 +49,25 @@ async fn a_call_that_its_client_gives_up_counts_as_failed() {
     let mut socket = tokio::net::TcpStream::connect(ours.address).await.unwrap();
     socket.write_all(&preface()).await.unwrap();
     let spelled = |text: &str| [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
-    for (stream, method, timeout, code) in
-        [(1, "Put", None, "Canceled"), (3, "Txn", Some("9H"), "Canceled"), (5, "Range", Some("1n"), "DeadlineExceeded")]
+    for (stream, name, timeout, code, count) in
+        [(1, "a", None, "Canceled", 1), (3, "b", Some("9H"), "Canceled", 2), (5, "c", Some("1n"), "DeadlineExceeded", 1)]
     {
-        let labels = format!(r#"grpc_method="{method}",grpc_service="etcdserverpb.KV",grpc_type="unary"}} 1"#);
-        // POST and http from the static table of RFC 7541, then :path and content-type. No message follows.
-        let path = spelled(&format!("/etcdserverpb.KV/{method}"));
-        let mut headers = [vec![0x83, 0x86, 0x04], path, vec![0x0f, 0x10], spelled("application/grpc")].concat();
+        ours.store.put(PutRequest { key: format!("{name}/holder").into(), ..PutRequest::default() }, None).await.unwrap();
+        // POST and http from the static table of RFC 7541, then :path and content-type.
+        let mut headers = [vec![0x83, 0x86, 0x04], spelled("/v3lockpb.Lock/Lock"), vec![0x0f, 0x10], spelled("application/grpc")].concat();
         headers.extend(timeout.into_iter().flat_map(|timeout| [vec![0], spelled("grpc-timeout"), spelled(timeout)].concat()));
-        socket.write_all(&frame(HEADERS, 4, stream, &headers)).await.unwrap();
-        has(&format!("grpc_server_started_total{{{labels}")).await;
+        let message = [vec![0, 0, 0, 0, 3, 0x0a], spelled(name)].concat();
+        socket.write_all(&[frame(HEADERS, 4, stream, &headers), frame(DATA, 1, stream, &message)].concat()).await.unwrap();
+        let queue = RangeRequest { key: format!("{name}/").into(), range_end: format!("{name}0").into(), ..RangeRequest::default() };
+        within(async {
+            while ours.store.range(queue.clone()).await.unwrap().count < 2 {
+                tokio::task::yield_now().await
+            }
+        })
+        .await;
         socket.write_all(&frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])).await.unwrap();
-        has(&format!(r#"grpc_server_handled_total{{grpc_code="{code}",{labels}"#)).await;
+        let labels = format!(r#"grpc_code="{code}",grpc_method="Lock",grpc_service="v3lockpb.Lock",grpc_type="unary""#);
+        has(&format!("grpc_server_handled_total{{{labels}}} {count}")).await;
     }
     drop(socket);
     ours.stop().await;
@@ -145,6 +152,7 @@ async fn metrics_that_nobody_takes_have_a_bound() {
     ours.stop().await;
 }
 
+const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
