@@ -43,11 +43,14 @@ impl<T> Queue<T> {
     /// What comes within so long. The thread sleeps meanwhile; the task of a simulated host has none, and does not wait.
     pub fn next_within(&mut self, time: Duration) -> Result<T, mpsc::error::TryRecvError> {
         if Host::current().is_none() && !time.is_zero() {
-            let waker = Waker::from(Arc::new(Sleeper(std::thread::current())));
-            if let Poll::Ready(job) = self.jobs.poll_recv(&mut Context::from_waker(&waker)) {
-                return job.ok_or(mpsc::error::TryRecvError::Disconnected);
+            let (waker, begun) = (Waker::from(Arc::new(Sleeper(std::thread::current()))), std::time::Instant::now());
+            // It may be woken for a job that it has taken already.
+            while let Some(left) = time.checked_sub(begun.elapsed()) {
+                if let Poll::Ready(job) = self.jobs.poll_recv(&mut Context::from_waker(&waker)) {
+                    return job.ok_or(mpsc::error::TryRecvError::Disconnected);
+                }
+                std::thread::park_timeout(left);
             }
-            std::thread::park_timeout(time);
         }
         self.try_next()
     }
@@ -126,5 +129,23 @@ impl Worker {
                 tracing::error!(worker = self.name, "ended with a panic");
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_job_that_has_come_between_two_waits_does_not_cut_a_third_short() {
+        let ((put, jobs), time) = (mpsc::channel(1), Duration::from_millis(20));
+        let mut queue = Queue { jobs, stop: CancellationToken::new() };
+        assert!(queue.next_within(time).is_err());
+        put.try_send(7).unwrap();
+        assert_eq!(queue.next_within(time), Ok(7));
+        let begun = std::time::Instant::now();
+        assert!(queue.next_within(time).is_err());
+        assert!(begun.elapsed() >= time);
     }
 }
