@@ -109,8 +109,8 @@ impl<S: AsyncWrite + Unpin> Postman<S> {
         }
         pipe.yielded = false;
         if let Poll::Ready(Err(error)) = pipe.drain(context) {
-            // HTTP hears of it when it flushes next, which it is woken for.
-            pipe.broken = Some(error.kind());
+            // The other half hears of it when it flushes or waits for bytes next, which it is woken for.
+            (pipe.broken, pipe.kept_back) = (Some(error.kind()), false);
             pipe.empty();
             context.waker().wake_by_ref();
         }
@@ -119,7 +119,11 @@ impl<S: AsyncWrite + Unpin> Postman<S> {
 
 impl<S: AsyncRead + Unpin> AsyncRead for Outbox<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut lock(&self.0).stream).poll_read(context, buffer)
+        let mut pipe = lock(&self.0);
+        match (Pin::new(&mut pipe.stream).poll_read(context, buffer), pipe.broken) {
+            (Poll::Pending, Some(kind)) => Poll::Ready(Err(kind.into())),
+            (read, _) => read,
+        }
     }
 }
 
@@ -166,6 +170,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Outbox<S> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use futures::{FutureExt, StreamExt};
     use std::sync::atomic::{AtomicUsize, Ordering};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -248,6 +253,25 @@ mod tests {
             far.write_all(b"done").await.unwrap();
             serving.await.unwrap();
         }
+    }
+
+    #[test]
+    fn a_stream_that_takes_nothing_more_keeps_nobody_busy_or_waiting() {
+        let ((silent, _speaker), (deaf, _)) = (tokio::io::duplex(1), tokio::io::duplex(1));
+        let (mut outbox, postman) = outbox(tokio::io::join(silent, deaf));
+        let mut polls = 0;
+        let work = poll_fn(|context| {
+            if polls == 0 {
+                assert!(Pin::new(&mut outbox).poll_write(context, b"k").is_ready());
+            }
+            polls += 1;
+            assert!(polls < 10, "it wakes itself for ever");
+            Poll::<()>::Pending
+        });
+        let mut serving = futures::stream::FuturesUnordered::from_iter([Box::pin(postman.serve(work))]);
+        (0..20).for_each(|_| assert!(serving.next().now_or_never().is_none()));
+        drop(serving);
+        assert!(matches!(outbox.read_u8().now_or_never(), Some(Err(_))));
     }
 
     #[tokio::test]

@@ -134,6 +134,16 @@ pub(super) struct Connection {
     _place: DropGuard,
 }
 
+impl Connection {
+    /// Has what would wait fail once it has ended. HTTP/2 does not read while it cannot write, so to tell readers is not enough.
+    fn unless_ended<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        match polled {
+            Poll::Pending => self.ended.as_mut().poll(context).map(|()| Err(io::ErrorKind::ConnectionAborted.into())),
+            done => done,
+        }
+    }
+}
+
 impl Connected for Connection {
     type ConnectInfo = ();
     fn connect_info(&self) {}
@@ -142,24 +152,28 @@ impl Connected for Connection {
 impl AsyncRead for Connection {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.ended.as_mut().poll(context).is_ready() {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        // First: who never stops sending is not waited for.
+        if let ended @ Poll::Ready(_) = this.unless_ended(context, Poll::Pending) {
+            return ended;
         }
         Pin::new(&mut this.wire).poll_read(context, buffer)
     }
 }
 
 impl AsyncWrite for Connection {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().wire).poll_write(context, bytes)
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.wire).poll_write(context, bytes);
+        self.unless_ended(context, polled)
     }
 
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().wire).poll_flush(context)
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.wire).poll_flush(context);
+        self.unless_ended(context, polled)
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().wire).poll_shutdown(context)
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.wire).poll_shutdown(context);
+        self.unless_ended(context, polled)
     }
 }
 
@@ -175,6 +189,15 @@ mod tests {
         for (callers, expected) in [("a", 0), ("abc", 0), ("abb", 1), ("abcbca", 0), ("abccbc", 2)] {
             assert_eq!(gives_way(&callers.chars().map(|caller| (caller, ())).collect::<Vec<_>>()), expected, "{callers}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_connection_whose_caller_takes_nothing_ends_too() {
+        let ((wire, _caller), end) = (tokio::io::duplex(1), CancellationToken::new());
+        let mut connection =
+            Connection { wire: peeked(Box::new(wire)), ended: Box::pin(end.clone().cancelled_owned()), _place: end.clone().drop_guard() };
+        let (written, ()) = tokio::join!(biased; timeout(HANDSHAKE, connection.write_all(b"too much")), async { end.cancel() });
+        assert_eq!(written.unwrap().unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
     }
 
     #[tokio::test(flavor = "multi_thread")]
