@@ -51,6 +51,21 @@ impl Comparison {
         self.held.iter().filter(|(_, held)| *held != checksum).map(|(member, _)| *member).collect()
     }
 
+    /// Why the member `me` may not start, if it may not. Who is `named` by an alarm has been found wrong by a majority before.
+    fn refusal(&self, me: u64, named: impl Fn(u64) -> bool) -> Option<String> {
+        let strays = self.strays();
+        let others = self.apart_from(self.held.iter().find(|(member, _)| *member == me)?.1);
+        let advice = if strays.contains(&me) {
+            "most members hold something else: move state-* and state.current away, and start again"
+        } else if strays == [0] && !others.iter().copied().all(named) {
+            // Who took the other's state now might make a majority of what is wrong.
+            "no majority says who is right, so remove nothing: stop those and start the rest first, or start without --initial-corrupt-check"
+        } else {
+            return None;
+        };
+        Some(format!("{me:x} found data inconsistency with peers {others:x?}: {advice}"))
+    }
+
     /// Whether no member had to be passed over.
     fn is_complete(&self) -> bool {
         self.held.len() == self.members
@@ -144,13 +159,8 @@ pub(crate) async fn check_at_start(me: u64, state: &Arc<State>, links: &Links, l
     let at = *state.applied.borrow();
     let request = peer::HashKvRequest { index: at.index, revision: at.revision };
     let found = compare(me, &position.members, links, state, request, hash(state, at.revision, ())).await?;
-    if found.strays().iter().any(|stray| [me, 0].contains(stray)) {
-        let reason = format!(
-            "{me:x} found data inconsistency with peers: if they are right, remove state-* and state.current here, and start again"
-        );
-        return Err(Error::DataDir { path: location, reason });
-    }
-    Ok(())
+    let refusal = found.refusal(me, |member| state.room().is_stray(member));
+    refusal.map_or(Ok(()), |reason| Err(Error::DataDir { path: location, reason }))
 }
 
 /// Compares all members again and again, on the leader. Those who do so take a `turn`: a follower hashes for one at a time, and may have compacted
@@ -256,6 +266,27 @@ mod tests {
             let what = format!("{held:?} of {voters} voters");
             let comparison = Comparison { members: 5, voters: (1..=voters).collect(), held: (1..).zip(held).collect() };
             assert_eq!(comparison.strays(), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn only_who_has_a_majority_against_it_is_told_to_give_up_its_state() {
+        let (a, b) = (Some(1), Some(2));
+        for (held, named, expected) in [
+            (vec![a, a, b], 0, None),
+            (vec![b, a, a], 0, Some("[2, 3]: most members")),
+            (vec![a, b], 0, Some("remove nothing")),
+            (vec![a, b], 1, Some("remove nothing")),
+            (vec![a, b], 2, None),
+            (vec![], 0, None),
+        ] {
+            let comparison = Comparison { members: 3, voters: vec![1, 2, 3], held: (1..).zip(held).collect() };
+            let refusal = comparison.refusal(1, |member| member == named);
+            assert_eq!(
+                refusal.as_ref().map(|why| expected.is_some_and(|words| why.contains(words))),
+                expected.map(|_| true),
+                "{refusal:?}"
+            );
         }
     }
 
