@@ -229,9 +229,7 @@ async fn refuse_who_has_begun(identity: &Identity, own: &InitialMember, all: &[I
         let mut here = members.iter().filter(|member| member.peer_urls.iter().any(|url| own.peer_urls.contains(url)));
         here.try_for_each(|me| refuse_again(me, "; to begin another cluster at these addresses, first stop all members of that one"))?;
         // Lists that are looked up change, and others have begun with an earlier one. And one may have been forced to go on alone.
-        let has_founder =
-            members.iter().flat_map(|member| &member.peer_urls).any(|url| all.iter().any(|founder| founder.peer_urls.contains(url)));
-        if (own.name.is_empty() || has_founder) && group.cluster_id != identity.cluster_id {
+        if group.cluster_id != identity.cluster_id {
             return Err(Error::Config(format!(
                 "one of the initial members has begun cluster {:x}, alone or with others: add this one there unless it is listed, and start it with --initial-cluster-state existing",
                 group.cluster_id
