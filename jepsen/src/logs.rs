@@ -20,7 +20,7 @@ const DISK_ERRORS: [&str; 2] = ["No space left on device", "Input/output error"]
 const REMOVED: &str = "data-dir used by this member must be removed";
 
 /// What has been done to a member in a run.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 struct Done {
     damaged: bool,
     /// It was started with a build that cannot read its data.

@@ -167,7 +167,7 @@ impl State {
 
     /// About the bytes that the state takes, never less; exact when that would be more than `enough`.
     pub fn size(&self, enough: u64) -> u64 {
-        let current = self.current.load_full();
+        let current = self.current.load();
         let about = current.size.load(Ordering::Relaxed);
         if about <= enough {
             return about;

@@ -47,14 +47,20 @@ async fn a_call_that_its_client_gives_up_counts_as_failed() {
     let ours = Ours::start(|_| {}).await;
     let has = async |line: &str| within(async { while !get(ours.address, "/metrics").await.1.contains(line) {} }).await;
     let mut socket = tokio::net::TcpStream::connect(ours.address).await.unwrap();
-    socket.write_all(&preface()).await.unwrap();
     let spelled = |text: &str| [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
+    // POST and http from the static table of RFC 7541, then :path and content-type.
+    let call = |path| [vec![0x83, 0x86, 0x04], spelled(path), vec![0x0f, 0x10], spelled("application/grpc")].concat();
+    // One whose message never comes; then those that wait for their answer.
+    let put = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#;
+    socket.write_all(&[preface(), frame(HEADERS, 4, 1, &call("/etcdserverpb.KV/Put"))].concat()).await.unwrap();
+    has(&format!("grpc_server_started_total{{{put}")).await;
+    socket.write_all(&frame(RST_STREAM, 0, 1, &[0, 0, 0, 8])).await.unwrap();
+    has(&format!(r#"grpc_server_handled_total{{grpc_code="Canceled",{put}"#)).await;
     for (stream, name, timeout, code, count) in
-        [(1, "a", None, "Canceled", 1), (3, "b", Some("9H"), "Canceled", 2), (5, "c", Some("1n"), "DeadlineExceeded", 1)]
+        [(3, "a", None, "Canceled", 1), (5, "b", Some("9H"), "Canceled", 2), (7, "c", Some("1n"), "DeadlineExceeded", 1)]
     {
         ours.store.put(PutRequest { key: format!("{name}/holder").into(), ..PutRequest::default() }, None).await.unwrap();
-        // POST and http from the static table of RFC 7541, then :path and content-type.
-        let mut headers = [vec![0x83, 0x86, 0x04], spelled("/v3lockpb.Lock/Lock"), vec![0x0f, 0x10], spelled("application/grpc")].concat();
+        let mut headers = call("/v3lockpb.Lock/Lock");
         headers.extend(timeout.into_iter().flat_map(|timeout| [vec![0], spelled("grpc-timeout"), spelled(timeout)].concat()));
         let message = [vec![0, 0, 0, 0, 3, 0x0a], spelled(name)].concat();
         socket.write_all(&[frame(HEADERS, 4, stream, &headers), frame(DATA, 1, stream, &message)].concat()).await.unwrap();
