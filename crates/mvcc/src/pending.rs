@@ -368,4 +368,77 @@ impl Cursor for Merge<'_> {
         }
         self.settle()
     }
+
+    fn skip_to(&mut self, key: &[u8]) -> Result<()> {
+        self.base.skip_to(key)?;
+        while self.head.is_some_and(|(here, _)| &here[..] < key) {
+            self.head = self.over.next();
+        }
+        self.settle()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use proptest::prelude::*;
+    use std::cell::Cell;
+
+    /// Rows of one even byte each, and how often a cursor has stepped among them.
+    struct Even(Cell<usize>);
+
+    struct Among<'a>(&'a Even, [u8; 1]);
+
+    impl View for Even {
+        fn get(&self, _table: Table, _key: &[u8]) -> Result<Option<Bytes>> {
+            Ok(None)
+        }
+
+        fn scan<'a>(&'a self, _table: Table, start: &[u8], _end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
+            Ok(Box::new(Among(self, [start[0].next_multiple_of(2)])))
+        }
+    }
+
+    impl Cursor for Among<'_> {
+        fn row(&self) -> Option<(&[u8], &[u8])> {
+            (self.1[0] < 100).then_some((&self.1, b"base"))
+        }
+
+        fn advance(&mut self) -> Result<()> {
+            self.0.0.update(|steps| steps + 1);
+            self.skip_to(&[self.1[0] + 1])
+        }
+
+        fn skip_to(&mut self, key: &[u8]) -> Result<()> {
+            self.1[0] = self.1[0].max(key[0].next_multiple_of(2));
+            Ok(())
+        }
+    }
+
+    proptest! {
+        /// A range of the past jumps over the versions of each key, on the thread that applies too.
+        #[test]
+        fn a_jump_lands_where_a_scan_would_begin_and_takes_no_steps_but_over_changes(
+            changes in prop::collection::btree_map(0..110_u8, any::<bool>(), 1..30),
+            jumps in prop::collection::vec(0..120_u8, 1..10),
+        ) {
+            let (base, other) = (Even(Cell::new(0)), Even(Cell::new(0)));
+            let [jumping, scanning] = [&base, &other].map(|base| {
+                let mut rows = Pending::new(base);
+                for (&key, &is_put) in &changes {
+                    if is_put { rows.put(Table::OLD, vec![key].into(), "over".into()) } else { rows.delete(Table::OLD, vec![key].into()) }
+                }
+                rows
+            });
+            let (mut cursor, mut furthest) = (jumping.scan(Table::OLD, &[0], None).unwrap(), 0);
+            for key in jumps {
+                cursor.skip_to(&[key]).unwrap();
+                furthest = furthest.max(key);
+                let begun = scanning.scan(Table::OLD, &[furthest], None).unwrap();
+                prop_assert_eq!(cursor.row(), begun.row());
+            }
+            prop_assert!(base.0.get() <= changes.len());
+        }
+    }
 }
