@@ -36,8 +36,13 @@ impl Recent {
     }
 
     fn insert(&mut self, key: Bytes, row: Option<Bytes>) {
-        self.bytes += key.len() + row.as_ref().map_or(0, Bytes::len) + ROW_BYTES;
+        let bytes = key.len() + row.as_ref().map_or(0, Bytes::len) + ROW_BYTES;
         self.young.insert(key, row);
+        self.grown(bytes);
+    }
+
+    fn grown(&mut self, bytes: usize) {
+        self.bytes += bytes;
         let most = if self.is_thrifty { THRIFTY_BYTES } else { GENERATION_BYTES };
         if self.bytes > most {
             // The new one takes over the room of the oldest: it need not grow again, which hashes every key anew.
@@ -51,8 +56,9 @@ impl Recent {
         match self.young.get_mut(key) {
             Some(known) => {
                 // Removed and added: the sum can only be too high, which makes generations shorter.
-                self.bytes += row.map_or(0, Bytes::len).saturating_sub(known.as_ref().map_or(0, Bytes::len));
+                let more = row.map_or(0, Bytes::len).saturating_sub(known.as_ref().map_or(0, Bytes::len));
                 *known = row.cloned();
+                self.grown(more);
             }
             // The key is a part of a larger buffer, which must not live as long as this.
             None => self.insert(Bytes::copy_from_slice(key), row.cloned()),
@@ -118,6 +124,16 @@ mod tests {
         assert!(kept <= 2 * GENERATION_BYTES, "{kept}");
         recent.set(&key(0), None);
         assert_eq!(recent.get(&key(0)), Some(None), "known to be gone");
+    }
+
+    #[test]
+    fn rows_that_grow_count() {
+        let mut recent = Recent::default();
+        for row in [Bytes::new(), Bytes::from(vec![0; 4000])] {
+            (0..10_000).for_each(|n| recent.set(&Bytes::from(format!("key-{n}")), Some(&row)));
+        }
+        let kept: usize = recent.young.values().chain(recent.old.values()).flatten().map(Bytes::len).sum();
+        assert!(kept <= 2 * GENERATION_BYTES, "{kept}");
     }
 
     proptest! {
