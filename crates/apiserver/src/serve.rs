@@ -165,7 +165,10 @@ async fn connection(
     // Events of many watches leave together. HTTP/1 gives the connection away where a request upgrades it, and nobody would send what gathers then.
     if is_http2 {
         let (stream, postman) = outbox(stream);
-        postman.serve(converse(api.server, stream, peer, user, stop)).await;
+        tokio::select! {
+            () = postman.stuck(PING_INTERVAL + PING_DEADLINE) => tracing::debug!(%peer, "a client takes nothing more"),
+            () = postman.serve(converse(api.server, stream, peer, user, stop)) => {}
+        }
     } else {
         converse(api.server, stream, peer, user, stop).await;
     }

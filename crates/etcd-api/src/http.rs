@@ -6,14 +6,17 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, RawQuery, State};
+use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use http::{HeaderMap, Request, StatusCode, header};
+use futures::FutureExt;
+use http::{HeaderMap, Request, StatusCode, Version, header};
 use serde_json::json;
 use tricorn_proto::etcdserverpb::{AlarmType, RangeRequest};
 use tricorn_store::{Error, Store};
 
 use crate::config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, STORAGE_VERSION};
+use crate::deadline::{by, deadline};
 use crate::gateway;
 use crate::metrics::Metrics;
 use crate::room::{Room, in_place};
@@ -63,10 +66,19 @@ fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// Refuses a call that does not say it is one, as gRPC demands. No page can have a browser say so without asking first.
-pub(crate) async fn only_grpc(request: Request<Body>) -> Result<Request<Body>, (StatusCode, &'static str)> {
-    let refusal = (StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid gRPC request content-type\n");
-    if is_grpc(request.headers()) { Ok(request) } else { Err(refusal) }
+/// Holds a call to gRPC's terms, until its answer begins.
+pub(crate) async fn only_grpc(request: Request<Body>, next: Next) -> Response {
+    // No page can have a browser say so without asking first.
+    if !is_grpc(request.headers()) {
+        return (StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid gRPC request content-type\n").into_response();
+    }
+    // Without trailers a write would be made, and its client never told.
+    if request.version() != Version::HTTP_2 {
+        return (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC requires HTTP/2\n").into_response();
+    }
+    // Who is cut off cannot say that it has stopped waiting, and must not be given a lock then.
+    let deadline = deadline(request.headers()).ok().flatten();
+    by(deadline, next.run(request).map(Ok)).await.unwrap_or_else(tonic::Status::into_http)
 }
 
 /// The answer to what nobody serves here, in the words of whoever asks.

@@ -12,6 +12,7 @@ mod compressed;
 mod concurrency;
 mod config;
 mod counted;
+mod deadline;
 mod election;
 mod error;
 mod es512;

@@ -44,6 +44,7 @@ use crate::bounded::{self, Bounded, Messages};
 use crate::compressed;
 use crate::config::EtcdApiConfig;
 use crate::counted::Counted;
+use crate::deadline;
 use crate::error::ServeError;
 use crate::gateway;
 use crate::gateway::pages::{self, Pages};
@@ -66,7 +67,10 @@ const HANG_UP: Duration = Duration::from_secs(5);
 /// Between two warnings of handshakes that failed.
 const WARNING_GAP: Duration = Duration::from_secs(1);
 /// What a client may send on a stream before it must wait.
-const WINDOW: u32 = 1 << 20;
+const WINDOW: u32 = 256 << 10;
+/// The same on all streams of a connection. h2 ends one whose unread frames, at 256 bytes each, come to half of this: a stream of the shortest
+/// messages, of 7 bytes, must be made to wait before that. Who renews thousands of leases sends a frame for each.
+const CONNECTION_WINDOW: u32 = 2 * 256 * WINDOW.div_ceil(7);
 /// Calls that a client may give up before they are looked at, as it does while this member is paused. With more its connection ends, and all its watches.
 const ABANDONED: usize = 10_000;
 
@@ -119,7 +123,7 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
             (false, false) => request.map(|body| bounded::whole(body, largest)),
         });
     let services = counting(services.layer((bound, MapResponseLayer::new(leaving::kept))), metrics.clone());
-    let services = services.route_layer(axum::middleware::map_request(only_grpc));
+    let services = services.route_layer(axum::middleware::from_fn(only_grpc));
     let most_ops = shared.store.limits().all_ops();
     let gateway = if config.gateway { gateway::routes(&services, largest, most_ops, &of_streams) } else { Ok(Router::new()) };
     let http = gateway.map_err(ServeError::Gateway)?.merge(endpoints());
@@ -219,7 +223,7 @@ impl<M: Deref<Target = Metrics>> Answering<M> {
     /// Counts a call, if it is a known one.
     fn begin(metrics: M, path: &str, headers: &HeaderMap) -> Option<Self> {
         let method = metrics.started(path)?;
-        Some(Self { metrics, method, begun: Instant::now(), timeout: gateway::headers::timeout(headers).ok().flatten(), code: None })
+        Some(Self { metrics, method, begun: Instant::now(), timeout: deadline::timeout(headers).ok().flatten(), code: None })
     }
 }
 
@@ -389,11 +393,12 @@ impl Door {
             .max_concurrent_streams(self.config.max_concurrent_streams)
             .max_pending_accept_reset_streams(ABANDONED)
             .initial_stream_window_size(WINDOW)
-            .initial_connection_window_size(WINDOW * 4)
+            .initial_connection_window_size(CONNECTION_WINDOW)
             .keep_alive_interval(self.config.ping_interval)
             .keep_alive_timeout(self.config.ping_timeout);
         let (door, (sequel, mut sequels)) = (self.clone(), mpsc::channel(1));
         let (is_http2, is_left) = (Arc::new(AtomicBool::new(false)), postman.asking(|stream| stream.inner.is_left()));
+        let stuck = self.config.ping_interval.map(|interval| postman.stuck(interval + self.config.ping_timeout));
         // In HTTP/1 hyper reads no further behind a body that broke off, or a byte too many. A watch with nothing to say would be there for ever.
         let left = Box::pin(async {
             while !is_http2.load(Ordering::Relaxed) {
@@ -402,7 +407,10 @@ impl Door {
                     return;
                 }
             }
-            std::future::pending().await
+            match stuck {
+                Some(stuck) => stuck.await,
+                None => std::future::pending().await,
+            }
         });
         let is_http2 = is_http2.clone();
         let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {

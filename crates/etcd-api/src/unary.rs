@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Request, Response};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, Version};
 use hyper::body::{Body, Frame, SizeHint};
 use prost::Message;
 use tonic::metadata::MetadataMap;
@@ -49,7 +49,7 @@ impl Call {
         let headers = request.headers();
         let plain = headers.get(ENCODING).is_none_or(|encoding| encoding == "identity");
         let usual = request.method() == Method::POST && headers.get(CONTENT_TYPE).is_some_and(|kind| kind == GRPC);
-        (plain && usual).then_some(call)
+        (plain && usual && request.version() == Version::HTTP_2).then_some(call)
     }
 
     /// Answers a request, and says how that went. A message has at most `largest` bytes.
@@ -245,7 +245,8 @@ mod tests {
 
     #[test]
     fn only_usual_requests_go_the_short_way() {
-        let request = |path: &str, kind: &'static str| Request::post(path).header(CONTENT_TYPE, kind).body(()).unwrap();
+        let request =
+            |path: &str, kind: &'static str| Request::post(path).version(Version::HTTP_2).header(CONTENT_TYPE, kind).body(()).unwrap();
         assert_eq!(Call::of(&request("/etcdserverpb.KV/Put", "application/grpc")), Some(Call::Put));
         assert_eq!(Call::of(&request("/etcdserverpb.KV/Put", "application/json")), None);
         assert_eq!(Call::of(&request("/etcdserverpb.KV/Compact", "application/grpc")), None);

@@ -8,9 +8,11 @@ use std::io::{self, Cursor, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Buf;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, sleep_until};
 
 /// Output that is kept before more has to wait.
 const MOST_BYTES: usize = 64 << 10;
@@ -29,17 +31,26 @@ struct Pipe<S> {
     kept_back: bool,
     /// The other tasks have had their turn.
     yielded: bool,
+    /// Since when the stream has taken nothing, though there is something.
+    full: Option<Instant>,
     broken: Option<io::ErrorKind>,
 }
 
 impl<S: AsyncWrite + Unpin> Pipe<S> {
+    /// All output goes to the stream through here.
+    fn offer<T>(&mut self, output: impl FnOnce(Pin<&mut S>, &[u8]) -> Poll<T>) -> Poll<T> {
+        let taken = output(Pin::new(&mut self.stream), self.out.chunk());
+        self.full = taken.is_pending().then(|| self.full.unwrap_or_else(Instant::now));
+        taken
+    }
+
     fn drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some(kind) = self.broken {
             return Poll::Ready(Err(kind.into()));
         }
         while self.out.has_remaining() {
             self.kept_back = true;
-            let written = ready!(Pin::new(&mut self.stream).poll_write(context, self.out.chunk()))?;
+            let written = ready!(self.offer(|stream, gathered| stream.poll_write(context, gathered)))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
@@ -47,7 +58,7 @@ impl<S: AsyncWrite + Unpin> Pipe<S> {
         }
         self.empty();
         if self.kept_back {
-            ready!(Pin::new(&mut self.stream).poll_flush(context))?;
+            ready!(self.offer(|stream, _| stream.poll_flush(context)))?;
             self.kept_back = false;
         }
         Poll::Ready(Ok(()))
@@ -71,7 +82,8 @@ pub struct Postman<S>(Arc<Mutex<Pipe<S>>>);
 
 /// Both halves of a connection.
 pub fn outbox<S>(stream: S) -> (Outbox<S>, Postman<S>) {
-    let pipe = Arc::new(Mutex::new(Pipe { stream, out: Cursor::default(), last: 0, kept_back: false, yielded: false, broken: None }));
+    let pipe = Pipe { stream, out: Cursor::default(), last: 0, kept_back: false, yielded: false, full: None, broken: None };
+    let pipe = Arc::new(Mutex::new(pipe));
     (Outbox(pipe.clone()), Postman(pipe))
 }
 
@@ -96,6 +108,22 @@ impl<S: AsyncWrite + Unpin> Postman<S> {
     pub fn asking(&self, question: fn(&S) -> bool) -> impl Fn() -> bool + use<S> {
         let pipe = self.0.clone();
         move || question(&lock(&pipe).stream)
+    }
+
+    /// Ends when the connection has taken nothing for so long; for the same task to wait for, while it is served.
+    ///
+    /// HTTP/2 needs this beside its pings: it tells a client that does not answer them to go away, and waits for ever to get that said.
+    pub fn stuck(&self, patience: Duration) -> impl Future<Output = ()> + use<S> {
+        let pipe = self.0.clone();
+        async move {
+            loop {
+                let since = lock(&pipe).full.unwrap_or_else(Instant::now);
+                if since.elapsed() >= patience {
+                    return;
+                }
+                sleep_until(since + patience).await;
+            }
+        }
     }
 
     fn send(&self, context: &mut Context<'_>, more: bool) {
@@ -140,7 +168,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Outbox<S> {
         }
         if total >= LARGE_BYTES {
             pipe.kept_back = true;
-            return Pin::new(&mut pipe.stream).poll_write_vectored(context, slices);
+            return pipe.offer(|stream, _| stream.poll_write_vectored(context, slices));
         }
         let room = total.max(std::mem::take(&mut pipe.last));
         pipe.out.get_mut().reserve(room);
@@ -272,6 +300,34 @@ mod tests {
         (0..20).for_each(|_| assert!(serving.next().now_or_never().is_none()));
         drop(serving);
         assert!(matches!(outbox.read_u8().now_or_never(), Some(Err(_))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_stream_that_takes_nothing_of_what_there_is_is_stuck() {
+        const PATIENCE: Duration = Duration::from_secs(10);
+        for size in [5_000, LARGE_BYTES] {
+            let (near, mut far) = tokio::io::duplex(1000);
+            let (mut outbox, postman) = outbox(near);
+            let (stuck, began) = (postman.stuck(PATIENCE), Instant::now());
+            let quiet_then_busy = async {
+                tokio::time::sleep(PATIENCE * 3).await;
+                outbox.write_all(&vec![7; size]).await.unwrap();
+                std::future::pending::<()>().await;
+            };
+            let slow_then_deaf = async {
+                for _ in 0..3 {
+                    far.read_exact(&mut [0; 1000]).await.unwrap();
+                    tokio::time::sleep(PATIENCE / 2).await;
+                }
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                () = postman.serve(quiet_then_busy) => {}
+                () = slow_then_deaf => {}
+                () = stuck => {}
+            }
+            assert_eq!(began.elapsed(), PATIENCE * 5, "{size}");
+        }
     }
 
     #[tokio::test]

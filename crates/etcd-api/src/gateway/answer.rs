@@ -15,7 +15,8 @@ use tricorn_proto::etcdserverpb::{RangeResponse, RangeStreamResponse};
 use super::raw::Raw;
 use super::refusal::chunk;
 use super::text::{PIECE, Text};
-use super::{by, json_response, stream_refused};
+use super::{json_response, stream_refused};
+use crate::deadline::by;
 
 /// A line of up to so many bytes is one chunk of HTTP, as with etcd: clients such as etcd3gw take each chunk for a document. That is room for the
 /// largest value and the one before it.

@@ -2,7 +2,7 @@
 //! of the services of this very door, so that it is checked, counted and answered as any other.
 
 mod answer;
-pub(crate) mod headers;
+mod headers;
 pub(crate) mod json;
 pub(crate) mod pages;
 mod raw;
@@ -23,7 +23,6 @@ use http::uri::PathAndQuery;
 use http::{Request, StatusCode, header};
 use prost::Message;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
-use tokio::time::Instant;
 use tonic::Status;
 use tricorn_proto::ETCD_DESCRIPTORS;
 use tricorn_proto::etcdserverpb::RangeRequest;
@@ -32,6 +31,7 @@ use answer::{Lines, Messages, Object};
 use json::Splitter;
 use refusal::{chunk, refused};
 
+use crate::deadline::{by, deadline};
 use crate::error::status_of;
 use crate::kv::has_pages;
 use crate::room::{Claim, Room};
@@ -100,7 +100,7 @@ impl Call {
 
     async fn try_answer(self: Arc<Self>, request: Request<Body>) -> Result<Response, Status> {
         let (parts, body) = request.into_parts();
-        let deadline = headers::timeout(&parts.headers)?.map(|timeout| Instant::now() + timeout);
+        let deadline = deadline(&parts.headers)?;
         let (path, messages) = if self.method.is_client_streaming() {
             (self.path.clone(), self.clone().messages(body).await?)
         } else {
@@ -172,16 +172,6 @@ fn stream_refused(status: &Status) -> Response {
 
 fn json_response(body: Body) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
-}
-
-/// Waits for `work`, until the client's deadline if it has one.
-async fn by<T>(deadline: Option<Instant>, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    match deadline {
-        None => work.await,
-        Some(deadline) => {
-            tokio::time::timeout_at(deadline, work).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded")))
-        }
-    }
 }
 
 /// What a client says on a stream.

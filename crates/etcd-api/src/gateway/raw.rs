@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::header::CONTENT_TYPE;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, Method, Request};
+use http::{HeaderMap, Method, Request, Version};
 use http_body_util::BodyExt;
 use tonic::{Code, Status};
 use tower::ServiceExt;
@@ -29,6 +29,7 @@ pub(crate) async fn call(
     let mut request = Request::new(Body::from_stream(framed));
     metadata.insert(CONTENT_TYPE, GRPC);
     (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (Method::POST, path.into(), metadata);
+    *request.version_mut() = Version::HTTP_2;
     request.extensions_mut().insert(OfGateway);
     let Ok(response) = services.oneshot(request).await;
     outcome(response.headers())?;

@@ -7,7 +7,7 @@ use crate::support::{Ours, get, within};
 use crate::watches::watching;
 use futures::StreamExt;
 use prost::Message;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 use tricorn_etcd_api::Address;
@@ -47,36 +47,47 @@ async fn a_call_that_its_client_gives_up_counts_as_failed() {
     let ours = Ours::start(|_| {}).await;
     let has = async |line: &str| within(async { while !get(ours.address, "/metrics").await.1.contains(line) {} }).await;
     let mut socket = tokio::net::TcpStream::connect(ours.address).await.unwrap();
-    let spelled = |text: &str| [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
-    // POST and http from the static table of RFC 7541, then :path and content-type.
-    let call = |path| [vec![0x83, 0x86, 0x04], spelled(path), vec![0x0f, 0x10], spelled("application/grpc")].concat();
-    // One whose message never comes; then those that wait for their answer.
-    let put = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#;
-    socket.write_all(&[preface(), frame(HEADERS, 4, 1, &call("/etcdserverpb.KV/Put"))].concat()).await.unwrap();
-    has(&format!("grpc_server_started_total{{{put}")).await;
-    socket.write_all(&frame(RST_STREAM, 0, 1, &[0, 0, 0, 8])).await.unwrap();
-    has(&format!(r#"grpc_server_handled_total{{grpc_code="Canceled",{put}"#)).await;
-    for (stream, name, timeout, code, count) in
-        [(3, "a", None, "Canceled", 1), (5, "b", Some("9H"), "Canceled", 2), (7, "c", Some("1n"), "DeadlineExceeded", 1)]
-    {
-        ours.store.put(PutRequest { key: format!("{name}/holder").into(), ..PutRequest::default() }, None).await.unwrap();
-        let mut headers = call("/v3lockpb.Lock/Lock");
-        headers.extend(timeout.into_iter().flat_map(|timeout| [vec![0], spelled("grpc-timeout"), spelled(timeout)].concat()));
-        let message = [vec![0, 0, 0, 0, 3, 0x0a], spelled(name)].concat();
-        socket.write_all(&[frame(HEADERS, 4, stream, &headers), frame(DATA, 1, stream, &message)].concat()).await.unwrap();
-        let queue = RangeRequest { key: format!("{name}/").into(), range_end: format!("{name}0").into(), ..RangeRequest::default() };
-        within(async {
-            while ours.store.range(queue.clone()).await.unwrap().count < 2 {
-                tokio::task::yield_now().await
-            }
-        })
-        .await;
-        socket.write_all(&frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])).await.unwrap();
-        let labels = format!(r#"grpc_code="{code}",grpc_method="Lock",grpc_service="v3lockpb.Lock",grpc_type="unary""#);
+    socket.write_all(&preface()).await.unwrap();
+    let handled = async |code: &str, method: &str, service: &str, count: u8| {
+        let labels = format!(r#"grpc_code="{code}",grpc_method="{method}",grpc_service="{service}",grpc_type="unary""#);
         has(&format!("grpc_server_handled_total{{{labels}}} {count}")).await;
+    };
+    // Those whose message never comes; then those that wait for their answer.
+    for (stream, timeout, started, code) in [(1, None, 1, "Canceled"), (3, Some("1n"), 2, "DeadlineExceeded")] {
+        socket.write_all(&frame(HEADERS, 4, stream, &call("/etcdserverpb.KV/Put", timeout))).await.unwrap();
+        has(&format!(r#"grpc_server_started_total{{grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}} {started}"#)).await;
+        socket.write_all(&frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])).await.unwrap();
+        handled(code, "Put", "etcdserverpb.KV", 1).await;
     }
+    for (stream, name, timeout, count) in [(5, "a", None, 1), (7, "b", Some("9H"), 2)] {
+        socket.write_all(&behind_a_holder(&ours, stream, name, timeout).await).await.unwrap();
+        until_queued(&ours, name, 2).await;
+        socket.write_all(&frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])).await.unwrap();
+        handled("Canceled", "Lock", "v3lockpb.Lock", count).await;
+    }
+    // One that is cut off, and so says nothing when its time is up.
+    socket.write_all(&behind_a_holder(&ours, 9, "c", Some("1S")).await).await.unwrap();
+    handled("DeadlineExceeded", "Lock", "v3lockpb.Lock", 1).await;
+    until_queued(&ours, "c", 1).await;
     drop(socket);
     ours.stop().await;
+}
+
+/// Has a lock taken, and returns the frames that ask for it too.
+async fn behind_a_holder(ours: &Ours, stream: u32, name: &str, timeout: Option<&str>) -> Vec<u8> {
+    ours.store.put(PutRequest { key: format!("{name}/holder").into(), ..PutRequest::default() }, None).await.unwrap();
+    let message = [vec![0, 0, 0, 0, 3, 0x0a], spelled(name)].concat();
+    [frame(HEADERS, 4, stream, &call("/v3lockpb.Lock/Lock", timeout)), frame(DATA, 1, stream, &message)].concat()
+}
+
+async fn until_queued(ours: &Ours, name: &str, count: i64) {
+    let queue = RangeRequest { key: format!("{name}/").into(), range_end: format!("{name}0").into(), ..RangeRequest::default() };
+    within(async {
+        while ours.store.range(queue.clone()).await.unwrap().count != count {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
 }
 
 /// All that is answered to one request of HTTP/1.1, whose head ends with these lines.
@@ -93,8 +104,10 @@ async fn answer_to(ours: &Ours, line: &str, headers: &str, body: &str) -> String
 async fn what_a_page_may_post_anywhere_is_no_call_and_a_probe_is_no_page() {
     let ours = Ours::start(|config| config.origins = vec!["*".into()]).await;
     let before = ours.store.revision();
-    let answer = answer_to(&ours, "POST /etcdserverpb.KV/Put", "Content-Type: text/plain\r\n", "\0\0\0\0\x03\n\x01k").await;
-    assert!(answer.starts_with("HTTP/1.1 415") && ours.store.revision() == before, "{answer}");
+    for (kind, refusal) in [("text/plain", "HTTP/1.1 415"), ("application/grpc", "HTTP/1.1 505")] {
+        let answer = answer_to(&ours, "POST /etcdserverpb.KV/Put", &format!("Content-Type: {kind}\r\n"), "\0\0\0\0\x03\n\x01k").await;
+        assert!(answer.starts_with(refusal) && ours.store.revision() == before, "{answer}");
+    }
     assert!(answer_to(&ours, "OPTIONS /health", "", "").await.ends_with(r#"{"health":"true","reason":""}"#));
     for probe in ["/livez", "/readyz", "/livez/serializable_read", "/readyz/linearizable_read"] {
         let answer = answer_to(&ours, &format!("OPTIONS {probe}"), "", "").await;
@@ -148,14 +161,32 @@ async fn a_quiet_watch_of_the_gateway_ends_with_its_client() {
 async fn metrics_that_nobody_takes_have_a_bound() {
     let ours = Ours::start(|_| {}).await;
     let mut socket = tokio::net::TcpStream::connect(ours.address).await.unwrap();
-    // No window; then GET and http from the static table of RFC 7541, and :path spelled out.
-    let mut said = [preface(), frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])].concat();
-    said.extend((1..1000).step_by(2).flat_map(|stream| frame(HEADERS, 5, stream, &[&[0x82, 0x86, 0x04, 8][..], b"/metrics"].concat())));
-    socket.write_all(&said).await.unwrap();
+    let no_window = frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]);
+    socket.write_all(&[preface(), no_window, many_scrapes()].concat()).await.unwrap();
     within(async { while get(ours.address, "/metrics").await.0 != 503 {} }).await;
     drop(socket);
     within(async { while get(ours.address, "/metrics").await.0 != 200 {} }).await;
     ours.stop().await;
+}
+
+#[tokio::test]
+async fn a_client_that_is_frozen_before_a_full_socket_gives_up_its_place() {
+    const PING_TIME: Duration = Duration::from_secs(1);
+    let ours =
+        Ours::start(|config| (config.max_connections, config.ping_interval, config.ping_timeout) = (1, Some(PING_TIME), PING_TIME)).await;
+    let mut frozen = tokio::net::TcpStream::connect(ours.address).await.unwrap();
+    // A gigabyte for each stream, and for all.
+    let windows = [frame(SETTINGS, 0, 0, &[0, 4, 64, 0, 0, 0]), frame(WINDOW_UPDATE, 0, 0, &[64, 0, 0, 0])].concat();
+    frozen.write_all(&[preface(), windows, many_scrapes()].concat()).await.unwrap();
+    assert_eq!(get(ours.address, "/version").await.0, 200);
+    drop(frozen);
+    ours.stop().await;
+}
+
+/// Requests for more than 32 MiB of metrics.
+fn many_scrapes() -> Vec<u8> {
+    // GET and http from the static table of RFC 7541, and :path spelled out.
+    (1..1000).step_by(2).flat_map(|stream| frame(HEADERS, 5, stream, &[&[0x82, 0x86, 0x04, 8][..], b"/metrics"].concat())).collect()
 }
 
 const DATA: u8 = 0;
@@ -164,10 +195,31 @@ const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
 
 /// A short one of HTTP/2.
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&[0, 0, payload.len().try_into().unwrap(), kind, flags], &stream.to_be_bytes()[..], payload].concat()
+}
+
+/// The headers of a call: POST and http from the static table of RFC 7541, then :path and content-type.
+fn call(path: &str, timeout: Option<&str>) -> Vec<u8> {
+    let timeout = timeout.map(|timeout| [vec![0], spelled("grpc-timeout"), spelled(timeout)].concat());
+    [vec![0x83, 0x86, 0x04], spelled(path), vec![0x0f, 0x10], spelled("application/grpc"), timeout.unwrap_or_default()].concat()
+}
+
+fn spelled(text: &str) -> Vec<u8> {
+    [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat()
+}
+
+/// The kind and the payload of the next frame, which is not the connection's last.
+async fn next_frame(socket: &mut (impl AsyncRead + Unpin)) -> (u8, Vec<u8>) {
+    let mut head = [0; 9];
+    within(socket.read_exact(&mut head)).await.unwrap();
+    let mut payload = vec![0; u16::from_be_bytes([head[1], head[2]]).into()];
+    within(socket.read_exact(&mut payload)).await.unwrap();
+    assert_ne!(head[3], GOAWAY, "{}", payload.escape_ascii());
+    (head[3], payload)
 }
 
 fn preface() -> Vec<u8> {
@@ -184,12 +236,28 @@ async fn calls_that_were_given_up_before_they_were_read_do_not_end_their_connect
     let ours = Ours::start(|_| {}).await;
     let mut socket = tokio::net::TcpStream::connect(ours.address).await.unwrap();
     socket.write_all(&said).await.unwrap();
-    let mut head = [0; 9];
-    while head[3] != PING {
-        within(socket.read_exact(&mut head)).await.unwrap();
-        assert_ne!(head[3], GOAWAY);
-        within(socket.read_exact(&mut vec![0; head[2].into()])).await.unwrap();
-    }
+    while next_frame(&mut socket).await.0 != PING {}
+    drop(socket);
+    ours.stop().await;
+}
+
+/// Go's client renews all leases that are due at once.
+#[tokio::test]
+async fn a_window_full_of_the_shortest_messages_does_not_end_their_connection() {
+    const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
+    let ours = Ours::start(|_| {}).await;
+    let mut socket = tokio::net::TcpStream::connect(ours.address).await.unwrap();
+    // No window for answers, so that few requests are read.
+    let open =
+        [preface(), frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]), frame(HEADERS, 4, 1, &call("/etcdserverpb.Lease/LeaseKeepAlive", None))];
+    socket.write_all(&open.concat()).await.unwrap();
+    let (_, settings) = next_frame(&mut socket).await;
+    let window = settings.chunks(6).find_map(|setting| setting.strip_prefix(&INITIAL_WINDOW_SIZE)).unwrap();
+    let renewals = u32::from_be_bytes(window.try_into().unwrap()) as usize / 7;
+    while next_frame(&mut socket).await.0 != WINDOW_UPDATE {}
+    let said = [frame(SETTINGS, 1, 0, &[]), frame(DATA, 0, 1, &[0, 0, 0, 0, 2, 8, 1]).repeat(renewals), frame(PING, 0, 0, &[0; 8])];
+    socket.write_all(&said.concat()).await.unwrap();
+    while next_frame(&mut socket).await.0 != PING {}
     drop(socket);
     ours.stop().await;
 }
