@@ -1,9 +1,9 @@
 //! Work on large objects. Checking and merging one may take seconds without a pause, and other requests are not to wait for that.
 
-use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::pin::pin;
 use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::Mutex;
 
 /// From this size on, a body or a stored object may take longer than others should wait.
 const HEAVY_BYTES: usize = 64 << 10;
@@ -15,13 +15,11 @@ pub(crate) fn apart<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// The same for work that may make the machines of large patterns, of which one is done at a time: each takes up to a hundred megabytes, and would push
-/// those of the others out.
-pub(crate) fn alone<T>(work: impl FnOnce() -> T) -> T {
-    static TURN: Mutex<()> = Mutex::new(());
-    apart(|| {
-        let _turn = TURN.lock();
-        work()
-    })
+/// those of the others out. Who waits holds no thread: there may be more of them than the runtime has, which the store needs too.
+pub(crate) async fn alone<T>(work: impl FnOnce() -> T) -> T {
+    static TURN: Mutex<()> = Mutex::const_new(());
+    let _turn = TURN.lock().await;
+    apart(work)
 }
 
 /// Does work on so many bytes: [`apart`], if they are many.

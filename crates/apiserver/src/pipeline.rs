@@ -323,7 +323,7 @@ impl Server {
         self.check_rules(context, target, None, &value).await?;
         self.allocate(write, None, &mut value, held).await?;
         endpoint.normalize(&mut value);
-        let mut errors = endpoint.validate_create(&value);
+        let mut errors = endpoint.in_turn(|| endpoint.validate_create(&value)).await;
         errors.extend(self.out_of_place(target, None, &value).await?);
         if !errors.is_empty() {
             return Err(invalid(target, errors));
@@ -418,7 +418,7 @@ impl Server {
             self.check_rules(context, target, Some(old.value()), &new).await?;
             self.allocate(write, Some(old.value()), &mut new, &mut attempt.held).await?;
             endpoint.normalize(&mut new);
-            let mut errors = endpoint.validate_update(&new, &before, target.subresource);
+            let mut errors = endpoint.in_turn(|| endpoint.validate_update(&new, &before, target.subresource)).await;
             errors.extend(self.out_of_place(target, Some(old.value()), &new).await?);
             if !errors.is_empty() {
                 return Err(invalid(target, errors));

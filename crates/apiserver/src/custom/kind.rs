@@ -110,6 +110,11 @@ impl CustomKind {
         self.schemas.iter().find(|schema| schema.is_of(api_version) && schema.has_defaults()).map(|schema| schema.written())
     }
 
+    /// Whether [`Self::validate`] is known to make no large machines.
+    pub(crate) fn is_without_large_patterns(&self) -> bool {
+        self.schema.is_without_large_patterns()
+    }
+
     /// What is wrong with an object that was `old` before, if it was anything.
     pub(crate) fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let Resource { group, kind, namespaced, .. } = &self.schema.resource;
@@ -309,23 +314,18 @@ mod tests {
         }
     }
 
-    #[test]
-    fn only_kinds_with_large_patterns_wait_for_their_turn() {
-        for (pattern, milliseconds, is_checked) in [("^[a-z]+$", 60_000, true), (r"^\pL{1,256}$", 200, false)] {
+    #[tokio::test]
+    async fn only_kinds_with_large_patterns_wait_for_their_turn_and_hold_no_thread_meanwhile() {
+        for (pattern, is_checked) in [("^[a-z]+$", true), (r"^\pL{1,256}$", false)] {
             let schema = json!({"openAPIV3Schema": {"properties": {"a": {"pattern": pattern}}}});
             let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema});
             let kinds =
                 served(json!({"spec": {"group": "sea.example", "names": {"plural": "crowns", "kind": "Crown"}, "versions": [version]}}));
-            let wrong = || kinds[0].validate_create(&json!({"metadata": {"name": "a"}, "a": "1"})).len();
-            assert_eq!(wrong(), 1);
-            let (tell, told) = std::sync::mpsc::channel();
-            let meanwhile = std::thread::scope(|threads| {
-                crate::heavy::alone(|| {
-                    threads.spawn(|| tell.send(wrong()));
-                    told.recv_timeout(std::time::Duration::from_millis(milliseconds))
-                })
-            });
-            assert_eq!(meanwhile.is_ok(), is_checked, "{pattern}");
+            let object = json!({"metadata": {"name": "a"}, "a": "1"});
+            let wrong = || kinds[0].in_turn(|| kinds[0].validate_create(&object).len());
+            assert_eq!(wrong().await, 1);
+            let meanwhile = crate::heavy::alone(|| futures::FutureExt::now_or_never(wrong())).await;
+            assert_eq!(meanwhile.is_some(), is_checked, "{pattern}");
         }
     }
 

@@ -1,7 +1,6 @@
 //! The schemas of all versions of a definition. Some operators bring hundreds of kinds, most of which never have an object: nothing is made of a
 //! schema until somebody needs it.
 
-use crate::heavy;
 use serde_json::{Map, Value, json};
 use std::sync::{Arc, LazyLock, OnceLock};
 use tricorn_meta::{FieldError, gvk};
@@ -67,16 +66,15 @@ impl Schema {
         *self.has_defaults.get_or_init(|| custom::has_defaults(self.written()))
     }
 
+    /// Not known before the first check.
+    pub fn is_without_large_patterns(&self) -> bool {
+        self.has_large_patterns.get() == Some(&false)
+    }
+
     /// Adds what the schema refuses of an object that was `old` before, if it was anything.
     pub fn check(&self, new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
-        let mut check = || custom::Rules::new(self.written()).check_object(new, old, errors);
-        if self.has_large_patterns.get() == Some(&false) {
-            return check();
-        }
-        heavy::alone(|| {
-            self.has_large_patterns.get_or_init(|| custom::has_large_patterns(self.written()));
-            check();
-        });
+        self.has_large_patterns.get_or_init(|| custom::has_large_patterns(self.written()));
+        custom::Rules::new(self.written()).check_object(new, old, errors);
     }
 
     /// The type of objects, for pruning and merging.

@@ -146,7 +146,7 @@ impl Endpoint {
 
     pub(crate) fn validate_create(&self, value: &Value) -> Vec<FieldError> {
         match &self.source {
-            Source::Builtin(_) => self.checked(|| tricorn_schema::kinds::validate_create(&self.group, &self.kind, self.namespaced, value)),
+            Source::Builtin(_) => tricorn_schema::kinds::validate_create(&self.group, &self.kind, self.namespaced, value),
             Source::Custom(kind) => kind.validate(value, None),
         }
     }
@@ -155,15 +155,19 @@ impl Endpoint {
         match &self.source {
             Source::Builtin(_) => {
                 let subresource = Some(subresource).filter(|name| !name.is_empty());
-                self.checked(|| tricorn_schema::kinds::validate_update(&self.group, &self.kind, new, old, subresource))
+                tricorn_schema::kinds::validate_update(&self.group, &self.kind, new, old, subresource)
             }
             Source::Custom(kind) => kind.validate(new, Some(old)),
         }
     }
 
-    /// Runs the rules of a built-in kind. Those of definitions read patterns.
-    fn checked(&self, rules: impl FnOnce() -> Vec<FieldError>) -> Vec<FieldError> {
-        if self.is("apiextensions.k8s.io", "customresourcedefinitions") { crate::heavy::alone(rules) } else { rules() }
+    /// Runs one of the two above: [alone](crate::heavy::alone), where it may read large patterns.
+    pub(crate) async fn in_turn<T>(&self, validate: impl FnOnce() -> T) -> T {
+        let is_light = match &self.source {
+            Source::Builtin(_) => !self.is("apiextensions.k8s.io", "customresourcedefinitions"),
+            Source::Custom(kind) => kind.is_without_large_patterns(),
+        };
+        if is_light { validate() } else { crate::heavy::alone(validate).await }
     }
 
     /// Whether an update may leave out the version that it was made for.
