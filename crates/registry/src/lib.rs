@@ -18,6 +18,7 @@ mod keys;
 mod leases;
 mod list;
 mod object;
+mod pages;
 mod registry;
 mod selected;
 mod watch;

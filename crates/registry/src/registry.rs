@@ -7,6 +7,7 @@ use crate::keys::{StoredResource, prefix_end};
 use crate::leases::Leases;
 use crate::list::{CONTINUATION_EXPIRED, ListQuery, Page, Paged, Predicate, Version, start_key};
 use crate::object::Object;
+use crate::pages::Pages;
 use crate::watch::Watch;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -226,21 +227,18 @@ impl Registry {
         let scope = &resource.scope(query.namespace.as_deref());
         let most = if query.limit == 0 { usize::MAX } else { query.limit.saturating_add(1) };
         let (limit, bytes) = if query.predicate.is_all() { (i64::try_from(most).unwrap_or(0), usize::MAX) } else { (0, PAST_BYTES) };
-        let (mut key, mut objects) = (Bytes::from(start), Vec::new());
-        loop {
-            let range_end = prefix_end(scope.as_bytes()).into();
-            let request = RangeRequest { key, range_end, limit, revision, serializable: true, ..RangeRequest::default() };
-            let answer = self.inner.store.range_page(request, bytes).await.map_err(|error| store_error("list", scope, &error))?;
-            let behind = usize::try_from(answer.count).unwrap_or(0).saturating_sub(answer.kvs.len());
-            let last = answer.kvs.last().map(|kv| kv.key.clone());
+        let range_end = prefix_end(scope.as_bytes()).into();
+        let request = RangeRequest { key: start.into(), range_end, limit, revision, serializable: true, ..RangeRequest::default() };
+        let (mut pages, mut objects, mut behind) = (Pages::new(&self.inner.store, request, bytes), Vec::new(), 0);
+        while objects.len() < most
+            && let Some(page) = pages.next().await.map_err(|error| store_error("list", scope, &error))?
+        {
+            behind = usize::try_from(page.count).unwrap_or(0).saturating_sub(page.kvs.len());
             // The past may be under a key that has been given up.
-            let read = self.reader(resource).all(answer.kvs).await.map_err(|refusal| Status::expired(refusal.message()))?;
+            let read = self.reader(resource).all(page.kvs).await.map_err(|refusal| Status::expired(refusal.message()))?;
             objects.extend(read.into_iter().filter(|object| query.predicate.matches(object)));
-            match last {
-                Some(last) if answer.more && objects.len() < most => key = [&*last, b"\0"].concat().into(),
-                _ => return Ok((objects, behind)),
-            }
         }
+        Ok((objects, behind))
     }
 
     /// A watch of everything that happens after `from`. A revision that this server has not come to is not waited for.
@@ -508,10 +506,45 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn pages_are_of_one_revision_whatever_is_written_between_them() {
+        let (store, mut revision, mut read) = (alone().await, 0, Vec::new());
+        for key in ["a", "b", "c"] {
+            revision = put(&store, key.into(), "before").await;
+        }
+        let mut pages = Pages::new(&store, RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() }, 1);
+        while let Some(page) = pages.next().await.unwrap() {
+            read.push(page.kvs.into_iter().map(|kv| [kv.key, kv.value].concat()).collect::<Vec<_>>());
+            for key in ["c", "d"] {
+                put(&store, key.into(), "meanwhile").await;
+            }
+        }
+        assert_eq!(read, [[b"abefore"], [b"bbefore"], [b"cbefore"]]);
+        assert_eq!(pages.revision, revision);
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_lease_is_given_up_when_it_is_gone_and_not_for_any_other_refusal() {
+        let (store, events) = (alone().await, StoredResource::builtin("", "events", true));
+        let registry = Registry::new(store.clone(), Encryption::default());
+        let leases = async || store.leases().await.unwrap().leases;
+        let create = async |name, bytes| {
+            let event = json!({"metadata": {"name": name, "namespace": "n"}, "message": "x".repeat(bytes)});
+            registry.create(&events, "n", name, event, WriteOptions::default()).await.map(drop).map_err(|refusal| refusal.code())
+        };
+        assert_eq!([create("a", 2 << 20).await, create("b", 1).await, create("c", 2 << 20).await], [Err(413), Ok(()), Err(413)]);
+        assert_eq!(leases().await.len(), 1);
+        store.lease_revoke(leases().await[0].id).await.unwrap();
+        assert_eq!((create("d", 1).await, leases().await.len()), (Ok(()), 1));
+        registry.shutdown().await;
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_lease_is_shared_by_a_thousand() {
         let (store, leases, mut handed) = (alone().await, Leases::default(), Vec::new());
         for _ in 0..1001 {
-            handed.push(leases.get(&store, Duration::from_secs(3600)).await.unwrap());
+            handed.push(leases.get(Duration::from_secs(3600), |request| store.lease_grant(request)).await.unwrap());
         }
         assert_eq!(handed.chunk_by(i64::eq).map(<[_]>::len).collect::<Vec<_>>(), [1000, 1]);
         store.shutdown().await.unwrap();

@@ -50,7 +50,7 @@ enum Attempt {
     Done(i64),
     /// Somebody was faster; the object as it is now.
     Lost(Option<KeyValue>),
-    /// The object is what it was, and what the write depends on beside it is not. It can be read anew.
+    /// The object is what it was, and what the write depends on beside it is not, such as its lease. It can be read anew.
     LostBeside,
 }
 
@@ -215,7 +215,7 @@ impl Registry {
 
     async fn lease(&self, resource: &StoredResource) -> Result<i64, Status> {
         match resource.time_to_live {
-            Some(time_to_live) => self.leases().get(self.store(), time_to_live).await,
+            Some(time_to_live) => self.leases().get(time_to_live, |request| self.store().lease_grant(request)).await,
             None => Ok(0),
         }
     }
@@ -232,7 +232,7 @@ impl Registry {
     ) -> BoxFuture<'a, Result<Attempt, Status>> {
         Box::pin(async move {
             let key_bytes = Bytes::copy_from_slice(key.as_bytes());
-            let leased = put.as_ref().is_some_and(|(_, lease)| *lease != 0);
+            let lease = put.as_ref().map_or(0, |(_, lease)| *lease);
             let operation = match put {
                 Some((value, lease)) => {
                     self.sealed(resource, PutRequest { key: key_bytes.clone(), value, lease, ..PutRequest::default() })?
@@ -251,8 +251,9 @@ impl Registry {
                 request.success.push(RequestOp { request: Some(self.sealed(resource, put.clone())?) });
             }
             let answer = self.store().txn(request, options.fence).await;
-            if leased && answer.is_err() {
-                self.leases().forget().await;
+            if matches!(answer, Err(tricorn_store::Error::Refused(tricorn_mvcc::Error::LeaseNotFound))) {
+                self.leases().forget(lease).await;
+                return Ok(Attempt::LostBeside);
             }
             let answer = answer.map_err(|error| write_error(key, &error))?;
             let at = answer.header.as_ref().map_or(0, |header| header.revision);

@@ -8,6 +8,7 @@ use crate::encryption::Encryption;
 use crate::error::store_error;
 use crate::keys::{StoredResource, prefix_end};
 use crate::object::Object;
+use crate::pages::Pages;
 use bytes::Bytes;
 use futures::FutureExt;
 use std::iter;
@@ -19,6 +20,9 @@ use tricorn_proto::etcdserverpb::RangeRequest;
 use tricorn_proto::mvccpb::event::EventType;
 use tricorn_proto::mvccpb::{Event, KeyValue};
 use tricorn_store::{Store, WatchMessage, WatchOptions};
+
+/// So much of a resource is read at once.
+const FILL_BYTES: usize = 8 << 20;
 
 /// Pause before the cache is filled again after its watch broke.
 const REFILL_PAUSE: Duration = Duration::from_millis(200);
@@ -70,9 +74,11 @@ async fn follow(store: &Store, reader: Reader<'_>, cache: &Cache) -> Result<(), 
     let request = RangeRequest { key: prefix.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
     let (mut reconfigured, mut was_encrypted) = (reader.encryption.changes(), reader.encryption.concerns(reader.resource));
     let read_all = async || {
-        let answer = store.range(request.clone()).await.map_err(|error| store_error("read", &cache.resource.prefix, &error))?;
-        let objects = reader.all(answer.kvs).await.inspect_err(|refusal| cache.set_trouble(Some(refusal)))?;
-        Ok::<_, Status>((answer.header.map_or(0, |header| header.revision), objects))
+        let (mut pages, mut objects) = (Pages::new(store, request.clone(), FILL_BYTES), Vec::new());
+        while let Some(page) = pages.next().await.map_err(|error| store_error("read", &cache.resource.prefix, &error))? {
+            objects.extend(reader.all(page.kvs).await.inspect_err(|refusal| cache.set_trouble(Some(refusal)))?);
+        }
+        Ok::<_, Status>((pages.revision, objects))
     };
     let (revision, objects) = read_all().await?;
     // The watch exists before the first reader is let in, so that nobody waits for a revision that it would not report.
