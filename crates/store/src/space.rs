@@ -42,12 +42,15 @@ pub(crate) async fn watch_disk(node: Arc<Node>) {
     let mut ticks = Ticks::every(LOOK, &node.stop);
     while ticks.next().await {
         let (state, log) = (node.state.engine(), node.log.engine.clone());
-        let look = move || (state.headroom(), log.size() > SHORT_LOG && log.headroom() == 0);
+        let look = move || {
+            let headroom = state.headroom();
+            // The log may have a disk of its own. To refuse writes would not help there: it only needs to use its files again sooner. Where the
+            // state lacks room too, the others' may as well, and who was away could not be sent a second one; unless it is the log that takes the room.
+            (headroom, log.size() > SHORT_LOG && log.headroom() == 0 && (headroom > 0 || log.size() / 2 > state.size()))
+        };
         let (headroom, log_is_too_long) = host::blocking(look).await.unwrap_or((u64::MAX, false));
         let lacks_room = headroom == 0;
-        // The log may have a disk of its own. To refuse writes would not help there: it only needs to use its files again sooner. Not so
-        // where the state lacks room, too: the others' may as well, and who was away could not be sent a second one.
-        if log_is_too_long && !lacks_room {
+        if log_is_too_long {
             node.doomed.fetch_max(node.state.applied.borrow().index, Ordering::Relaxed);
         }
         if node.headroom.swap(headroom, Ordering::Relaxed) > 0 && lacks_room {

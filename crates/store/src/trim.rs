@@ -16,6 +16,8 @@ use tokio::time::Instant;
 const PERIOD: Duration = Duration::from_secs(1);
 /// Snapshots while as many bytes are applied as the log keeps: a restart replays no more than lies between two.
 const SNAPSHOTS: u64 = 4;
+/// Parts in which a log that is found at a start may go.
+const FOUND_PARTS: u64 = 16;
 /// For how long compacted rows may take room because only memory knows that they are gone.
 const SWEPT: Duration = Duration::from_secs(3600);
 /// For how long a member that is being sent the state may be silent before it is no longer waited for: minutes of work would be lost.
@@ -41,8 +43,16 @@ struct Snapshots {
 }
 
 impl Snapshots {
-    fn since(last: Done) -> Self {
-        Self { last, marked: last, earlier: VecDeque::new() }
+    /// At a start, with a log of the entries behind `purged`, which `last` has counted. They are taken to be equally large. Without them a member
+    /// that is started again and again would never have applied enough to let anything go.
+    fn since(last: Done, purged: u64) -> Self {
+        let part = |whole: u64, parts: u64| whole * parts / FOUND_PARTS;
+        let at = |parts| Done {
+            index: purged + part(last.index.saturating_sub(purged), parts),
+            applied_bytes: part(last.applied_bytes, parts),
+            ..last
+        };
+        Self { last, marked: last, earlier: (1..FOUND_PARTS).map(at).collect() }
     }
 
     /// Whether to ask for one now, where one is made every so many `bytes`.
@@ -82,23 +92,26 @@ impl Rebuilt {
 /// Asks for a snapshot whenever enough has been done since the last one that was asked for here, and lets all of the log go that is not to be
 /// kept. openraft would count entries, of which one may hold many commands, and would not wait for a member that is being sent the state.
 pub(crate) async fn drive(node: Arc<Node>, Timing { keep_entries, keep_bytes, .. }: Timing) {
+    let kept = || {
+        let metrics = node.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        [metrics.snapshot, metrics.purged].map(|id| id.map_or(0, |id| id.index))
+    };
+    // What was replayed at the start is part of the log, and has been counted.
+    let found = node.log.engine.size().saturating_sub(node.counters.applied_bytes.get());
     let look = || Done {
         at: Instant::now(),
         index: node.state.applied.borrow().index,
-        applied_bytes: node.counters.applied_bytes.get(),
+        applied_bytes: found + node.counters.applied_bytes.get(),
         swept: *node.state.swept.borrow(),
     };
-    // What was replayed at the start counts, too.
-    let mut snapshots = Snapshots::since(Done { applied_bytes: 0, ..look() });
+    // And it counts towards the next snapshot.
+    let mut snapshots = Snapshots::since(Done { applied_bytes: found, ..look() }, kept()[1]);
     let (mut rebuilt, mut ticks) = (Rebuilt::default(), Ticks::every(PERIOD, &node.stop));
     let (mut has_flushed, mut ordered) = (false, 0);
     while ticks.next().await {
         let now = look();
-        let [snapshot, purged] = {
-            let metrics = node.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            [metrics.snapshot, metrics.purged].map(|id| id.map_or(0, |id| id.index))
-        };
+        let [snapshot, purged] = kept();
         // What openraft has put off while it led it does not do as a follower, nor when it is asked for the same again: only for more.
         if ordered > purged && node.leadership.borrow().leader != Some(node.id) {
             node.doomed.fetch_max(ordered + 1, Ordering::Relaxed);
@@ -152,7 +165,7 @@ mod tests {
             (100_000, 0, 40, false),
         ] {
             let now = Done { at: last.at + Duration::from_secs(seconds), applied_bytes: last.applied_bytes + bytes, swept, ..last };
-            assert_eq!(Snapshots::since(last).is_due(now, SNAPSHOT_BYTES, false), is_due, "{seconds} s, {bytes} bytes, {swept}");
+            assert_eq!(Snapshots::since(last, 0).is_due(now, SNAPSHOT_BYTES, false), is_due, "{seconds} s, {bytes} bytes, {swept}");
         }
     }
 
@@ -160,7 +173,7 @@ mod tests {
     fn a_log_that_grows_slowly_is_measured_too() {
         let begun = Instant::now();
         let at = |hour: u32| Done { at: begun + SWEPT * hour, index: hour.into(), applied_bytes: u64::from(hour) * 10, swept: hour.into() };
-        let mut snapshots = Snapshots::since(at(0));
+        let mut snapshots = Snapshots::since(at(0), 0);
         assert!((1..=100).all(|hour| snapshots.is_due(at(hour), 100, false)));
         assert_eq!(behind(&snapshots.earlier, &at(100), 400), 60);
     }

@@ -232,6 +232,43 @@ async fn the_log_is_kept_short_in_bytes() {
     store.shutdown().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_is_found_at_a_start_counts() {
+    const KEPT: u64 = 1 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let start = async |keep_bytes| {
+        let config = StoreConfig::new("a", dir.path());
+        Store::start(StoreConfig { timing: Timing { keep_bytes, ..config.timing }, ..config }).await.unwrap()
+    };
+    let store = start(100 * KEPT).await;
+    for _ in 0..40 {
+        within(store.put(put("k", &"v".repeat(100_000)), None)).await.unwrap();
+    }
+    store.shutdown().await.unwrap();
+    let store = start(KEPT).await;
+    until("most of the log has gone", async || store.status().purged_index >= 25).await;
+    assert!(store.status().last_index - store.status().purged_index >= 10);
+    store.shutdown().await.unwrap();
+}
+
+/// Else no compaction would make room, and no write would come to make the log shorter.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_has_filled_the_disk_of_a_small_state_goes() {
+    let group = Group::of_three(false, calm()).await;
+    let leader = group.leader().await;
+    let (store, hands) = (group.store(leader), &group.seats[leader].hands);
+    for hand in [&hands.state, &hands.log] {
+        hand.lacks_room.store(true, Ordering::Relaxed);
+    }
+    until("it has seen that", async || store.status().bound().cast_unsigned() == store.status().db_size).await;
+    let nothing = DeleteRangeRequest { key: vec![1; 1 << 20].into(), ..DeleteRangeRequest::default() };
+    for _ in 0..17 {
+        within(store.delete_range(nothing.clone(), None)).await.unwrap();
+    }
+    until("the log has gone", async || store.status().purged_index > 16).await;
+    group.shutdown().await;
+}
+
 /// Else it would be sent the state, and under enough writes again and again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_keeps_its_log_for_a_member_that_answers_and_is_behind() {
