@@ -40,6 +40,10 @@ async fn a_snapshot_brings_a_lost_cluster_back() {
     std::fs::remove_file(dir.join("store.json")).unwrap();
     let flags: Vec<String> = arguments(dir).0.into_iter().map(|word| if word == "a" { "s1".into() } else { word }).collect();
     tricorn(&flags.iter().map(String::as_str).collect::<Vec<_>>()).await.fails(1, &["has lost its store"]);
+    // Before the keys are back, it is restored for `tricorn etcd`.
+    let keyless = lab.scratch("keyless");
+    tricorn(&["snapshot", "restore", &file, "--data-dir", &keyless.display().to_string()]).await.ok();
+    tricorn(&arguments(&keyless).0.iter().map(String::as_str).collect::<Vec<_>>()).await.fails(1, &["has a store and no keys"]);
     // From outside of its host, so that its address is guessed wrong.
     tricorn(&["snapshot", "restore", &file, "--data-dir", &data]).await.ok();
     for server in ["s2", "s3"] {

@@ -98,7 +98,7 @@ pub use pacing::Pacing;
 pub use past::WatchStream;
 pub use peers::Peer;
 pub use process::process_metrics;
-pub use restore::{RestoreConfig, SnapshotInfo, inspect, inspect_etcd, is_etcd, restore, restore_etcd, set_aside};
+pub use restore::{RestoreConfig, SnapshotInfo, inspect, inspect_etcd, is_etcd, put_back, restore, restore_etcd, set_aside};
 pub use store::Store;
 pub use takeover::{inspect_etcd_log, shut_out_etcd};
 pub use tricorn_mvcc as mvcc;

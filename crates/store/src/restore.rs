@@ -148,6 +148,17 @@ pub fn set_aside(dir: &Path, aside: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
+/// Takes [`set_aside`] back, and removes what a restore that failed has left.
+pub fn put_back(dir: &Path, aside: &Path) -> std::io::Result<()> {
+    disk_of(&Storage::Dir { path: dir.to_owned(), options: RocksOptions::default() }).replace(identity::FILE, &[])?;
+    let left = [current::FIRST, log::ENGINE].map(|name| dir.join(name));
+    left.iter().filter(|path| path.exists()).try_for_each(std::fs::remove_dir_all)?;
+    let mut names = std::fs::read_dir(aside)?.map(|entry| Ok(entry?.file_name())).collect::<std::io::Result<Vec<_>>>()?;
+    names.sort_by_key(|name| name == identity::FILE);
+    names.iter().try_for_each(|name| std::fs::rename(aside.join(name), dir.join(name)))?;
+    std::fs::remove_dir(aside)
+}
+
 /// Makes a member's directory, with what `content` puts into its engine and tells of it: the log entry that it goes up to.
 fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<(SnapshotInfo, Option<LogId>)>) -> Result<SnapshotInfo> {
     let disk = disk_of(&config.storage);

@@ -131,6 +131,11 @@ pub async fn join<B: Serialize, A: DeserializeOwned>(
             };
             match asked.await {
                 Ok(kit) => return Ok(Some(kit)),
+                Err(error) if error.downcast_ref().is_some_and(|refused: &Refused| refused.code == StatusCode::UNAUTHORIZED) => {
+                    return Err(
+                        error.context("the join token is unknown, has expired or was deleted: `tricorn token create` makes another")
+                    );
+                }
                 Err(error) if error.is::<tricorn_pki::Error>() || error.downcast_ref().is_some_and(Refused::is_final) => {
                     return Err(error.context("join the cluster"));
                 }

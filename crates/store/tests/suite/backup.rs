@@ -206,6 +206,23 @@ async fn a_log_is_set_aside_though_its_lock_was_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn what_was_set_aside_for_a_restore_that_fails_is_put_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let (start, aside) = (async || Store::start(StoreConfig::new("a", dir.path())).await.unwrap(), dir.path().join("aside"));
+    let store = start().await;
+    let bytes = collect(store.snapshot().await.unwrap()).await;
+    within(store.put(put("k", "later"), None)).await.unwrap();
+    within(store.shutdown()).await.unwrap();
+    tricorn_store::set_aside(dir.path(), &aside).unwrap();
+    let storage = Storage::Dir { path: dir.path().to_owned(), options: tricorn_store::RocksOptions::default() };
+    assert!(restore(&bytes[..bytes.len() - 1], RestoreConfig { storage, ..plan(&MemoryDisk::default()) }).is_err());
+    tricorn_store::put_back(dir.path(), &aside).unwrap();
+    let store = start().await;
+    assert!(value(&store, "k").await.unwrap() == "later" && !aside.exists());
+    within(store.shutdown()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn members_that_are_restored_with_different_revisions_are_not_of_one_group() {
     let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
     let bytes = collect(store.snapshot().await.unwrap()).await;

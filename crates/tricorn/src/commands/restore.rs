@@ -8,7 +8,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
 use tricorn_store::{
-    InitialMember, RestoreConfig, RocksOptions, SnapshotInfo, Storage, Store, is_etcd, restore, restore_etcd, set_aside, shut_out_etcd,
+    InitialMember, RestoreConfig, RocksOptions, SnapshotInfo, Storage, Store, is_etcd, put_back, restore, restore_etcd, set_aside,
+    shut_out_etcd,
 };
 
 use super::etcd::{initial_members, log_dir};
@@ -124,7 +125,10 @@ impl Args {
         let members = vec![InitialMember { name: name.clone(), peer_urls: peers }];
         // Who follows etcd's guide asks for a billion, which is too little after an earlier restore.
         let by = bump(revision, now).max(self.bump_revision.map_or(0, i64::from));
-        let info = self.fill(dir, name, members, by, true)?;
+        let info = self.fill(dir, name, members, by, true).map_err(|error| match put_back(dir, &aside) {
+            Ok(()) => error.context("nothing was changed"),
+            Err(back) => error.context(format!("the old state is in {} and could not be put back ({back})", aside.display())),
+        })?;
         let (cluster_id, _) = Store::ids_in(dir)?.context("the restored store is gone")?;
         server.founding(cluster_id).write(dir)?;
         Ok(info)

@@ -295,7 +295,11 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
         };
         // Its founder would begin an empty cluster, which workers and clients trust as they do the real one.
         let Some((stored, _)) = Store::ids_in(&config.data_dir)? else {
-            bail!("the data directory {} is a server's and has lost its store: {JOIN_ANEW}. {OR_RESTORE}", config.data_dir.display());
+            bail!(
+                "the data directory {} is a server's and has lost its store. If a restore was cut off, repeat it: the old store is in replaced-… there. \
+                 Else {JOIN_ANEW}. {OR_RESTORE}",
+                config.data_dir.display()
+            );
         };
         if !config.join.is_empty() {
             check_directory(&config.data_dir, &trust.ca.hash(), config.token.as_deref(), config.token_file.as_deref())?;
@@ -330,6 +334,14 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
         trust.save(&pki)?;
         let bootstrap = Bootstrap::Join { peers: kit.peers };
         return Ok(Some(Entry { trust, settings: kit.settings, bootstrap, fresh: true, founder: false, is_forced: false }));
+    }
+    // Keys are saved before a store begins. New ones would serve its objects to nobody who knows them.
+    if Store::has_begun(&config.data_dir) && Trust::load(&pki)?.is_none() {
+        bail!(
+            "the data directory {} has a store and no keys: bring back pki/ and server.json of one of its servers; if the store was restored from a \
+             snapshot, `tricorn snapshot restore` once more then",
+            config.data_dir.display()
+        );
     }
     if !config.cluster_init {
         bail!(

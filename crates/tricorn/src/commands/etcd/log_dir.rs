@@ -27,6 +27,15 @@ pub fn named(dir: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf>> {
 pub fn place(dir: &Path, elsewhere: Option<&Path>) -> Result<()> {
     let here = dir.canonicalize().with_context(|| format!("find {}", dir.display()))?.display().to_string();
     let noted = fs::read_to_string(dir.join(PLACE)).ok();
+    let log = elsewhere.unwrap_or(dir).join(NAME);
+    if let Some(original) = noted.as_deref().map(Path::new).filter(|noted| !is_same(noted, dir) && is_same(&noted.join(NAME), &log)) {
+        bail!(
+            "{here} is a copy of {0}, whose log is in {1}: copy that too, remove {here}/{NAME} and name the copy with --wal-dir. If the member has moved \
+             here for good, remove the link {0}/{NAME}",
+            original.display(),
+            log.canonicalize().unwrap_or(log).display()
+        );
+    }
     match (elsewhere, fs::read_link(dir.join(NAME))) {
         (Some(elsewhere), _) => lead(dir, elsewhere)?,
         (None, Ok(log)) if noted.as_ref().is_some_and(|noted| *noted != here) => {
@@ -160,6 +169,11 @@ mod tests {
         place(&data, Some(&alias)).unwrap();
         place(&data, None).unwrap();
         fs::rename(&data, &copy).unwrap();
+        // While the original is there, not even if it is told to.
+        fs::create_dir(&data).unwrap();
+        symlink(fast.join(NAME), data.join(NAME)).unwrap();
+        assert!(place(&copy, Some(&fast)).unwrap_err().to_string().contains("copy is a copy of"));
+        fs::remove_file(data.join(NAME)).unwrap();
         assert!(place(&copy, None).unwrap_err().to_string().contains("is a copy or has moved"));
         fs::rename(&fast, &moved).unwrap();
         place(&copy, Some(&moved)).unwrap();
