@@ -209,6 +209,8 @@ pub fn remote(config: &RemoteConfig) -> Result<kube::Client, RemoteError> {
         // hyper also takes a connection for idle that carries one watch and is in no pool, as when two were made at the same time.
         .http2_keep_alive_while_idle(true)
         .http2_adaptive_window(true)
+        // What still comes for a request that was given up counts as an error, for as long as the connection lasts.
+        .http2_max_local_error_reset_streams(None)
         .build(connector);
     let bearer = match &config.bearer_token {
         Some(token) => {

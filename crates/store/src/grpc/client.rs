@@ -140,6 +140,8 @@ impl GrpcTransport {
             .http2_keep_alive_interval(SILENCE / 3)
             .keep_alive_timeout(SILENCE)
             .keep_alive_while_idle(lane != Lane::Bulk)
+            // An answer to a call that was given up counts as an error, for as long as the connection lasts.
+            .http2_max_local_error_reset_streams(None)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
         let _here = self.runtime.enter();

@@ -21,9 +21,9 @@ use tricorn_proto::peer::peer_server::{Peer, PeerServer};
 use tricorn_proto::takeover::takeover_server::{Takeover, TakeoverServer};
 use tricorn_proto::takeover::{Standing, StandingRequest};
 
-/// What a peer has asked and given up again before it was looked at: whoever was paused or cut off finds heartbeats of seconds in its
-/// socket. HTTP/2 takes 20 of them for an attack, and would end the connection just when the member comes back.
-const ABANDONED: usize = 1024;
+/// Calls of a peer at once, and as many that it has given up before they were looked at: whoever was paused or cut off finds heartbeats and
+/// renewals of seconds in its socket. HTTP/2 takes 20 of them for an attack, and would end the connection just when the member comes back.
+const CALLS: u32 = 65_536;
 
 /// A running server.
 pub(crate) struct Served {
@@ -75,8 +75,8 @@ pub(crate) fn serve(
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(FRAME_BYTES)
-        .max_concurrent_streams(Some(65_536))
-        .http2_max_pending_accept_reset_streams(Some(ABANDONED))
+        .max_concurrent_streams(Some(CALLS))
+        .http2_max_pending_accept_reset_streams(Some(CALLS as usize))
         .add_routes(routes);
     let stop = stop.clone();
     tasks.push(tokio::spawn(async move {
