@@ -167,8 +167,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Outbox<S> {
             ready!(pipe.drain(context))?;
         }
         if total >= LARGE_BYTES {
-            pipe.kept_back = true;
-            return pipe.offer(|stream, _| stream.poll_write_vectored(context, slices));
+            let taken = pipe.offer(|stream, _| stream.poll_write_vectored(context, slices));
+            // A flush with nothing to do would look like progress.
+            pipe.kept_back = taken.is_ready();
+            return taken;
         }
         let room = total.max(std::mem::take(&mut pipe.last));
         pipe.out.get_mut().reserve(room);
@@ -305,7 +307,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_stream_that_takes_nothing_of_what_there_is_is_stuck() {
         const PATIENCE: Duration = Duration::from_secs(10);
-        for size in [5_000, LARGE_BYTES] {
+        for size in [5_000, 2 * LARGE_BYTES] {
             let (near, mut far) = tokio::io::duplex(1000);
             let (mut outbox, postman) = outbox(near);
             let (stuck, began) = (postman.stuck(PATIENCE), Instant::now());

@@ -21,6 +21,8 @@ use tricorn_mvcc::Pending;
 const CHUNK: usize = 1 << 20;
 /// Files that say something of a state or a log, and would say it of the next one.
 pub(crate) const NOTES: [&str; 5] = [current::FILE, current::COMING, crate::damage::FILE, log::LOST, crate::mend::PEERS];
+/// The engines that a restore makes.
+const FILLED: [&str; 2] = [current::FIRST, log::ENGINE];
 
 /// What a snapshot holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,7 +141,7 @@ pub fn set_aside(dir: &Path, aside: &Path) -> std::io::Result<()> {
     let engines = disk_of(&Storage::Dir { path: dir.to_owned(), options: RocksOptions::default() }).engines()?;
     std::fs::create_dir_all(aside)?;
     // The identity goes first: with it and without its log, a member that is alone would begin anew.
-    for name in [identity::FILE, identity::DISOWNED].into_iter().chain(NOTES).chain(engines.iter().map(String::as_str)) {
+    for name in [identity::FILE, identity::DISOWNED].into_iter().chain(NOTES).chain(FILLED).chain(engines.iter().map(String::as_str)) {
         match std::fs::rename(dir.join(name), aside.join(name)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -148,10 +150,10 @@ pub fn set_aside(dir: &Path, aside: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Takes [`set_aside`] back, and removes what a restore that failed has left.
+/// Takes back a [`set_aside`] that has succeeded, and removes what a restore that failed has left.
 pub fn put_back(dir: &Path, aside: &Path) -> std::io::Result<()> {
     disk_of(&Storage::Dir { path: dir.to_owned(), options: RocksOptions::default() }).replace(identity::FILE, &[])?;
-    let left = [current::FIRST, log::ENGINE].map(|name| dir.join(name));
+    let left = FILLED.map(|name| dir.join(name));
     left.iter().filter(|path| path.exists()).try_for_each(std::fs::remove_dir_all)?;
     let mut names = std::fs::read_dir(aside)?.map(|entry| Ok(entry?.file_name())).collect::<std::io::Result<Vec<_>>>()?;
     names.sort_by_key(|name| name == identity::FILE);

@@ -73,12 +73,17 @@ async fn follow(store: &Store, reader: Reader<'_>, cache: &Cache) -> Result<(), 
     // and who decides by the cache asks for no revision.
     let request = RangeRequest { key: prefix.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
     let (mut reconfigured, mut was_encrypted) = (reader.encryption.changes(), reader.encryption.concerns(reader.resource));
-    let read_all = async || {
-        let (mut pages, mut objects) = (Pages::new(store, request.clone(), FILL_BYTES), Vec::new());
+    let read_in = async |page_bytes| {
+        let (mut pages, mut objects) = (Pages::new(store, request.clone(), page_bytes), Vec::new());
         while let Some(page) = pages.next().await.map_err(|error| store_error("read", &cache.resource.prefix, &error))? {
             objects.extend(reader.all(page.kvs).await.inspect_err(|refusal| cache.set_trouble(Some(refusal)))?);
         }
         Ok::<_, Status>((pages.revision, objects))
+    };
+    let read_all = async || match read_in(FILL_BYTES).await {
+        // Compacted between two pages, as it may be every time where little history is kept.
+        Err(refusal) if refusal.code() == 410 => read_in(usize::MAX).await,
+        read => read,
     };
     let (revision, objects) = read_all().await?;
     // The watch exists before the first reader is let in, so that nobody waits for a revision that it would not report.

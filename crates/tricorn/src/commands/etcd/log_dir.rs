@@ -28,7 +28,8 @@ pub fn place(dir: &Path, elsewhere: Option<&Path>) -> Result<()> {
     let here = dir.canonicalize().with_context(|| format!("find {}", dir.display()))?.display().to_string();
     let noted = fs::read_to_string(dir.join(PLACE)).ok();
     let log = elsewhere.unwrap_or(dir).join(NAME);
-    if let Some(original) = noted.as_deref().map(Path::new).filter(|noted| !is_same(noted, dir) && is_same(&noted.join(NAME), &log)) {
+    let leads_there_too = |other: &&Path| !is_same(other, dir) && other.join(NAME).is_symlink() && is_same(&other.join(NAME), &log);
+    if let Some(original) = noted.as_deref().map(Path::new).filter(leads_there_too) {
         bail!(
             "{here} is a copy of {0}, whose log is in {1}: copy that too, remove {here}/{NAME} and name the copy with --wal-dir. If the member has moved \
              here for good, remove the link {0}/{NAME}",
