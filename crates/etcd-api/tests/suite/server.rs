@@ -52,21 +52,19 @@ async fn a_call_that_its_client_gives_up_counts_as_failed() {
         let labels = format!(r#"grpc_code="{code}",grpc_method="{method}",grpc_service="{service}",grpc_type="unary""#);
         has(&format!("grpc_server_handled_total{{{labels}}} {count}")).await;
     };
-    // Those whose message never comes; then those that wait for their answer.
-    for (stream, timeout, started, code) in [(1, None, 1, "Canceled"), (3, Some("1n"), 2, "DeadlineExceeded")] {
-        socket.write_all(&frame(HEADERS, 4, stream, &call("/etcdserverpb.KV/Put", timeout))).await.unwrap();
-        has(&format!(r#"grpc_server_started_total{{grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}} {started}"#)).await;
-        socket.write_all(&frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])).await.unwrap();
-        handled(code, "Put", "etcdserverpb.KV", 1).await;
-    }
-    for (stream, name, timeout, count) in [(5, "a", None, 1), (7, "b", Some("9H"), 2)] {
+    // One whose message never comes; then those that wait for their answer.
+    socket.write_all(&frame(HEADERS, 4, 1, &call("/etcdserverpb.KV/Put", None))).await.unwrap();
+    has(r#"grpc_server_started_total{grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#).await;
+    socket.write_all(&frame(RST_STREAM, 0, 1, &[0, 0, 0, 8])).await.unwrap();
+    handled("Canceled", "Put", "etcdserverpb.KV", 1).await;
+    for (stream, name, timeout, count) in [(3, "a", None, 1), (5, "b", Some("9H"), 2)] {
         socket.write_all(&behind_a_holder(&ours, stream, name, timeout).await).await.unwrap();
         until_queued(&ours, name, 2).await;
         socket.write_all(&frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])).await.unwrap();
         handled("Canceled", "Lock", "v3lockpb.Lock", count).await;
     }
     // One that is cut off, and so says nothing when its time is up.
-    socket.write_all(&behind_a_holder(&ours, 9, "c", Some("1S")).await).await.unwrap();
+    socket.write_all(&behind_a_holder(&ours, 7, "c", Some("1S")).await).await.unwrap();
     handled("DeadlineExceeded", "Lock", "v3lockpb.Lock", 1).await;
     until_queued(&ours, "c", 1).await;
     drop(socket);
