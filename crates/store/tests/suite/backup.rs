@@ -213,6 +213,7 @@ async fn what_was_set_aside_for_a_restore_that_fails_is_put_back() {
     let bytes = collect(store.snapshot().await.unwrap()).await;
     within(store.put(put("k", "later"), None)).await.unwrap();
     within(store.shutdown()).await.unwrap();
+    drop(store);
     tricorn_store::set_aside(dir.path(), &aside).unwrap();
     let storage = Storage::Dir { path: dir.path().to_owned(), options: tricorn_store::RocksOptions::default() };
     assert!(restore(&bytes[..bytes.len() - 1], RestoreConfig { storage, ..plan(&MemoryDisk::default()) }).is_err());

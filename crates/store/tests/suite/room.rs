@@ -245,6 +245,7 @@ async fn a_log_that_is_found_at_a_start_counts() {
         within(store.put(put("k", &"v".repeat(100_000)), None)).await.unwrap();
     }
     store.shutdown().await.unwrap();
+    drop(store);
     let store = start(KEPT).await;
     until("most of the log has gone", async || store.status().purged_index >= 25).await;
     assert!(store.status().last_index - store.status().purged_index >= 10);
