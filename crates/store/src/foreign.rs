@@ -2,9 +2,9 @@
 
 use crate::bolt::Bolt;
 use crate::engine::Engine;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::mend::PROGRESS;
-use crate::restore::SnapshotInfo;
+use crate::restore::{SnapshotInfo, copy_failed, read_failed};
 use prost::Message;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -35,13 +35,6 @@ pub(crate) struct Lease {
 /// A database that is known to be whole.
 pub(crate) struct Foreign<'a> {
     bolt: Bolt<'a>,
-}
-
-fn read_failed(error: io::Error) -> Error {
-    match error.kind() {
-        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => Error::Snapshot(error.to_string()),
-        _ => Error::disk("read the snapshot", &error),
-    }
 }
 
 /// The error for a file of etcd's that is not as it should be.
@@ -141,8 +134,8 @@ impl<'a> Foreign<'a> {
     /// Writes its history, leases, users and roles into an empty engine.
     pub fn import(&self, engine: &dyn Engine) -> Result<SnapshotInfo> {
         let mut rows = Writer { engine, import: Import::default(), held: Vec::new(), bytes: 0, told: Instant::now() };
-        self.bolt.rows(b"key", &mut |key, value| rows.take(key, value)).map_err(read_failed)?;
-        rows.write(|_, _| Ok(())).map_err(read_failed)?;
+        self.bolt.rows(b"key", &mut |key, value| rows.take(key, value)).map_err(copy_failed)?;
+        rows.write(|_, _| Ok(())).map_err(copy_failed)?;
         let leases: Vec<Lease> = self.all(b"lease")?;
         let (users, roles) = (self.all::<User>(b"authUsers")?, self.all::<Role>(b"authRoles")?);
         let auth = self.auth()?;
@@ -159,7 +152,7 @@ impl<'a> Foreign<'a> {
             revision = import.clone().finish(pending, compacted);
             Ok(())
         });
-        ended.map_err(read_failed)?;
+        ended.map_err(copy_failed)?;
         self.info(revision, count)
     }
 }

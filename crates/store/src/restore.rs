@@ -13,7 +13,7 @@ use crate::start::{disk_of, founded_cluster, founder_id};
 use crate::types::{LogId, Member};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 use tricorn_mvcc::Pending;
@@ -57,18 +57,31 @@ pub struct RestoreConfig {
     pub mark_compacted: bool,
 }
 
-fn damaged(error: &std::io::Error) -> Error {
-    Error::Snapshot(error.to_string())
+fn failed(operation: &str, error: &io::Error) -> Error {
+    match error.kind() {
+        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => Error::Snapshot(error.to_string()),
+        _ => Error::disk(operation, error),
+    }
 }
 
-fn chunks(mut source: impl Read, mut take: impl FnMut(&[u8]) -> std::io::Result<()>) -> Result<()> {
+/// Blames the snapshot only for what is wrong with it.
+pub(crate) fn read_failed(error: io::Error) -> Error {
+    failed("read the snapshot", &error)
+}
+
+/// The same where it is written meanwhile.
+pub(crate) fn copy_failed(error: io::Error) -> Error {
+    failed("copy the snapshot into the data directory", &error)
+}
+
+fn chunks(mut source: impl Read, mut take: impl FnMut(&[u8]) -> io::Result<()>) -> Result<()> {
     let mut buffer = vec![0; CHUNK];
     loop {
         match source.read(&mut buffer) {
             Ok(0) => return Ok(()),
-            Ok(length) => take(&buffer[..length]).map_err(|error| damaged(&error))?,
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(Error::disk("read the snapshot", &error)),
+            Ok(length) => take(&buffer[..length]).map_err(copy_failed)?,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(read_failed(error)),
         }
     }
 }
@@ -82,7 +95,7 @@ pub fn inspect(source: impl Read) -> Result<SnapshotInfo> {
         decoder.feed(chunk, &mut rows)
     })?;
     let (count, bytes) = (decoder.rows(), decoder.bytes());
-    let head = decoder.finish().map_err(|error| damaged(&error))?;
+    let head = decoder.finish().map_err(read_failed)?;
     Ok(SnapshotInfo {
         cluster_id: head.cluster_id,
         revision: head.revision,
@@ -95,7 +108,7 @@ pub fn inspect(source: impl Read) -> Result<SnapshotInfo> {
 
 /// Whether a file is the database of another etcd: see [`inspect_etcd`] and [`restore_etcd`].
 pub fn is_etcd(file: &File) -> Result<bool> {
-    crate::bolt::is_bolt(file).map_err(|error| Error::disk("read the snapshot", &error))
+    crate::bolt::is_bolt(file).map_err(read_failed)
 }
 
 /// As [`inspect`], for a snapshot of another etcd, as `etcdctl snapshot save` writes it. `copied`: it is a database file from a data
@@ -115,7 +128,7 @@ pub fn restore(source: impl Read, config: RestoreConfig) -> Result<SnapshotInfo>
             loader.feed(chunk)
         })?;
         let rows = loader.rows();
-        let head = loader.finish().map_err(|error| damaged(&error))?;
+        let head = loader.finish().map_err(copy_failed)?;
         let applied = head.position.applied;
         let info = SnapshotInfo {
             cluster_id: head.cluster_id,
@@ -136,26 +149,34 @@ pub fn restore_etcd(file: &File, copied: bool, config: RestoreConfig) -> Result<
     fill(config, |engine| Ok((foreign.import(engine.as_ref())?, None)))
 }
 
-/// Moves what a stopped member's directory holds of it into `aside`, so that a snapshot can be restored in its place.
-pub fn set_aside(dir: &Path, aside: &Path) -> std::io::Result<()> {
+/// Moves what a stopped member's directory holds of it into `aside`, so that a snapshot can be restored in its place. Where that fails
+/// half way, it is moved back.
+pub fn set_aside(dir: &Path, aside: &Path) -> io::Result<()> {
     let engines = disk_of(&Storage::Dir { path: dir.to_owned(), options: RocksOptions::default() }).engines()?;
     std::fs::create_dir_all(aside)?;
     // The identity goes first: with it and without its log, a member that is alone would begin anew.
     for name in [identity::FILE, identity::DISOWNED].into_iter().chain(NOTES).chain(FILLED).chain(engines.iter().map(String::as_str)) {
-        match std::fs::rename(dir.join(name), aside.join(name)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+        if let Err(error) = std::fs::rename(dir.join(name), aside.join(name))
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            let left = move_back(dir, aside).err().map(|back| format!("; what was moved could not be put back: {back}"));
+            return Err(io::Error::new(error.kind(), format!("{name}: {error}{}", left.unwrap_or_default())));
         }
     }
     Ok(())
 }
 
 /// Takes back a [`set_aside`] that has succeeded, and removes what a restore that failed has left.
-pub fn put_back(dir: &Path, aside: &Path) -> std::io::Result<()> {
+pub fn put_back(dir: &Path, aside: &Path) -> io::Result<()> {
     disk_of(&Storage::Dir { path: dir.to_owned(), options: RocksOptions::default() }).replace(identity::FILE, &[])?;
     let left = FILLED.map(|name| dir.join(name));
     left.iter().filter(|path| path.exists()).try_for_each(std::fs::remove_dir_all)?;
-    let mut names = std::fs::read_dir(aside)?.map(|entry| Ok(entry?.file_name())).collect::<std::io::Result<Vec<_>>>()?;
+    move_back(dir, aside)
+}
+
+/// The identity comes last.
+fn move_back(dir: &Path, aside: &Path) -> io::Result<()> {
+    let mut names = std::fs::read_dir(aside)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
     names.sort_by_key(|name| name == identity::FILE);
     names.iter().try_for_each(|name| std::fs::rename(aside.join(name), dir.join(name)))?;
     std::fs::remove_dir(aside)
@@ -172,7 +193,7 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
     let me = me.ok_or_else(|| Error::Config(format!("member {} is not in its own group", config.name)))?;
     let members: BTreeMap<u64, Member> =
         config.members.iter().map(|member| (founder_id(member, &config.token), Member::from(member))).collect();
-    let written = |error: std::io::Error| Error::disk(format!("restore into {}", disk.location()), &error);
+    let written = |error: io::Error| Error::disk(format!("restore into {}", disk.location()), &error);
     NOTES.into_iter().try_for_each(|file| disk.replace(file, &[])).map_err(written)?;
     let engine = disk.open(current::FIRST, Purpose::State).map_err(written)?;
     let (info, applied) = content(&engine)?;
@@ -195,8 +216,8 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
     let mut pending = Pending::new(view.as_ref());
     tricorn_mvcc::drop_alarms(&mut pending);
     if is_bumped {
-        info.revision =
-            tricorn_mvcc::bump(&mut pending, config.bump_revision, config.mark_compacted).map_err(|error| damaged(&error.into()))?;
+        info.revision = tricorn_mvcc::bump(&mut pending, config.bump_revision, config.mark_compacted)
+            .map_err(|error| Error::Snapshot(error.to_string()))?;
     }
     pending.store(|changes| engine.write(changes, false)).map_err(written)?;
     let position = Position::behind(applied, members.keys().copied().collect(), members).map_err(written)?;

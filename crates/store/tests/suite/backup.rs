@@ -1,5 +1,6 @@
 //! Snapshots: taken, checked, and made into a new group.
 
+use crate::group::disk::{Hands, Trouble};
 use crate::group::{get, put, value, within};
 use std::io::Write;
 use std::sync::Arc;
@@ -110,6 +111,20 @@ async fn a_database_of_etcds_holds_what_was_compacted_and_what_came_after() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_is_not_blamed_for_a_full_disk() {
+    let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
+    let (ours, mut etcds) = (collect(store.snapshot().await.unwrap()).await, tempfile::tempfile().unwrap());
+    etcds.write_all(&collect(store.database().await.unwrap()).await).unwrap();
+    within(store.shutdown()).await.unwrap();
+    let (hands, disk) = (Hands::default(), MemoryDisk::default());
+    hands.state.set(Some(Trouble::Fails(std::io::ErrorKind::StorageFull)));
+    let full = || RestoreConfig { storage: hands.on(&disk), ..plan(&disk) };
+    for failed in [restore(ours.as_slice(), full()), restore_etcd(&etcds, false, full())] {
+        assert_eq!(failed.unwrap_err().to_string(), "copy the snapshot into the data directory: no storage space");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn alarms_are_not_restored() {
     let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
     let alarm = AlarmRequest { action: AlarmAction::Activate.into(), member_id: 0, alarm: AlarmType::Nospace.into() };
@@ -214,6 +229,8 @@ async fn what_was_set_aside_for_a_restore_that_fails_is_put_back() {
     within(store.put(put("k", "later"), None)).await.unwrap();
     within(store.shutdown()).await.unwrap();
     drop(store);
+    // The log cannot be moved into itself, which shows when the state has gone already.
+    assert!(tricorn_store::set_aside(dir.path(), &dir.path().join("raft/aside")).unwrap_err().to_string().starts_with("raft: "));
     tricorn_store::set_aside(dir.path(), &aside).unwrap();
     let storage = Storage::Dir { path: dir.path().to_owned(), options: tricorn_store::RocksOptions::default() };
     assert!(restore(&bytes[..bytes.len() - 1], RestoreConfig { storage, ..plan(&MemoryDisk::default()) }).is_err());

@@ -125,13 +125,15 @@ impl Args {
         let members = vec![InitialMember { name: name.clone(), peer_urls: peers }];
         // Who follows etcd's guide asks for a billion, which is too little after an earlier restore.
         let by = bump(revision, now).max(self.bump_revision.map_or(0, i64::from));
-        let info = self.fill(dir, name, members, by, true).map_err(|error| match put_back(dir, &aside) {
+        let restored = self.fill(dir, name, members, by, true).and_then(|info| {
+            let (cluster_id, _) = Store::ids_in(dir)?.context("the restored store is gone")?;
+            server.founding(cluster_id).write(dir)?;
+            Ok(info)
+        });
+        restored.map_err(|error| match put_back(dir, &aside) {
             Ok(()) => error.context("nothing was changed"),
             Err(back) => error.context(format!("the old state is in {} and could not be put back ({back})", aside.display())),
-        })?;
-        let (cluster_id, _) = Store::ids_in(dir)?.context("the restored store is gone")?;
-        server.founding(cluster_id).write(dir)?;
-        Ok(info)
+        })
     }
 
     fn fill(
