@@ -1,7 +1,35 @@
 //! A range of the store, read in parts: one answer has a limit, and nobody should hold a whole resource twice.
 
+use crate::error::store_error;
+use tricorn_meta::Status;
 use tricorn_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use tricorn_proto::mvccpb::KeyValue;
 use tricorn_store::{Error, Store};
+
+/// What `read` makes of a range in pages of so many `bytes`, and the revision of that.
+pub(crate) async fn all<T, F>(
+    store: &Store,
+    request: &RangeRequest,
+    bytes: usize,
+    read: impl Fn(Vec<KeyValue>) -> F,
+) -> Result<(i64, Vec<T>), Status>
+where
+    F: Future<Output = Result<Vec<T>, Status>>,
+{
+    let failed = |error| store_error("read", &String::from_utf8_lossy(&request.key), &error);
+    let read_in = async |bytes| {
+        let (mut pages, mut all) = (Pages::new(store, request.clone(), bytes), Vec::new());
+        while let Some(page) = pages.next().await.map_err(failed)? {
+            all.extend(read(page.kvs).await?);
+        }
+        Ok::<_, Status>((pages.revision, all))
+    };
+    match read_in(bytes).await {
+        // Compacted between two pages, as it may be every time where little history is kept.
+        Err(refusal) if refusal.code() == 410 => read_in(usize::MAX).await,
+        read => read,
+    }
+}
 
 /// All pages are of the first one's revision.
 pub(crate) struct Pages<'a> {
@@ -10,7 +38,7 @@ pub(crate) struct Pages<'a> {
     rest: Option<RangeRequest>,
     bytes: usize,
     /// That revision, once a page has been read.
-    pub revision: i64,
+    revision: i64,
 }
 
 impl<'a> Pages<'a> {

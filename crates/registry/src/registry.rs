@@ -506,21 +506,28 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn pages_are_of_one_revision_whatever_is_written_between_them() {
-        let (store, mut revision, mut read) = (alone().await, 0, Vec::new());
-        for key in ["a", "b", "c"] {
-            revision = put(&store, key.into(), "before").await;
-        }
-        let mut pages = Pages::new(&store, RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() }, 1);
-        while let Some(page) = pages.next().await.unwrap() {
-            read.push(page.kvs.into_iter().map(|kv| [kv.key, kv.value].concat()).collect::<Vec<_>>());
-            for key in ["c", "d"] {
-                put(&store, key.into(), "meanwhile").await;
+    async fn pages_are_of_one_revision_whatever_is_written_or_compacted_between_them() {
+        for (compacts, later, expected) in [(false, 0, &["a1", "b1", "c1"][..]), (true, 2, &["a1 b1 c2 d2"])] {
+            let (store, mut revision) = (alone().await, 0);
+            for key in ["a", "b", "c"] {
+                revision = put(&store, key.into(), "1").await;
             }
+            let store = &store;
+            let read = |kvs: Vec<KeyValue>| async move {
+                put(store, "c".into(), "2").await;
+                let revision = put(store, "d".into(), "2").await;
+                if compacts {
+                    store.compact(CompactionRequest { revision, physical: false }).await.unwrap();
+                }
+                let words = kvs.into_iter().map(|kv| String::from_utf8([kv.key, kv.value].concat()).unwrap());
+                Ok(vec![words.collect::<Vec<_>>().join(" ")])
+            };
+            let request = RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
+            let (at, pages) = crate::pages::all(store, &request, 1, read).await.unwrap();
+            assert_eq!(pages, expected);
+            assert_eq!(at, revision + later);
+            store.shutdown().await.unwrap();
         }
-        assert_eq!(read, [[b"abefore"], [b"bbefore"], [b"cbefore"]]);
-        assert_eq!(pages.revision, revision);
-        store.shutdown().await.unwrap();
     }
 
     #[tokio::test(flavor = "multi_thread")]

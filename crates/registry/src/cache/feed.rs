@@ -5,12 +5,11 @@ use super::change::{Change, ChangeKind};
 use super::news::News;
 use super::state::RING_FLOOR;
 use crate::encryption::Encryption;
-use crate::error::store_error;
 use crate::keys::{StoredResource, prefix_end};
 use crate::object::Object;
-use crate::pages::Pages;
+use crate::pages;
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
 use std::iter;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -73,18 +72,8 @@ async fn follow(store: &Store, reader: Reader<'_>, cache: &Cache) -> Result<(), 
     // and who decides by the cache asks for no revision.
     let request = RangeRequest { key: prefix.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
     let (mut reconfigured, mut was_encrypted) = (reader.encryption.changes(), reader.encryption.concerns(reader.resource));
-    let read_in = async |page_bytes| {
-        let (mut pages, mut objects) = (Pages::new(store, request.clone(), page_bytes), Vec::new());
-        while let Some(page) = pages.next().await.map_err(|error| store_error("read", &cache.resource.prefix, &error))? {
-            objects.extend(reader.all(page.kvs).await.inspect_err(|refusal| cache.set_trouble(Some(refusal)))?);
-        }
-        Ok::<_, Status>((pages.revision, objects))
-    };
-    let read_all = async || match read_in(FILL_BYTES).await {
-        // Compacted between two pages, as it may be every time where little history is kept.
-        Err(refusal) if refusal.code() == 410 => read_in(usize::MAX).await,
-        read => read,
-    };
+    let objects_of = |kvs| reader.all(kvs).inspect_err(|refusal| cache.set_trouble(Some(refusal)));
+    let read_all = || pages::all(store, &request, FILL_BYTES, objects_of);
     let (revision, objects) = read_all().await?;
     // The watch exists before the first reader is let in, so that nobody waits for a revision that it would not report.
     let options = WatchOptions { key: prefix, range_end, start_revision: revision + 1, ..WatchOptions::default() };
