@@ -40,11 +40,12 @@ done
 echo ready
 exec env --ignore-signal=CHLD cat >/dev/null"#;
 
-/// What a line of a host's log begins with that says how its main process ended when nobody had asked it to.
+/// What a line of a host's log begins with that says how its main process ended.
 pub const ENDED: &str = "testbed: the main process has ended";
 
 const BOOT_DEADLINE: Duration = Duration::from_secs(20);
 const END_DEADLINE: Duration = Duration::from_secs(30);
+const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 
 /// A host that is on, held by this process: dropping it takes the host away.
 #[derive(Debug)]
@@ -129,6 +130,15 @@ impl Host {
         Some(status)
     }
 
+    /// The same for who will not ask again: nsenter takes a moment to pass the status on.
+    pub(crate) async fn main_has_just_ended(&mut self) -> Option<String> {
+        let (child, id) = self.main.as_mut()?;
+        if !id.alive() && !child.id().is_some_and(process::stopped) {
+            let _ = tokio::time::timeout(STATUS_DEADLINE, child.wait()).await;
+        }
+        self.main_ended()
+    }
+
     /// Whether the first process has ended; always false without namespaces.
     pub fn init_ended(&mut self) -> bool {
         self.init.as_mut().is_some_and(|(child, id)| child.try_wait().is_ok_and(|s| s.is_some()) || !id.alive())
@@ -156,7 +166,7 @@ fn open_log(log: &Path) -> Result<std::fs::File> {
     OpenOptions::new().create(true).append(true).mode(0o640).open(log).map_err(|e| Error::io(format!("open {}", log.display()), e))
 }
 
-/// Notes in a host's log that its main process has ended by itself, for whoever reads it later: a signal leaves no words.
+/// Notes in a host's log that its main process has ended, for whoever reads it later: a signal leaves no words.
 pub(crate) fn log_end(log: &Path, status: &str) {
     use std::io::Write;
     let note = |mut file: std::fs::File| writeln!(file, "{ENDED}: {status}").map_err(|e| Error::io(format!("write {}", log.display()), e));

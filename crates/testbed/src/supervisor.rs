@@ -78,19 +78,14 @@ impl Supervisor {
     async fn look_at(&mut self, record: &HostRecord) -> Result<()> {
         if record.desired != Desired::On {
             let is_ending = record.desired == Desired::Stopping && record.main.is_some_and(|main| main.alive());
-            if !is_ending && let Some(held) = self.held.remove(&record.name) {
-                held.host.power_off().await?;
-            }
-            return Ok(());
+            return if is_ending { Ok(()) } else { self.power_off(record).await };
         }
         if record.wanted_boot > record.boot {
             return self.boot(record).await;
         }
         let Some(held) = self.held.get_mut(&record.name) else { return Ok(()) };
         if held.host.init_ended() {
-            if let Some(held) = self.held.remove(&record.name) {
-                held.host.power_off().await?;
-            }
+            self.power_off(record).await?;
             return self.note(&record.name, |host| host.last_exit = Some("the host was taken away".to_owned()));
         }
         if let Some(status) = held.host.main_ended() {
@@ -138,10 +133,17 @@ impl Supervisor {
         })
     }
 
-    async fn boot(&mut self, record: &HostRecord) -> Result<()> {
-        if let Some(held) = self.held.remove(&record.name) {
-            held.host.power_off().await?;
+    /// A process that was asked to end may have failed at that.
+    async fn power_off(&mut self, record: &HostRecord) -> Result<()> {
+        let Some(mut held) = self.held.remove(&record.name) else { return Ok(()) };
+        if let Some(status) = held.host.main_has_just_ended().await {
+            host::log_end(&launch::log_file(self.file.dir(), record), &status);
         }
+        held.host.power_off().await
+    }
+
+    async fn boot(&mut self, record: &HostRecord) -> Result<()> {
+        self.power_off(record).await?;
         let private = self.file.dir().join(&record.name).join("host");
         let host = Host::power_on(record, &private).await?;
         let held = Held { host, started: Instant::now(), backoff: FIRST_BACKOFF, retry_at: None };

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{Flock, FlockArg};
 use tricorn_testbed::{
-    Cluster, ClusterConfig, Delay, Error, Ground, HostRecord, Hosts, Mode, Network, Role, Silent, StateFile, clean, delay, exec_command,
-    is_root,
+    Cluster, ClusterConfig, Delay, ENDED, Error, Ground, HostRecord, Hosts, Mode, Network, Role, Silent, StateFile, clean, delay,
+    exec_command, is_root,
 };
 
 /// Behaves as far as the test bed can see like a server that never gets ready, and starts a process that outlives its
@@ -115,20 +115,28 @@ fn sleeper(network: &Network, name: &str, last: u8) -> HostRecord {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_has_time_to_stop_and_is_not_ended_through_a_copy_of_its_directory() {
+async fn a_host_has_time_to_stop_its_log_says_how_and_it_is_not_ended_through_a_copy_of_its_directory() {
     need_root!();
     let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (up, down) = (copy.path().join("up"), copy.path().join("down"));
-    let script = format!("trap 'sleep 0.5; touch {}; exit' TERM; touch {}; while sleep 0.1; do :; done", down.display(), up.display());
+    let script = format!("trap 'sleep 0.5; touch {}; exit 3' TERM; touch {}; while sleep 0.1; do :; done", down.display(), up.display());
     let ground = Ground { mode: Mode::Namespaces, subnet: [172, 28, 2, 0].into(), restart: false };
     let slow = |network: &Network| vec![HostRecord { argv: ["sh", "-c", &script].map(String::from).into(), ..sleeper(network, "n1", 11) }];
     let hosts = Hosts::lay(dir.path(), ground, slow).await.unwrap();
-    tricorn_testbed::start(hosts.file(), "n1").await.unwrap();
-    let begin = Instant::now();
-    while !up.exists() {
-        assert!(begin.elapsed() < Duration::from_secs(30), "n1 did not start");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let start = async || {
+        tricorn_testbed::start(hosts.file(), "n1").await.unwrap();
+        let begin = Instant::now();
+        while std::fs::remove_file(&up).is_err() {
+            assert!(begin.elapsed() < Duration::from_secs(30), "n1 did not start");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    start().await;
+    tricorn_testbed::stop(hosts.file(), "n1", Duration::from_secs(30)).await.unwrap();
+    std::fs::remove_file(&down).unwrap();
+    start().await;
+    let log = std::fs::read_to_string(dir.path().join("logs/n1/server.log")).unwrap();
+    assert!(log.contains(&format!("{ENDED}: exit status: 3\n")), "{log}");
     std::fs::copy(dir.path().join("cluster.json"), copy.path().join("cluster.json")).unwrap();
     clean(&StateFile::new(copy.path()).unwrap()).await.unwrap();
     hosts.down().await.unwrap();
