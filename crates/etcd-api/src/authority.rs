@@ -1,15 +1,17 @@
-//! Lets clients in that send a URL or a path where HTTP/2 wants an authority.
+//! Lets clients in that send something else where HTTP/2 wants an authority.
 //!
-//! etcd 3.4's clients, etcdctl among them, put `http://HOST:PORT` into `:authority` when they ask one member for its status, a hash or
-//! a snapshot; many clients put the path of a Unix socket there. Go's gRPC servers take both. Ours would end the stream with a protocol error
-//! before any code of ours sees it. So on connections in the clear the bytes of header blocks are looked at as they come in, and what no host
-//! name may have in such a value becomes what one may. The value keeps its length, also in Huffman's code, so that both ends keep the same
-//! HPACK table (RFC 7541, section 5.2 and appendix B; RFC 9113, section 6.2). Nobody reads the value afterwards.
+//! etcd 3.4's clients put `http://HOST:PORT` into `:authority`, those of 3.5.0 `#initially=[HOST:PORT]`, and many the path of a Unix socket. Go's
+//! gRPC servers take anything. Ours would end the stream with a protocol error before any code of ours sees it. So the bytes of header blocks are
+//! looked at as they come in, and such a value is overwritten with as many bytes that may be an authority (RFC 9113, section 6.2).
+//!
+//! Both ends keep a table of fields, which are counted from the newest and dropped when their letters are too many (RFC 7541, sections 2.3 and 4).
+//! What is put in has no more letters than what it replaces, unless that is mostly of the rarest ones: so our table has all that the client's has.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use http::uri::Authority;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::listener::Socket;
@@ -25,10 +27,25 @@ const AUTHORITY: u64 = 1;
 /// Integers in header blocks are never longer.
 const MOST_CONTINUED: u32 = 5;
 
-/// The letters that are looked for, and those that take their places.
-const PLAIN: [u8; 5] = *b"/%-:B";
-/// The same in Huffman's code, where the first three have six bits and the others seven.
-const CODED: [u8; 5] = [0x18, 0x15, 0x16, 0x5c, 0x5d];
+/// The name, for clients that do not take it from there: spelt out, and in Huffman's code.
+const NAME: &[u8] = b":authority";
+const CODED_NAME: &[u8] = &[0xb8, 0x3b, 0x53, 0x39, 0xec, 0x32, 0x7d, 0x7f];
+/// The letters whose codes have one bit, two, and so on, in the order of these (RFC 7541, appendix B). No authority has any of the others.
+const LETTERS: [&str; 13] = [
+    "",
+    "",
+    "",
+    "",
+    "012aceiost",
+    " %-./3456789=A_bdfghlmnpru",
+    ":BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz",
+    "&*,;XZ",
+    "",
+    "!\"()?",
+    "'+|",
+    "#>",
+    "\0$@[]~",
+];
 
 /// Where in the stream of bytes we are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,10 +74,17 @@ enum Field {
     Number(For, u64, u32),
     /// Before the length of a string.
     Length(Text),
-    /// Before a string of so many bytes, in Huffman's code or spelt out.
-    Begin(Text, u64, bool),
-    /// In a string: so many bytes are left.
-    Text(Text, u64),
+    /// In a string.
+    Text(Text, Span),
+}
+
+/// Of a string's bytes so many have come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Span {
+    length: usize,
+    seen: usize,
+    /// They are in Huffman's code.
+    coded: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,8 +99,13 @@ enum For {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Text {
-    Name,
-    Value { authority: bool },
+    /// Whether it is `:authority`, as far as it has come.
+    Name {
+        authority: bool,
+    },
+    Value {
+        authority: bool,
+    },
 }
 
 /// Follows one direction of a connection.
@@ -191,18 +220,12 @@ impl Mender {
                     n += 1;
                     number(byte, 7, For::String(text, byte & 0x80 != 0))
                 }
-                Field::Begin(text, left, coded) => {
-                    if text == (Text::Value { authority: true }) {
-                        let end = block.len().min(n.saturating_add(usize::try_from(left).unwrap_or(usize::MAX)));
-                        mend(&mut block[n..end], coded);
-                    }
-                    Field::Text(text, left)
-                }
-                Field::Text(text, left) => {
-                    let step = (block.len() - n).min(usize::try_from(left).unwrap_or(usize::MAX));
+                Field::Text(text, span) => {
+                    let step = (block.len() - n).min(span.length - span.seen);
+                    let text = look(text, span, &mut block[n..n + step]);
                     n += step;
-                    let left = left - step as u64;
-                    if left > 0 { Field::Text(text, left) } else { behind(text) }
+                    let seen = span.seen + step;
+                    if seen < span.length { Field::Text(text, Span { seen, ..span }) } else { behind(text) }
                 }
             };
         }
@@ -223,47 +246,71 @@ fn number(byte: u8, bits: u32, what: For) -> Field {
 fn known(what: For, number: u64) -> Field {
     match what {
         For::Nothing => Field::Start,
-        For::Name if number == 0 => Field::Length(Text::Name),
+        For::Name if number == 0 => Field::Length(Text::Name { authority: true }),
         For::Name => Field::Length(Text::Value { authority: number == AUTHORITY }),
-        For::String(text, _) if number == 0 => behind(text),
-        For::String(text, coded) => Field::Begin(text, number, coded),
+        For::String(Text::Name { .. }, _) if number == 0 => Field::Length(Text::Value { authority: false }),
+        For::String(..) if number == 0 => Field::Start,
+        For::String(text, coded) => Field::Text(text, Span { length: usize::try_from(number).unwrap_or(usize::MAX), seen: 0, coded }),
     }
 }
 
 /// What comes after a string.
 fn behind(text: Text) -> Field {
     match text {
-        Text::Name => Field::Length(Text::Value { authority: false }),
+        Text::Name { authority } => Field::Length(Text::Value { authority }),
         Text::Value { .. } => Field::Start,
     }
 }
 
-/// Changes slashes, the percent signs that stand for them, and the colon behind a scheme. Of a value that was cut in two by the network it sees the
-/// first part: its client may be refused, and asks again.
-fn mend(value: &mut [u8], coded: bool) {
-    let [slash, percent, dash, colon, harmless] = if coded { CODED } else { PLAIN };
-    let mut at = 0;
-    while let Some((code, bits)) = letter(value, at, coded) {
-        let change = match code {
-            _ if code == slash || code == percent => code ^ dash,
-            _ if code == colon && letter(value, at + bits, coded).is_some_and(|(next, _)| next == slash) => code ^ harmless,
-            _ => 0,
-        };
-        let change = (u16::from(change) << (16 - bits - at % 8)).to_be_bytes();
-        value[at / 8..].iter_mut().zip(change).for_each(|(byte, change)| *byte ^= change);
-        at += bits;
+/// Looks at the next part of a string. An authority that the network has cut in two cannot be judged, and is overwritten: only a page that wants to
+/// be taken for this server's own would miss it.
+fn look(text: Text, span: Span, part: &mut [u8]) -> Text {
+    match text {
+        Text::Name { authority: true } => {
+            let name = if span.coded { CODED_NAME } else { NAME };
+            return Text::Name { authority: span.length == name.len() && name[span.seen..].starts_with(part) };
+        }
+        Text::Value { authority: true } if part.len() < span.length || !is_authority(part, span.coded) => {
+            part.iter_mut().zip(span.seen..).for_each(|(byte, at)| *byte = filler(span, at));
+        }
+        _ => {}
+    }
+    text
+}
+
+/// A byte of what is no host's name. In code that is `~+` again and again, two letters in three bytes, and `&` in each that is left.
+fn filler(span: Span, at: usize) -> u8 {
+    match span.coded {
+        false => b'~',
+        true if at < span.length - span.length % 3 => [0xff, 0xef, 0xfb][at % 3],
+        true => 0xf8,
     }
 }
 
-/// The code that begins at a bit, and its bits. Huffman's are in the order of their lengths; those of more than eight are rare in paths, and end the walk.
-fn letter(value: &[u8], at: usize, coded: bool) -> Option<(u8, usize)> {
-    let two = [*value.get(at / 8)?, value.get(at / 8 + 1).copied().unwrap_or_default()];
-    let [first, _] = (u16::from_be_bytes(two) << (at % 8)).to_be_bytes();
-    let bits = if coded { 5 + [0x50, 0xb8, 0xf8, 0xfe].iter().position(|end| first < *end)? } else { 8 };
-    (at + bits <= value.len() * 8).then_some((first >> (8 - bits), bits))
+fn is_authority(value: &[u8], coded: bool) -> bool {
+    let is_one = |letters: &[u8]| Authority::try_from(letters).is_ok();
+    if coded { decoded(value).is_some_and(|letters| is_one(&letters)) } else { is_one(value) }
 }
 
-/// A connection in the clear, whose incoming bytes are looked at.
+/// None with a letter that is not among [`LETTERS`]. The codes of one length follow each other, behind all that begin with a shorter one.
+fn decoded(value: &[u8]) -> Option<Vec<u8>> {
+    let (mut letters, mut lengths, mut place) = (Vec::new(), LETTERS.iter(), 0);
+    for bit in value.iter().flat_map(|byte| (0..8).rev().map(move |bit| usize::from(byte >> bit & 1))) {
+        let these = lengths.next()?.as_bytes();
+        place = 2 * place + bit;
+        match these.get(place) {
+            Some(letter) => {
+                letters.push(*letter);
+                (lengths, place) = (LETTERS.iter(), 0);
+            }
+            None => place -= these.len(),
+        }
+    }
+    // What is left is padding, which has less than a byte.
+    (LETTERS.len() - lengths.len() < 8).then_some(letters)
+}
+
+/// A connection whose incoming bytes are looked at.
 pub(crate) struct Mended<S> {
     stream: S,
     mender: Mender,
@@ -326,22 +373,27 @@ mod tests {
         [&length[5..], &[kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// `:method` and `:scheme` from the table, `:path` spelt out, and `:authority` as it is given.
-    fn block(authority: &[u8]) -> Vec<u8> {
-        [&[0x83, 0x86, 0x44, 0x02][..], b"/a", &[0x41], authority].concat()
+    /// `:method` and `:scheme` from the table, `:path` spelt out, and a field as it is given.
+    fn block(field: &[u8]) -> Vec<u8> {
+        [&[0x83, 0x86, 0x44, 0x02][..], b"/a", field].concat()
+    }
+
+    fn spelt(text: &str) -> Vec<u8> {
+        [&[text.len() as u8], text.as_bytes()].concat()
     }
 
     /// A text in the code of RFC 7541, appendix B.
     fn coded(text: &str) -> Vec<u8> {
-        let table = "h100111 t01001 p101011 :1011100 /011000 %010101 -010110 B1011101 200010 F1100001 X11111100 w1111000 .010111";
+        let table = "h100111 t01001 p101011 :1011100 /011000 %010101 200010 F1100001 X11111100 w1111000 .010111 a00011 u101101 o00111 r101100 \
+            i00110 y1111010 #111111111010 =100000 [1111111111011 ]1111111111100 ~1111111111101 +11111111011 &11111000 ^11111111111100";
         let code = |letter| table.split(' ').find_map(|entry| entry.strip_prefix(letter)).unwrap();
         let bits: String = text.chars().map(code).chain(["1111111"]).collect();
         let bytes = bits.as_bytes().chunks_exact(8).map(|byte| u8::from_str_radix(str::from_utf8(byte).unwrap(), 2).unwrap());
         std::iter::once(0x80 | bytes.len() as u8).chain(bytes).collect()
     }
 
-    fn stream(authority: &[u8]) -> Vec<u8> {
-        let block = block(authority);
+    fn stream(name: &[u8], value: &[u8]) -> Vec<u8> {
+        let block = block(&[name, value].concat());
         let (first, second) = block.split_at(8);
         let padded = [&[3u8, 0, 0, 0, 0, 5], &block[..], &[0; 3]].concat();
         [
@@ -362,26 +414,35 @@ mod tests {
     }
 
     #[test]
-    fn urls_become_authorities_of_the_same_length() {
-        let spelt = |text: &str| [&[text.len() as u8], text.as_bytes()].concat();
-        for (from, to) in [
-            (spelt("http://127.0.0.1:2379"), spelt("httpB--127.0.0.1:2379")),
-            (spelt("unix:///run/etcd.sock"), spelt("unixB---run-etcd.sock")),
-            (coded("http://h:22"), coded("httpB--h:22")),
-            (coded("/X/t%2Fp/"), coded("-X-t-2Fp-")),
-            (spelt("127.0.0.1:2379"), spelt("127.0.0.1:2379")),
-            (spelt("http:80"), spelt("http:80")),
-            (spelt(""), spelt("")),
+    fn what_is_no_authority_becomes_one_of_as_many_bytes_however_it_is_named_and_cut() {
+        let named = |name: Vec<u8>| [vec![0x40], name].concat();
+        for (from, to, stays) in [
+            (spelt("http://127.0.0.1:2379"), spelt("~~~~~~~~~~~~~~~~~~~~~"), false),
+            (spelt("tmp%2Fs"), spelt("~~~~~~~"), false),
+            (spelt("a:1,b:2"), spelt("~~~~~~~"), false),
+            (coded("http://h:22"), coded("~+~+&&"), false),
+            (coded("/X/t%2Fp/"), coded("~+~+&"), false),
+            (coded("#i=[h:2]"), coded("~+~+~+"), false),
+            (coded("ha^"), coded("~+&"), false),
+            (spelt("127.0.0.1:2379"), spelt("~~~~~~~~~~~~~~"), true),
+            (coded("[::2]:22"), coded("~+~+&&"), true),
+            (coded("www.Xy"), coded("~+~+"), true),
+            (spelt(""), spelt(""), true),
         ] {
-            assert_eq!(passed(&stream(&from), usize::MAX), stream(&to));
+            for name in [vec![0x41], vec![0x01], named(spelt(":authority")), named(coded(":authority"))] {
+                let sent = stream(&name, &from);
+                assert_eq!(passed(&sent, usize::MAX), stream(&name, if stays { &from } else { &to }), "{name:x?} {from:x?}");
+                assert_eq!(passed(&sent, 1), stream(&name, &to), "{name:x?} {from:x?}");
+            }
+            for name in [vec![0x44], named(spelt(":authoritx")), named(spelt(":author")), named(coded(":authorith")), named(spelt(""))] {
+                assert_eq!(passed(&stream(&name, &from), 3), stream(&name, &from), "{name:x?}");
+            }
+            assert!(to.len() == 1 || is_authority(&to[1..], to[0] & 0x80 != 0));
         }
     }
 
     #[test]
     fn what_is_not_understood_stays_as_it_is() {
-        let wanted = stream(&[&[21], &b"http://127.0.0.1:2379"[..]].concat());
-        // Byte by byte the beginning is never seen whole; nothing else may change either.
-        assert_eq!(passed(&wanted, 1), wanted);
         let http1 = b"GET /health HTTP/1.1\r\nhost: http://x\r\n\r\n";
         assert_eq!(passed(http1, usize::MAX), http1);
         // Integers without an end.
@@ -393,6 +454,8 @@ mod tests {
     fn the_codes_are_those_of_the_table() {
         // RFC 7541, C.4.1 begins "www.": the same table, looked at from the other side.
         assert_eq!(coded("www.")[1..4], [0xf1, 0xe3, 0xc2]);
+        let whole = [0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff];
+        assert_eq!(decoded(&whole).unwrap(), b"www.example.com");
     }
 
     proptest::proptest! {

@@ -6,8 +6,9 @@ use std::time::Duration;
 use crate::listener::Address;
 use crate::tokens::TokenMode;
 
-/// The etcd version that clients are told: they switch features on by it.
-pub const ETCD_VERSION: &str = "3.6.6";
+/// The etcd version that clients are told: they switch features on by it. It is the first that wants a user for lists of members and for
+/// renewals, as this door does.
+pub const ETCD_VERSION: &str = "3.6.9";
 /// The version all members speak, as etcd reports it.
 pub const ETCD_CLUSTER_VERSION: &str = "3.6.0";
 /// The version of etcd whose database a snapshot is.

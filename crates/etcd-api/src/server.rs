@@ -4,8 +4,8 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::Router;
@@ -36,7 +36,7 @@ use tricorn_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use tricorn_proto::tricornpb::quota_server::QuotaServer;
 use tricorn_proto::v3electionpb::election_server::{Election, ElectionServer};
 use tricorn_proto::v3lockpb::lock_server::LockServer;
-use tricorn_store::{Store, outbox};
+use tricorn_store::{Seldom, Store, outbox};
 
 use crate::arriving::{Arriving, is_endless};
 use crate::authority::Mended;
@@ -64,8 +64,6 @@ const HANDSHAKE: Duration = Duration::from_secs(10);
 const IDLE: Duration = Duration::from_secs(600);
 /// Between two looks whether a client of HTTP/1 is still there.
 const HANG_UP: Duration = Duration::from_secs(5);
-/// Between two warnings of handshakes that failed.
-const WARNING_GAP: Duration = Duration::from_secs(1);
 /// What a client may send on a stream before it must wait.
 const WINDOW: u32 = 256 << 10;
 /// The same on all streams of a connection. h2 ends one whose unread frames, at 256 bytes each, come to half of this: a stream of the shortest
@@ -152,7 +150,7 @@ async fn open(store: Store, config: EtcdApiConfig, shutdown: CancellationToken) 
                 metrics: metrics.clone(),
                 connections: if service == Service::Metrics { of_metrics.clone() } else { of_clients.clone() },
                 room: room.clone(),
-                warned: Mutex::default(),
+                rejections: Seldom::default(),
                 shutdown: shutdown.clone(),
             };
             tasks.spawn(door.accept(listener));
@@ -314,8 +312,8 @@ struct Door {
     connections: Arc<Semaphore>,
     /// For requests while they come in.
     room: Room,
-    /// When a handshake that failed was last logged.
-    warned: Mutex<Option<Instant>>,
+    /// Warnings of handshakes that failed.
+    rejections: Seldom,
     shutdown: CancellationToken,
 }
 
@@ -358,14 +356,14 @@ impl Door {
 
     async fn serve(self: Arc<Self>, stream: Box<dyn Socket>, from: Address, watcher: Watcher) {
         match &self.tls {
-            None => Box::pin(self.converse(Mended::new(stream), None, watcher)).await,
+            None => Box::pin(self.converse(stream, None, watcher)).await,
             Some(acceptor) => match Box::pin(tokio::time::timeout(HANDSHAKE, acceptor.accept(stream).map_ok(Box::new))).await {
                 Ok(Ok(stream)) => {
                     let name = self.config.client_cert_auth.then(|| client_name(stream.get_ref().1)).flatten();
                     Box::pin(self.converse(stream, name, watcher)).await;
                 }
                 // The client is told little more than "no". Probes that only connect are not worth a word, nor is a flood.
-                Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData && self.is_worth_a_warning() => {
+                Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData && self.rejections.is_due() => {
                     tracing::warn!("remote-addr" = %from, %error, "rejected connection on client endpoint");
                 }
                 Ok(Err(error)) => tracing::debug!(%error, "TLS handshake with an etcd client failed"),
@@ -374,13 +372,8 @@ impl Door {
         }
     }
 
-    fn is_worth_a_warning(&self) -> bool {
-        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
-        warned.is_none_or(|last| last.elapsed() >= WARNING_GAP).then(|| *warned = Some(Instant::now())).is_some()
-    }
-
     async fn converse(self: &Arc<Self>, stream: impl Socket + 'static, name: Option<ClientName>, watcher: Watcher) {
-        let stream = Counted::new(stream, self.metrics.clone(), HANDSHAKE);
+        let stream = Counted::new(Mended::new(stream), self.metrics.clone(), HANDSHAKE);
         let has_called = stream.has_called.clone();
         let (stream, postman) = outbox(stream);
         let mut builder = Builder::new(TokioExecutor::new());

@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use tricorn_proto::etcdserverpb::{RangeRequest, SnapshotRequest, StatusRequest};
 use tricorn_store::{Credential, Result, Store};
 
@@ -65,7 +65,7 @@ impl Shared {
         if !self.is_full.load(Ordering::Relaxed) && !(request.get_ref() as &dyn Any).is::<StatusRequest>() {
             match self.store.stays_learner() {
                 Some(true) if is_for_learners(request.get_ref()) => {}
-                Some(true) => return Err(Status::failed_precondition("etcdserver: rpc not supported for learner")),
+                Some(true) => return Err(not_for_learners(request.metadata())),
                 Some(false) => self.is_full.store(true, Ordering::Relaxed),
                 // It would answer from nothing: no key, no member and no user.
                 None => return Err(Status::unavailable("etcdserver: this member has not been sent its group's data yet")),
@@ -107,6 +107,12 @@ fn is_for_learners(message: &dyn Any) -> bool {
 /// Whether the client has asked to be told when there is no leader.
 pub(crate) fn requires_leader(metadata: &MetadataMap) -> bool {
     metadata.get("hasleader").is_some_and(|value| value == "true")
+}
+
+/// etcd's client tries another member only if this has the code that it had in the client's own release.
+fn not_for_learners(metadata: &MetadataMap) -> Status {
+    let is_old = metadata.get("client-api-version").is_some_and(|version| version == "3.4" || version == "3.5");
+    Status::new(if is_old { Code::Unavailable } else { Code::FailedPrecondition }, "etcdserver: rpc not supported for learner")
 }
 
 fn no_leader() -> Status {

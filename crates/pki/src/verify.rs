@@ -8,7 +8,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, SignatureScheme};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::X509Certificate;
 
@@ -123,10 +123,11 @@ impl<V: ?Sized> Strict<V> {
             }
         }
         if self.allowed.includes(shown).map_err(unreadable)? {
-            Ok(())
-        } else {
-            Err(CertificateError::ApplicationVerificationFailure.into())
+            return Ok(());
         }
+        let (name, hosts) = (crate::subject(shown).map_err(unreadable)?.common_name, crate::names(shown).unwrap_or_default());
+        let reason = format!("the certificate of {name}, for [{}], is not among those that are allowed here", hosts.join(", "));
+        Err(CertificateError::Other(OtherError(Arc::from(Box::<dyn std::error::Error + Send + Sync>::from(reason)))).into())
     }
 }
 

@@ -157,7 +157,9 @@ fn a_name_may_be_asked_for_beyond_the_authority() {
         for (server, client) in [(&strict, &usual), (&usual, &strict)] {
             let server = server.server_config(member.clone(), &ClientAuth::Required(authority.certificate_pem().into()), &[]).unwrap();
             let client = client.client_config(authority.certificate_pem(), Some(member.clone()), &[]).unwrap();
-            assert_eq!(handshake(server, client, "m1.example").is_ok(), passes, "{:?}", strict.allowed);
+            let refusal = handshake(server, client, "m1.example").err().map(|error| error.to_string());
+            assert_eq!(refusal.is_none(), passes, "{:?}", strict.allowed);
+            assert!(refusal.iter().all(|why| why.contains("of member, for [m1.example, 10.0.0.1, ")), "{refusal:?}");
         }
     }
 }

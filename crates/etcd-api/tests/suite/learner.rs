@@ -89,6 +89,12 @@ async fn a_learner_answers_what_may_be_old_until_it_votes() {
     ] {
         assert_eq!(refused, "etcdserver: rpc not supported for learner");
     }
+    for (version, code) in [("3.4", Code::Unavailable), ("3.5", Code::Unavailable), ("3.6", Code::FailedPrecondition)] {
+        let mut request = tonic::Request::new(put("w"));
+        request.metadata_mut().insert("client-api-version", version.parse().unwrap());
+        let refused = learners.kv.put(request).await.unwrap_err();
+        assert_eq!((refused.code(), refused.message()), (code, "etcdserver: rpc not supported for learner"));
+    }
 
     assert_eq!(refusal(voters.maintenance.move_leader(MoveLeaderRequest { target_id: id }).await), "etcdserver: bad leader transferee");
     let last = voters.cluster.member_remove(MemberRemoveRequest { id: voter.store.member_id() }).await.unwrap_err();

@@ -1,16 +1,19 @@
 //! What our server does beyond etcd 3.4, and its HTTP side.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::{Ours, get, within};
+use crate::support::{Ours, Trust, get, within};
 use crate::watches::watching;
 use futures::StreamExt;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio_rustls::TlsConnector;
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 use tricorn_etcd_api::Address;
+use tricorn_pki::{RotatingIdentity, client_config};
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::range_request::SortTarget;
 use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
@@ -222,6 +225,36 @@ async fn next_frame(socket: &mut (impl AsyncRead + Unpin)) -> (u8, Vec<u8>) {
 
 fn preface() -> Vec<u8> {
     [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])].concat()
+}
+
+/// Go's servers take anything for an authority, and clients have come to count on that.
+#[tokio::test]
+async fn a_call_is_answered_whatever_it_gives_for_an_authority() {
+    // gRPC's core at a Unix socket; "#i=[h:2]" in Huffman's code, after etcd's client 3.5.0; and what has come into the table by these.
+    let fields = [
+        [vec![0x40], spelled(":authority"), spelled("run%2Fetcd.sock")].concat(),
+        vec![0x41, 0x89, 0xff, 0xa3, 0x41, 0xff, 0xb9, 0xee, 0x0b, 0xff, 0x9f],
+        vec![0x80 | 62],
+        vec![0x80 | 63],
+    ];
+    let trust = Trust::new();
+    let ours = Ours::start(|config| config.tls = Some(trust.required())).await;
+    let tls = client_config(trust.authority.certificate_pem(), Some(RotatingIdentity::new(&trust.client).unwrap()), &["h2"]).unwrap();
+    let socket = tokio::net::TcpStream::connect(ours.address).await.unwrap();
+    let mut socket = within(TlsConnector::from(Arc::new(tls)).connect(ours.address.ip().into(), socket)).await.unwrap();
+    socket.write_all(&preface()).await.unwrap();
+    for (stream, field) in (1..).step_by(2).zip(fields) {
+        let head = frame(HEADERS, 4, stream, &[field, call("/etcdserverpb.KV/Range", None)].concat());
+        socket.write_all(&[head, frame(DATA, 1, stream, b"\0\0\0\0\x03\n\x01k")].concat()).await.unwrap();
+        loop {
+            match next_frame(&mut socket).await.0 {
+                DATA => break,
+                kind => assert_ne!(kind, RST_STREAM, "{stream}"),
+            }
+        }
+    }
+    drop(socket);
+    ours.stop().await;
 }
 
 /// As a member finds them that was paused.

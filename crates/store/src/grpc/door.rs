@@ -3,6 +3,7 @@
 use super::Wire;
 use super::spare::{Home, Peeked, Spares, peeked};
 use crate::config::{CallerCheck, PeerTls};
+use crate::seldom::Seldom;
 use futures::{Stream, StreamExt};
 use std::cmp::Reverse;
 use std::io;
@@ -47,7 +48,8 @@ pub(super) fn open(
     });
     let (ready, arrivals) = mpsc::channel(HANDSHAKES);
     spares.open(Home { cluster, me, is_secure: acceptor.is_some(), served: ready.clone() });
-    let door = Door { acceptor, callers: tls.and_then(|tls| tls.callers.clone()), spares: spares.clone(), ready };
+    let door =
+        Door { acceptor, callers: tls.and_then(|tls| tls.callers.clone()), spares: spares.clone(), ready, rejections: Arc::default() };
     let tasks = listeners.into_iter().map(|listener| tokio::spawn(accept(listener, door.clone(), stop.clone()))).collect();
     let (mut served, stop) = (Vec::<(_, CancellationToken)>::new(), stop.clone());
     let admit = move |(from, wire): Arrival| {
@@ -68,6 +70,8 @@ struct Door {
     callers: Option<CallerCheck>,
     spares: Arc<Spares>,
     ready: mpsc::Sender<Arrival>,
+    /// Warnings of handshakes that failed.
+    rejections: Arc<Seldom>,
 }
 
 async fn accept(listener: TcpListener, door: Door, stop: CancellationToken) {
@@ -100,15 +104,18 @@ fn gives_way<C: Eq, T>(all: &[(C, T)]) -> usize {
     all.iter().enumerate().min_by_key(|(_, (from, _))| Reverse(of(from))).map_or(0, |(at, _)| at)
 }
 
-async fn greet(stream: TcpStream, from: IpAddr, Door { acceptor, callers, spares, ready }: Door) {
+async fn greet(stream: TcpStream, from: IpAddr, Door { acceptor, callers, spares, ready, rejections }: Door) {
     // Latency only.
     let _slower = stream.set_nodelay(true);
     let wire = match acceptor {
         None => Box::new(stream),
         Some(acceptor) => match secure(stream, from, &acceptor, callers).await {
             Ok(wire) => wire,
-            Err(error) if error.kind() == io::ErrorKind::TimedOut => return,
-            Err(error) => return tracing::warn!(%from, %error, "a peer's TLS handshake failed"),
+            // Probes that only connect must not take the turn of one who is refused.
+            Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Other) && rejections.is_due() => {
+                return tracing::warn!("remote-addr" = %from, %error, "rejected connection on peer endpoint");
+            }
+            Err(error) => return tracing::debug!(%from, %error, "a peer's TLS handshake failed"),
         },
     };
     if let Ok(Ok(Some(wire))) = timeout(HANDSHAKE, spares.sort(peeked(wire))).await {
