@@ -1,13 +1,20 @@
 //! What is logged, and how.
 
+use std::fmt;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result, anyhow};
+use serde_json::{Map, Value};
+use tracing::{Event, Subscriber};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::{JsonFields, Writer};
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::registry::LookupSpan;
 use tricorn_apiserver::{RotatedFile, Rotation};
 
 /// The variable that says what is logged, in the syntax of `tracing`'s filters: `info`, `tricorn_store=debug`, ... There is no `trace`.
@@ -49,9 +56,10 @@ pub fn start_as(wanted: &Logging<'_>) -> Result<()> {
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
     let format = std::env::var(FORMAT).ok();
     let started = if format.as_deref().or(wanted.format) == Some("json") {
-        builder.json().try_init()
+        builder.event_format(Json).try_init()
     } else {
-        builder.with_ansi(is_plain && io::stderr().is_terminal()).try_init()
+        let wants_color = std::env::var_os("NO_COLOR").is_none_or(|said| said.is_empty());
+        builder.with_ansi(is_plain && wants_color && io::stderr().is_terminal()).try_init()
     };
     started.map_err(|error| anyhow!("logging could not be started: {error}"))
 }
@@ -60,6 +68,23 @@ fn filter(level: Option<&str>) -> String {
     match level {
         Some("error") => "error".to_owned(),
         level => format!("{},{QUIET}", level.unwrap_or("info")),
+    }
+}
+
+/// Lines with the keys that etcd's have, by which collectors of logs go: `level`, `ts`, `caller` and `msg`, and the event's fields beside them.
+struct Json;
+
+impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N> for Json {
+    fn format_event(&self, _context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        let (mut fields, mut time, about) = (String::new(), String::new(), event.metadata());
+        JsonFields::new().format_fields(Writer::new(&mut fields), event)?;
+        SystemTime.format_time(&mut Writer::new(&mut time))?;
+        let mut fields: Map<String, Value> = serde_json::from_str(&fields).map_err(|_| fmt::Error)?;
+        let message = fields.remove("message").unwrap_or_else(|| "".into());
+        let (level, caller) = (about.level().as_str().to_lowercase(), Value::from(about.target()));
+        write!(writer, r#"{{"level":"{level}","ts":"{time}","caller":{caller},"msg":{message}"#)?;
+        fields.into_iter().try_for_each(|(name, value)| write!(writer, ",{}:{value}", Value::from(name)))?;
+        writeln!(writer, "}}")
     }
 }
 
@@ -125,6 +150,21 @@ mod tests {
         }
         let nowhere = dir.path().join("none/c").display().to_string();
         assert!(Outputs::open(&[nowhere], None).err().unwrap().to_string().starts_with("log to "));
+    }
+
+    #[test]
+    fn json_has_the_keys_of_etcd() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().event_format(Json).with_writer(file.reopen().unwrap()).finish();
+        tracing::subscriber::with_default(subscriber, || tracing::warn!("remote-addr" = %"a", tries = 2, "say \"no\"\n"));
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        let mut line: Value = serde_json::from_str(&text).unwrap();
+        assert!(line["ts"].take().as_str().unwrap().ends_with('Z') && text.lines().count() == 1, "{text}");
+        let caller = module_path!();
+        assert_eq!(
+            line,
+            serde_json::json!({"level": "warn", "ts": null, "caller": caller, "msg": "say \"no\"\n", "remote-addr": "a", "tries": 2})
+        );
     }
 
     #[test]
