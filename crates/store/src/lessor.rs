@@ -203,8 +203,11 @@ impl Lessor {
         Some((kept.lease.granted, kept.deadline.map_or_else(|| kept.lease.left(), whole)))
     }
 
+    /// As with etcd, those that end sooner come first, where that is known.
     pub fn ids(&self) -> Vec<i64> {
-        self.inner.lock().leases.keys().copied().collect()
+        let inner = self.inner.lock();
+        let without_time = inner.leases.iter().filter(|(_, kept)| kept.end_at().is_none()).map(|(id, _)| *id);
+        without_time.chain(inner.ends.iter().map(|(_, id)| *id)).collect()
     }
 
     /// Leases whose time is up, at most `limit` and those first that are longest overdue; each is named until [`Lessor::retry`] or its end.
@@ -315,15 +318,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_is_longest_overdue_ends_first() {
+    async fn who_is_longest_overdue_is_listed_and_ends_first() {
         let lessor = Lessor::default();
         lessor.changed(
             &[(1, 30), (2, 20), (3, 10), (4, 90)].map(|(id, granted)| LeaseChange::Granted(Lease { id, granted, remaining: 0, grant: 1 })),
         );
+        assert_eq!(lessor.ids(), [1, 2, 3, 4]);
         lessor.lead(1);
+        assert_eq!(lessor.ids(), [3, 2, 1, 4]);
         tokio::time::advance(Duration::from_secs(40)).await;
         let next = || lessor.take_expired(2).iter().map(|lease| lease.id).collect::<Vec<_>>();
         assert_eq!([next(), next()], [vec![3, 2], vec![1]]);
+        assert_eq!(lessor.ids(), [1, 2, 3, 4], "those that are ending are still there");
     }
 
     #[tokio::test(start_paused = true)]
