@@ -137,6 +137,7 @@ impl Handler {
     async fn take_state(&self, mut chunks: BoxStream<'static, peer::SnapshotChunk>) -> io::Result<peer::SnapshotReply> {
         let first = chunks.next().await.and_then(|chunk| chunk.meta).ok_or_else(|| invalid("a snapshot without a head"))?;
         let vote = vote_from_wire(first.vote.ok_or_else(|| invalid("a snapshot without a vote"))?);
+        tracing::info!("receiving database snapshot: the leader's log does not reach back to this member's");
         let state = self.node.state.clone();
         let staged = host::blocking_io(move || state.stage()).await?;
         let chunks =

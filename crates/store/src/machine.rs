@@ -162,11 +162,11 @@ impl RaftStateMachine<Types> for StateMachine {
         Builder { state: self.state.clone() }
     }
 
-    async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: SnapshotData) -> Result<(), io::Error> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> Result<(), io::Error> {
         match snapshot {
             SnapshotData::Staged(staged) => {
                 self.begin(|done| Task::Install(staged, done)).await?;
-                self.settle().await
+                self.settle().await.inspect(|()| tracing::info!(index = meta.last_log_id.map(|id| id.index), "applied snapshot"))
             }
             SnapshotData::Kept | SnapshotData::Outgoing(_) => {
                 Err(io::Error::new(io::ErrorKind::InvalidInput, "only a snapshot that has been received can be installed"))

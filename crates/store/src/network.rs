@@ -396,6 +396,7 @@ impl RaftNetworkV2<Types> for Network {
             reply = sent => {
                 let reply = reply.map_err(|error| unreachable(&error))?;
                 let vote = reply.vote.ok_or_else(|| StreamingError::Network(NetworkError::new(&AnyError::error("malformed answer"))))?;
+                tracing::info!(peer = format!("{:x}", self.target), "completed sending database snapshot");
                 Ok(SnapshotResponse::new(vote_from_wire(vote)))
             }
         }

@@ -176,8 +176,13 @@ impl Node {
 
     /// Looks at Raft's state as it is now. What Raft publishes may be older than a vote that it has given.
     async fn look<T: Send + 'static>(&self, deadline: Instant, at: impl FnOnce(&RaftState<Types>) -> T + Send + 'static) -> Result<T> {
-        let seen = tokio::time::timeout_at(deadline, self.raft.with_raft_state(at)).await;
-        seen.map_err(|_| Error::Timeout)?.map_err(|error| self.fatal(&error))
+        // `with_raft_state` logs an error when nobody waits any more, as on a slow network.
+        let (tell, told) = oneshot::channel();
+        let seen = async {
+            self.raft.external_request(|state| drop(tell.send(at(state)))).await.map_err(|error| self.fatal(&error))?;
+            told.await.map_err(|_| Error::Stopped)
+        };
+        tokio::time::timeout_at(deadline, seen).await.map_err(|_| Error::Timeout)?
     }
 
     /// Finds out whether this member still leads, and up to where a reader must have applied.

@@ -80,7 +80,10 @@ fn set_stalled(node: &Node, is_stalled: bool) {
     if node.leadership.send_if_modified(|now| std::mem::replace(&mut now.is_stalled, is_stalled) != is_stalled) {
         let applied = node.state.applied.borrow().index;
         if is_stalled {
-            tracing::warn!(applied, "this member applies nothing though others do: look at its disk, unless it is being sent a snapshot");
+            tracing::warn!(
+                applied,
+                "this member applies nothing though others do: look at its disk and its network, unless it is being sent a snapshot"
+            );
         } else {
             tracing::info!(applied, "this member applies entries again");
         }
