@@ -5,7 +5,10 @@
 //! looked at as they come in, and such a value is overwritten with as many bytes that may be an authority (RFC 9113, section 6.2).
 //!
 //! Both ends keep a table of fields, which are counted from the newest and dropped when their letters are too many (RFC 7541, sections 2.3 and 4).
-//! What is put in has no more letters than what it replaces, unless that is mostly of the rarest ones: so our table has all that the client's has.
+//! What is put in has no more letters than what it replaces, so our table has all that the client's has.
+//!
+//! Three are not helped: an empty value, one that takes its name from that table, and one with many bytes beyond ASCII in Huffman's code, which
+//! has fewer letters than any authority of its length: that connection ends when its table has filled.
 
 use std::io;
 use std::pin::Pin;

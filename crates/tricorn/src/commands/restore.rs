@@ -127,7 +127,8 @@ impl Args {
         let by = bump(revision, now).max(self.bump_revision.map_or(0, i64::from));
         let restored = self.fill(dir, name, members, by, true).and_then(|info| {
             let (cluster_id, _) = Store::ids_in(dir)?.context("the restored store is gone")?;
-            server.founding(cluster_id).write(dir)?;
+            // It may be in its place all the same, and would not go with the old store.
+            server.clone().founding(cluster_id).write(dir).or_else(|error| server.write(dir).and(Err(error)))?;
             Ok(info)
         });
         restored.map_err(|error| match put_back(dir, &aside) {

@@ -13,7 +13,7 @@ const FILE: &str = "server.json";
 const FORMAT: u32 = 1;
 
 /// The file's content.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ServerFile {
     format: u32,
     version: String,
