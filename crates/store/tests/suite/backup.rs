@@ -116,9 +116,9 @@ async fn a_snapshot_is_not_blamed_for_a_full_disk() {
     let (ours, mut etcds) = (collect(store.snapshot().await.unwrap()).await, tempfile::tempfile().unwrap());
     etcds.write_all(&collect(store.database().await.unwrap()).await).unwrap();
     within(store.shutdown()).await.unwrap();
-    let (hands, disk) = (Hands::default(), MemoryDisk::default());
+    let hands = Hands::default();
     hands.state.set(Some(Trouble::Fails(std::io::ErrorKind::StorageFull)));
-    let full = || RestoreConfig { storage: hands.on(&disk), ..plan(&disk) };
+    let full = || RestoreConfig { storage: hands.on(&MemoryDisk::default()), ..plan(&MemoryDisk::default()) };
     for failed in [restore(ours.as_slice(), full()), restore_etcd(&etcds, false, full())] {
         assert_eq!(failed.unwrap_err().to_string(), "copy the snapshot into the data directory: no storage space");
     }
