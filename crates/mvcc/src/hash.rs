@@ -5,7 +5,7 @@ use crate::ordered::Found;
 use crate::read::Reader;
 use crate::record::{Record, split_old_key};
 use crate::span::Span;
-use crate::table::Table;
+use crate::table::{Cursor, Table};
 use crate::{Error, Result};
 use std::ops::ControlFlow;
 
@@ -103,10 +103,10 @@ impl Reader<'_> {
         for table in Table::ALL.into_iter().filter(|table| *table != Table::META) {
             hash = crc32c::crc32c_append(hash, table.name().as_bytes());
             let mut cursor = self.view.scan(table, &[], None)?;
-            let mut before = Vec::new();
+            let mut latest = (table == Table::OLD).then(|| self.view.scan(Table::CURRENT, &[], None)).transpose()?;
             while let Some((key, value)) = cursor.row() {
                 self.still_wanted()?;
-                if table != Table::OLD || !self.is_latest(key, &mut before)? {
+                if !latest.as_mut().map_or(Ok(false), |latest| is_latest(key, latest.as_mut()))? {
                     hash = crc32c::crc32c_append(hash, key);
                     hash = crc32c::crc32c_append(hash, value);
                 }
@@ -115,16 +115,13 @@ impl Reader<'_> {
         }
         Ok(hash)
     }
+}
 
-    /// Whether a row of history is its key's latest record as well: one that is being superseded may have been stored in its new place already,
-    /// see [`crate::Pending::store`]. Within a key the newest comes first, and no other can be that; `before` is the key of the row before.
-    fn is_latest(&self, row: &[u8], before: &mut Vec<u8>) -> Result<bool> {
-        let (key, revision) = split_old_key(row)?;
-        if key == *before {
-            return Ok(false);
-        }
-        let latest = self.current(&key)?;
-        *before = key;
-        Ok(latest.as_deref().map(Record::decode).transpose()?.is_some_and(|latest| latest.modified == revision))
-    }
+/// Whether a row of history is its key's latest record as well: one that is being superseded may have been stored in its new place already,
+/// see [`crate::Pending::store`]. Rows must be asked about in their order: `latest` goes along with them.
+fn is_latest(row: &[u8], latest: &mut dyn Cursor) -> Result<bool> {
+    let (key, revision) = split_old_key(row)?;
+    latest.skip_to(&key)?;
+    let Some((_, record)) = latest.row().filter(|(here, _)| *here == key) else { return Ok(false) };
+    Ok(Record::decode(record)?.modified == revision)
 }
