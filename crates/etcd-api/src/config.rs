@@ -60,6 +60,9 @@ pub struct EtcdApiConfig {
     pub ping_interval: Option<Duration>,
     /// How long the client may take to answer that.
     pub ping_timeout: Duration,
+    /// How long a connection of HTTP/1 may be without a request, or take no byte of an answer. etcd has no end to that, and a request that meets
+    /// the end fails: Patroni asks every ten seconds.
+    pub idle: Duration,
     /// Connections of clients open at once; further ones wait to be accepted.
     pub max_connections: usize,
     /// The same at the addresses for metrics.
@@ -101,6 +104,7 @@ impl Default for EtcdApiConfig {
             max_concurrent_streams: 10_000,
             ping_interval: Some(Duration::from_secs(30)),
             ping_timeout: Duration::from_secs(20),
+            idle: Duration::from_secs(600),
             max_connections: 20_000,
             max_metrics_connections: 20_000,
             progress_interval: Duration::from_secs(600),

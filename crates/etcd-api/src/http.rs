@@ -140,9 +140,10 @@ async fn health(State(endpoints): State<Endpoints>, RawQuery(query): RawQuery) -
     json_response(status, &json!({ "health": healthy.to_string(), "reason": reason }))
 }
 
-/// The checks, each under etcd's name.
-const LIVE: &[&str] = &["serializable_read"];
-const READY: &[&str] = &["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
+/// A path, and its checks, each under etcd's name.
+type Probe = (&'static str, &'static [&'static str]);
+const LIVE: Probe = ("livez", &["serializable_read"]);
+const READY: Probe = ("readyz", &["data_corruption", "serializable_read", "linearizable_read", "non_learner"]);
 
 async fn livez(State(endpoints): State<Endpoints>, RawQuery(query): RawQuery) -> Response {
     run_all(&endpoints, LIVE, query.as_deref()).await
@@ -160,24 +161,26 @@ async fn readyz_one(State(endpoints): State<Endpoints>, Path(check): Path<String
     run_one(&endpoints, READY, &check, query.as_deref()).await
 }
 
-async fn run_all(endpoints: &Endpoints, known: &[&str], query: Option<&str>) -> Response {
+async fn run_all(endpoints: &Endpoints, (probe, known): Probe, query: Option<&str>) -> Response {
     let excluded = query_values(query, "exclude");
     let wanted: Vec<&str> = known.iter().copied().filter(|check| excluded.iter().all(|name| name != check)).collect();
-    run_checks(endpoints, &wanted, query).await
+    run_checks(endpoints, probe, &wanted, query).await
 }
 
-async fn run_one(endpoints: &Endpoints, known: &[&str], check: &str, query: Option<&str>) -> Response {
-    if known.contains(&check) {
-        return run_checks(endpoints, &[check], query).await;
+async fn run_one(endpoints: &Endpoints, (probe, known): Probe, check: &str, query: Option<&str>) -> Response {
+    if let Some(check) = known.iter().find(|known| **known == check) {
+        return run_checks(endpoints, probe, &[check], query).await;
     }
     (StatusCode::NOT_FOUND, "404 page not found\n").into_response()
 }
 
 /// Says how each check went when one has failed or `verbose` is asked for.
-async fn run_checks(endpoints: &Endpoints, checks: &[&str], query: Option<&str>) -> Response {
+async fn run_checks(endpoints: &Endpoints, probe: &'static str, checks: &[&'static str], query: Option<&str>) -> Response {
     let (mut failed, mut lines) = (false, String::new());
     for check in checks {
-        match run_check(&endpoints.shared.store, check).await {
+        let outcome = run_check(&endpoints.shared.store, check).await;
+        endpoints.metrics.checked(probe, check, outcome.is_ok());
+        match outcome {
             Ok(()) => lines += &format!("[+]{check} ok\n"),
             Err(reason) => {
                 failed = true;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, watch};
@@ -129,6 +129,14 @@ impl Method {
     }
 }
 
+/// How one check of `/livez` or `/readyz` has gone.
+#[derive(Default)]
+struct Check {
+    is_passed: bool,
+    successes: u64,
+    errors: u64,
+}
+
 /// What the door counts itself.
 pub(crate) struct Metrics {
     methods: Vec<Method>,
@@ -137,6 +145,8 @@ pub(crate) struct Metrics {
     /// Answers of `/health`.
     pub healthy: Counter,
     pub unhealthy: Counter,
+    /// By their paths and names; those that have been asked for.
+    checks: Mutex<BTreeMap<(&'static str, &'static str), Check>>,
     /// The last count of keys. They are counted when somebody asks, so that it costs writes nothing.
     census: watch::Sender<Option<Census>>,
     counting: Arc<Semaphore>,
@@ -146,7 +156,16 @@ impl Metrics {
     pub fn new() -> Self {
         let methods = METHODS.iter().map(|_| Method::default()).collect();
         let [sent, received, healthy, unhealthy] = Default::default();
-        Self { methods, sent, received, healthy, unhealthy, census: watch::Sender::default(), counting: Arc::new(Semaphore::new(1)) }
+        let (checks, census) = Default::default();
+        Self { methods, sent, received, healthy, unhealthy, checks, census, counting: Arc::new(Semaphore::new(1)) }
+    }
+
+    /// Notes the outcome of a check of `/livez` or `/readyz`.
+    pub fn checked(&self, probe: &'static str, name: &'static str, is_passed: bool) {
+        let mut checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
+        let check = checks.entry((probe, name)).or_default();
+        check.is_passed = is_passed;
+        *if is_passed { &mut check.successes } else { &mut check.errors } += 1;
     }
 
     /// Notes bytes from and to a client.
@@ -220,6 +239,7 @@ impl Metrics {
         text.counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from clients.", self.received.get());
         text.counter("etcd_server_health_success", "Times /health has said yes.", self.healthy.get());
         text.counter("etcd_server_health_failures", "Times it has said no.", self.unhealthy.get());
+        self.check_metrics(&mut text);
         let watches = METHODS.iter().zip(&self.methods).filter(|((_, name, _), _)| *name == "Watch");
         let open: u64 = watches.map(|(_, watch)| watch.started.get().saturating_sub(watch.ended())).sum();
         text.gauge("etcd_debugging_mvcc_watch_stream_total", "Streams of watches that are open.", open);
@@ -228,6 +248,20 @@ impl Metrics {
         text.counter("tricorn_store_dropped_answers_total", "Writes whose large answer found no room.", exits.writes.shortages.get());
         text.0 += &process_metrics();
         text.0
+    }
+
+    fn check_metrics(&self, text: &mut Text) {
+        let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
+        text.head("etcd_server_healthcheck", "gauge", "1 when a check of /livez or /readyz has passed the last time.");
+        for ((probe, name), check) in checks.iter() {
+            text.sample("etcd_server_healthcheck", &format!("name=\"{name}\",type=\"{probe}\""), u8::from(check.is_passed));
+        }
+        text.head("etcd_server_healthchecks_total", "counter", "Times that it has, and has not.");
+        for ((probe, name), check) in checks.iter() {
+            for (status, count) in [("error", check.errors), ("success", check.successes)] {
+                text.sample("etcd_server_healthchecks_total", &format!("name=\"{name}\",status=\"{status}\",type=\"{probe}\""), count);
+            }
+        }
     }
 
     fn call_metrics(&self, text: &mut Text) {
@@ -344,6 +378,7 @@ fn counts(text: &mut Text, counters: &Counters) {
         ("etcd_debugging_lease_renewed_total", "Renewals while this member led.", &counters.renewed_leases),
         ("etcd_debugging_lease_revoked_total", "Leases that went.", &counters.revoked_leases),
         ("etcd_debugging_server_lease_expired_total", "Leases that ran out while this member led.", &counters.expired_leases),
+        ("etcd_disk_wal_write_bytes_total", "Bytes of the rows that were written to the log.", &counters.logged_bytes),
         ("etcd_mvcc_delete_total", "Deletions applied here.", &counters.deletes),
         ("etcd_mvcc_put_total", "Puts applied here.", &counters.puts),
         ("etcd_mvcc_range_total", "Ranges read here.", &counters.ranges),
@@ -359,6 +394,7 @@ fn counts(text: &mut Text, counters: &Counters) {
         ("tricorn_store_scrubs_total", "Scrubs that have read all files of the state and the log, or found damage.", &counters.scrubs),
         ("tricorn_store_scrubbed_bytes_total", "Bytes that were read for that.", &counters.scrubbed_bytes),
         ("tricorn_store_damaged_logs_total", "Scrubs that have found the log damaged.", &counters.damaged_logs),
+        ("etcd_server_heartbeat_send_failures_total", "Heartbeats that were begun a whole interval late.", &counters.late_heartbeats),
         ("etcd_server_leader_changes_seen_total", "New leaders seen.", &counters.leader_changes),
         ("etcd_server_proposals_failed_total", "Proposals that failed.", &counters.failed_proposals),
         ("etcd_server_read_indexes_failed_total", "Rounds of readers that waited in vain.", &counters.failed_read_indexes),

@@ -60,12 +60,10 @@ use crate::{streams, watch};
 
 /// A client that has not finished its TLS handshake, or then not begun to speak, after this long is let go.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// How long a connection of HTTP/1 may be without a request. etcd has no end to that, and a request that meets the end fails: Patroni asks every ten seconds.
-const IDLE: Duration = Duration::from_secs(600);
 /// Between two looks whether a client of HTTP/1 is still there.
 const HANG_UP: Duration = Duration::from_secs(5);
-/// What a client may send on a stream before it must wait.
-const WINDOW: u32 = 256 << 10;
+/// What a client may send on a stream before it must wait. A larger request takes a round trip for each, and the window does not grow as Go's does.
+const WINDOW: u32 = 1 << 20;
 /// The same on all streams of a connection. h2 ends one whose unread frames, at 256 bytes each, come to half of this: a stream of the shortest
 /// messages, of 7 bytes, must be made to wait before that. Who renews thousands of leases sends a frame for each.
 const CONNECTION_WINDOW: u32 = 2 * 256 * WINDOW.div_ceil(7);
@@ -377,7 +375,7 @@ impl Door {
         let has_called = stream.has_called.clone();
         let (stream, postman) = outbox(stream);
         let mut builder = Builder::new(TokioExecutor::new());
-        builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE);
+        builder.http1().timer(TokioTimer::new()).header_read_timeout(self.config.idle);
         builder
             .http2()
             .timer(TokioTimer::new())
@@ -391,7 +389,15 @@ impl Door {
             .keep_alive_timeout(self.config.ping_timeout);
         let (door, (sequel, mut sequels)) = (self.clone(), mpsc::channel(1));
         let (is_http2, is_left) = (Arc::new(AtomicBool::new(false)), postman.asking(|stream| stream.inner.is_left()));
-        let stuck = self.config.ping_interval.map(|interval| postman.stuck(interval + self.config.ping_timeout));
+        let EtcdApiConfig { ping_interval, ping_timeout, idle, .. } = *self.config;
+        let [stuck, long_stuck] = [ping_interval.map_or(idle, |interval| interval + ping_timeout), idle].map(|time| postman.stuck(time));
+        // What a frozen client does not take is room that others wait for. HTTP/1 has no windows: there a full socket is how one reads slowly.
+        let frozen = Box::pin(async {
+            stuck.await;
+            if !is_http2.load(Ordering::Relaxed) {
+                long_stuck.await;
+            }
+        });
         // In HTTP/1 hyper reads no further behind a body that broke off, or a byte too many. A watch with nothing to say would be there for ever.
         let left = Box::pin(async {
             while !is_http2.load(Ordering::Relaxed) {
@@ -400,10 +406,7 @@ impl Door {
                     return;
                 }
             }
-            match stuck {
-                Some(stuck) => stuck.await,
-                None => std::future::pending().await,
-            }
+            future::pending().await
         });
         let is_http2 = is_http2.clone();
         let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
@@ -430,7 +433,11 @@ impl Door {
                 socket.await;
             }
         };
-        postman.serve(whole).await;
+        tokio::select! {
+            biased;
+            () = postman.serve(whole) => {}
+            () = frozen => tracing::debug!("an etcd client takes nothing more"),
+        }
     }
 
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Either>, Infallible> {

@@ -119,10 +119,14 @@ impl Timing {
 pub struct Counters {
     /// Synced writes of the log.
     pub fsync: Timing,
+    /// Bytes of the keys and values that were written to it.
+    pub logged_bytes: Counter,
     /// Batches written to the state.
     pub commit: Timing,
     /// Times a leader was seen after another, or after none.
     pub leader_changes: Counter,
+    /// Times that this member, as leader, has woken for a heartbeat when the next one was due already.
+    pub late_heartbeats: Counter,
     /// Bytes of the commands that were applied.
     pub applied_bytes: Counter,
     /// Proposals that got no answer.

@@ -8,7 +8,7 @@ use crate::node::Node;
 use openraft::ServerState;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 
 /// Election timeouts between two heartbeats of a leader that too few hear. They miss it after two, and their clients are told so after six more.
 const HUSH: u32 = 10;
@@ -29,13 +29,14 @@ pub(crate) async fn drive(node: Arc<Node>, interval: Duration) {
                 leadership.borrow_and_update().leader.is_none() && node.followers().iter().any(|one| one.silent < node.election_timeout);
             let interval = interval.min(node.shortest_election_timeout(|_| true) / BEATS);
             node.raft.trigger().heartbeat().await.ok()?;
+            let due = Instant::now() + if misleads { node.election_timeout * HUSH } else { interval };
             tokio::select! {
                 biased;
                 changed = role.changed() => changed.ok()?,
                 changed = leadership.changed(), if misleads => changed.ok()?,
                 () = node.links.peers.returned.notified(), if misleads => {}
                 () = node.links.peers.retimed.notified() => {}
-                () = sleep(if misleads { node.election_timeout * HUSH } else { interval }) => {}
+                () = sleep_until(due) => node.counters.late_heartbeats.add((due.elapsed() > interval).into()),
             }
         }
     };
@@ -46,10 +47,9 @@ pub(crate) async fn drive(node: Arc<Node>, interval: Duration) {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::fixtures::group;
+    use crate::fixtures::{alone, group};
     use crate::{CorruptionChecks, Timing};
     use openraft::async_runtime::WatchReceiver;
-    use tokio::time::Instant;
 
     #[tokio::test]
     async fn raft_of_an_idle_member_wakes_for_heartbeats_only() {
@@ -75,5 +75,23 @@ mod tests {
         for (store, ..) in group {
             store.shutdown().await.unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn a_leader_that_has_overslept_counts_it() {
+        let store = alone().await;
+        store.read_index().await.unwrap();
+        // From here on only this test lets time pass: a busy machine makes nothing late.
+        tokio::time::pause();
+        let interval = Timing::default().heartbeat;
+        tokio::time::sleep(interval * 2).await;
+        let before = store.counters().late_heartbeats.get();
+        tokio::time::sleep(interval * 5).await;
+        assert_eq!(store.counters().late_heartbeats.get(), before);
+        tokio::time::advance(interval * 3).await;
+        tokio::time::sleep(interval * 2).await;
+        assert_eq!(store.counters().late_heartbeats.get(), before + 1);
+        tokio::time::resume();
+        store.shutdown().await.unwrap();
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::support::{Ours, Trust, get, within};
 use crate::watches::watching;
-use futures::StreamExt;
+use futures::{SinkExt, StreamExt};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
@@ -184,6 +184,58 @@ async fn a_client_that_is_frozen_before_a_full_socket_gives_up_its_place() {
     ours.stop().await;
 }
 
+#[tokio::test]
+async fn a_frozen_client_of_http_1_gives_up_its_place_later() {
+    const IDLE: Duration = Duration::from_secs(1);
+    let ours = Ours::start(|config| {
+        (config.max_connections, config.ping_interval, config.ping_timeout, config.idle) = (1, Some(IDLE / 10), IDLE / 10, IDLE);
+    })
+    .await;
+    // More than the sockets between them hold.
+    for _ in 0..16 {
+        ours.store.put(PutRequest { key: "k".into(), value: vec![7; 1 << 20].into(), ..PutRequest::default() }, None).await.unwrap();
+    }
+    let watch = r#"{"create_request":{"key":"aw==","start_revision":1}}"#;
+    for is_websocket in [false, true] {
+        let (mut frozen, begun) = (tokio::net::TcpStream::connect(ours.address).await.unwrap(), std::time::Instant::now());
+        if is_websocket {
+            let (mut socket, _) = tokio_tungstenite::client_async("ws://localhost/v3/watch", &mut frozen).await.unwrap();
+            socket.send(watch.into()).await.unwrap();
+        } else {
+            let request = format!("POST /v3/watch HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{watch}", watch.len());
+            frozen.write_all(request.as_bytes()).await.unwrap();
+        }
+        assert_eq!(get(ours.address, "/version").await.0, 200);
+        assert!(begun.elapsed() >= IDLE, "it may have been reading slowly");
+        let taken = within(tokio::io::copy(&mut frozen, &mut tokio::io::sink())).await.unwrap();
+        assert!((10 << 10..16 << 20).contains(&taken), "{taken} bytes are not a part of the history");
+    }
+    ours.stop().await;
+}
+
+#[tokio::test]
+async fn checks_of_health_are_counted_by_their_names() {
+    let ours = Ours::start(|_| {}).await;
+    assert_eq!(get(ours.address, "/readyz?exclude=non_learner").await.0, 200);
+    let raise = AlarmRequest { action: AlarmAction::Activate.into(), member_id: 1, alarm: AlarmType::Corrupt.into() };
+    ours.store.alarm(raise).await.unwrap();
+    assert_eq!(get(ours.address, "/readyz/data_corruption").await.0, 503);
+    assert_eq!(get(ours.address, "/readyz/invented").await.0, 404);
+    get(ours.address, "/livez").await;
+    let (_, metrics) = get(ours.address, "/metrics").await;
+    for line in [
+        r#"etcd_server_healthcheck{name="data_corruption",type="readyz"} 0"#,
+        r#"etcd_server_healthcheck{name="linearizable_read",type="readyz"} 1"#,
+        r#"etcd_server_healthchecks_total{name="data_corruption",status="error",type="readyz"} 1"#,
+        r#"etcd_server_healthchecks_total{name="data_corruption",status="success",type="readyz"} 1"#,
+        r#"etcd_server_healthcheck{name="serializable_read",type="livez"} "#,
+    ] {
+        assert!(metrics.contains(line), "{line} is not in\n{metrics}");
+    }
+    assert!(!metrics.contains("non_learner") && !metrics.contains("invented"), "{metrics}");
+    ours.stop().await;
+}
+
 /// Requests for more than 32 MiB of metrics.
 fn many_scrapes() -> Vec<u8> {
     // GET and http from the static table of RFC 7541, and :path spelled out.
@@ -284,7 +336,9 @@ async fn a_window_full_of_the_shortest_messages_does_not_end_their_connection() 
     socket.write_all(&open.concat()).await.unwrap();
     let (_, settings) = next_frame(&mut socket).await;
     let window = settings.chunks(6).find_map(|setting| setting.strip_prefix(&INITIAL_WINDOW_SIZE)).unwrap();
-    let renewals = u32::from_be_bytes(window.try_into().unwrap()) as usize / 7;
+    let window = u32::from_be_bytes(window.try_into().unwrap()) as usize;
+    assert!(window >= 1 << 20, "a small window is no cure: clients far away would wait for it with every large value");
+    let renewals = window / 7;
     while next_frame(&mut socket).await.0 != WINDOW_UPDATE {}
     let said = [frame(SETTINGS, 1, 0, &[]), frame(DATA, 0, 1, &[0, 0, 0, 0, 2, 8, 1]).repeat(renewals), frame(PING, 0, 0, &[0; 8])];
     socket.write_all(&said.concat()).await.unwrap();
@@ -332,6 +386,7 @@ async fn http_shares_the_port() {
             "server_proposals_pending",
             "server_proposals_failed_total",
             "server_slow_apply_total",
+            "server_heartbeat_send_failures_total",
             "server_quota_backend_bytes",
             "network_peer_sent_bytes_total",
             "network_peer_received_bytes_total",
@@ -343,6 +398,7 @@ async fn http_shares_the_port() {
             "server_proposals_committed_total",
             "server_proposals_applied_total",
             "disk_wal_fsync_duration_seconds_count",
+            "disk_wal_write_bytes_total",
             "disk_backend_commit_duration_seconds_count",
             "server_health_success",
             "debugging_auth_revision",
