@@ -60,8 +60,8 @@ pub struct EtcdApiConfig {
     pub ping_interval: Option<Duration>,
     /// How long the client may take to answer that.
     pub ping_timeout: Duration,
-    /// How long a connection of HTTP/1 may be without a request, or take no byte of an answer. etcd has no end to that, and a request that meets
-    /// the end fails: Patroni asks every ten seconds.
+    /// How long a connection of HTTP/1 may be without a request. etcd has no end to that, and a request that meets the end fails: Patroni asks
+    /// every ten seconds. So long, too, it may take no byte of an answer; and one of HTTP/2, if there are no pings.
     pub idle: Duration,
     /// Connections of clients open at once; further ones wait to be accepted.
     pub max_connections: usize,
