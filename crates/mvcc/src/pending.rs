@@ -21,6 +21,15 @@ pub struct Change {
     pub value: Option<Bytes>,
 }
 
+impl Change {
+    /// Bytes of its key and its value.
+    #[inline]
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
+    }
+}
+
 /// Bytes of superseded records that are held in memory. A deletion of many keys has every member supersede as many at once.
 const HELD_BYTES: usize = 32 << 20;
 /// Bytes of others that are stored together.

@@ -451,7 +451,7 @@ impl Writer {
 
     fn try_write(&self, batch: &mut Batch) -> io::Result<()> {
         let began = std::time::Instant::now();
-        let bytes: usize = batch.changes.iter().map(|change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len)).sum();
+        let bytes: usize = batch.changes.iter().map(Change::bytes).sum();
         self.engine.write(std::mem::take(&mut batch.changes), batch.sync)?;
         self.counters.logged_bytes.add(bytes as u64);
         if batch.sync {

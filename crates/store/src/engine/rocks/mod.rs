@@ -138,7 +138,7 @@ impl RocksEngine {
 
     fn batch(&self, changes: &[Change]) -> io::Result<WriteBatch> {
         // A large batch that grows step by step is copied as often.
-        let bytes = |change: &Change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len) + ROW_BYTES;
+        let bytes = |change: &Change| change.bytes() + ROW_BYTES;
         let mut batch = WriteBatch::with_capacity_bytes(changes.iter().map(bytes).sum());
         for changes in changes.chunk_by(|one, next| one.table == next.table) {
             let Some(Change { table, .. }) = changes.first() else { continue };

@@ -244,7 +244,7 @@ impl Engine for Wal {
 
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
         let mut batch = self.batch.lock();
-        batch.begin(changes.iter().map(|change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len)));
+        batch.begin(changes.iter().map(Change::bytes));
         for change in &changes {
             match &change.value {
                 Some(value) => batch.put(change.table.0, &change.key, value)?,
