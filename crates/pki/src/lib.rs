@@ -31,7 +31,7 @@ pub use request::{SigningRequest, check_issued};
 pub use service_account::{Claims, KubernetesClaims, Reference, ServiceAccountKey, TokenError, Verifier, public_key_from_pem};
 pub use tls::{ClientAuth, Handshake, RotatingIdentity, client_config, server_config};
 pub use unverified::unverified_client_config;
-pub use verify::{Allowed, Revoked};
+pub use verify::{Allowed, Authorities, Revoked};
 
 use sha2::{Digest, Sha256};
 

@@ -2,8 +2,7 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier};
+use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -12,8 +11,7 @@ use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, We
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme, SupportedCipherSuite, SupportedProtocolVersion};
 
-use crate::trusted::{Role, Trusted};
-use crate::verify::{Allowed, Revoked, Strict};
+use crate::verify::{Allowed, Authorities, Revoked, Strict};
 use crate::{Error, Identity, provider};
 
 /// What a server asks of its clients.
@@ -21,10 +19,10 @@ use crate::{Error, Identity, provider};
 pub enum ClientAuth {
     /// No certificate is asked for.
     None,
-    /// A certificate is asked for; one that is shown must come from these authorities (PEM).
-    Optional(String),
-    /// Nobody enters without a certificate from these authorities (PEM).
-    Required(String),
+    /// A certificate is asked for; one that is shown must come from these authorities.
+    Optional(Arc<Authorities>),
+    /// Nobody enters without a certificate from these authorities.
+    Required(Arc<Authorities>),
 }
 
 /// An identity that can be exchanged while connections are open: new handshakes show the new one.
@@ -93,7 +91,7 @@ impl Handshake {
         let mut config = ServerConfig::builder_with_provider(self.provider())
             .with_protocol_versions(&self.versions)
             .map_err(|error| Error::make("TLS server settings", error))?
-            .with_client_cert_verifier(self.client_verifier(clients)?)
+            .with_client_cert_verifier(self.client_verifier(clients))
             .with_cert_resolver(identity);
         config.alpn_protocols = alpn(protocols);
         config.ignore_client_order = true;
@@ -104,23 +102,18 @@ impl Handshake {
         Ok(config)
     }
 
-    /// A client's settings: it trusts the authorities in `authority_pem`, and shows `identity` when asked for a certificate.
+    /// A client's settings: it trusts `authorities`, and shows `identity` when asked for a certificate.
     pub fn client_config(
         &self,
-        authority_pem: &str,
+        authorities: Arc<Authorities>,
         identity: Option<Arc<RotatingIdentity>>,
         protocols: &[&str],
     ) -> Result<ClientConfig, Error> {
-        let trusted = trusted(authority_pem)?;
-        let inner: Arc<dyn ServerCertVerifier> =
-            WebPkiServerVerifier::builder_with_provider(trusted.signers(Role::Server)?, provider().into())
-                .build()
-                .map_err(|error| Error::make("check of server certificates", error))?;
         let builder = ClientConfig::builder_with_provider(self.provider())
             .with_protocol_versions(&self.versions)
             .map_err(|error| Error::make("TLS client settings", error))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(self.strict(inner, trusted)));
+            .with_custom_certificate_verifier(Arc::new(self.strict(authorities)));
         let mut config = match identity {
             Some(identity) => builder.with_client_cert_resolver(identity),
             None => builder.with_no_client_auth(),
@@ -132,19 +125,16 @@ impl Handshake {
         Ok(config)
     }
 
-    fn client_verifier(&self, clients: &ClientAuth) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-        let (ClientAuth::Optional(authority_pem) | ClientAuth::Required(authority_pem)) = clients else {
-            return Ok(WebPkiClientVerifier::no_client_auth());
-        };
-        let trusted = trusted(authority_pem)?;
-        let builder = WebPkiClientVerifier::builder_with_provider(trusted.signers(Role::Client)?, provider().into());
-        let builder = if matches!(clients, ClientAuth::Optional(_)) { builder.allow_unauthenticated() } else { builder };
-        let inner = builder.build().map_err(|error| Error::make("check of client certificates", error))?;
-        Ok(Arc::new(self.strict(inner, trusted)))
+    fn client_verifier(&self, clients: &ClientAuth) -> Arc<dyn ClientCertVerifier> {
+        match clients {
+            ClientAuth::None => WebPkiClientVerifier::no_client_auth(),
+            ClientAuth::Optional(authorities) => Arc::new(Strict { is_optional: true, ..self.strict(authorities.clone()) }),
+            ClientAuth::Required(authorities) => Arc::new(self.strict(authorities.clone())),
+        }
     }
 
-    fn strict<V: ?Sized>(&self, inner: Arc<V>, trusted: Trusted) -> Strict<V> {
-        Strict { inner, trusted, allowed: self.allowed.clone(), revoked: self.revoked.clone() }
+    fn strict(&self, authorities: Arc<Authorities>) -> Strict {
+        Strict { authorities, is_optional: false, allowed: self.allowed.clone(), revoked: self.revoked.clone() }
     }
 
     fn provider(&self) -> Arc<CryptoProvider> {
@@ -157,16 +147,12 @@ pub fn server_config(identity: Arc<RotatingIdentity>, clients: &ClientAuth, prot
     Handshake::default().server_config(identity, clients, protocols)
 }
 
-/// What [`Handshake::client_config`] gives by default.
+/// What [`Handshake::client_config`] gives by default, for authorities that stay.
 pub fn client_config(authority_pem: &str, identity: Option<Arc<RotatingIdentity>>, protocols: &[&str]) -> Result<ClientConfig, Error> {
-    Handshake::default().client_config(authority_pem, identity, protocols)
+    Handshake::default().client_config(Authorities::new(authority_pem)?, identity, protocols)
 }
 
-fn trusted(authority_pem: &str) -> Result<Trusted, Error> {
-    certificates(authority_pem, "certificate authorities").map(Trusted::new)
-}
-
-fn certificates(pem: &str, what: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
+pub(crate) fn certificates(pem: &str, what: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
     let certificates: Vec<_> =
         CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(|error| Error::read(what, error))?;
     if certificates.is_empty() {

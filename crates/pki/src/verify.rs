@@ -1,12 +1,15 @@
-//! Who gets through, of all for whom the right authority has signed.
+//! Who gets through: for whom the right authority has signed, and who of those.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
+use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, SignatureScheme};
 use x509_parser::extensions::GeneralName;
@@ -14,9 +17,59 @@ use x509_parser::prelude::X509Certificate;
 
 use crate::Error;
 use crate::inspect::parse;
+use crate::provider::{algorithms, provider};
+use crate::tls::certificates;
 use crate::trusted::{Key, Role, Trusted};
 
 const LIST: &str = "certificate revocation list";
+
+/// The authorities that are trusted. They can be exchanged while connections are open: new handshakes go by the new ones.
+#[derive(Debug)]
+pub struct Authorities(RwLock<Arc<Bundle>>);
+
+impl Authorities {
+    /// Starts with those in `pem`, of which there must be one at least.
+    pub fn new(pem: &str) -> Result<Arc<Self>, Error> {
+        Ok(Arc::new(Self(RwLock::new(Bundle::of(pem)?))))
+    }
+
+    /// From now on, those in `pem` count, and no others.
+    pub fn replace(&self, pem: &str) -> Result<(), Error> {
+        let bundle = Bundle::of(pem)?;
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = bundle;
+        Ok(())
+    }
+
+    fn current(&self) -> Arc<Bundle> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// The authorities of one time.
+#[derive(Debug)]
+struct Bundle {
+    of_clients: Arc<dyn ClientCertVerifier>,
+    of_servers: Arc<WebPkiServerVerifier>,
+    /// For the certificates that those two cannot judge.
+    trusted: Trusted,
+    /// Once a client has been told them. These few bytes are never given back: rustls borrows them for longer than a bundle may last.
+    names: OnceLock<&'static [DistinguishedName]>,
+}
+
+impl Bundle {
+    fn of(pem: &str) -> Result<Arc<Self>, Error> {
+        let (trusted, provider) = (Trusted::new(certificates(pem, "certificate authorities")?), Arc::new(provider()));
+        let of_clients = WebPkiClientVerifier::builder_with_provider(trusted.signers(Role::Client)?, provider.clone()).build();
+        let of_servers = WebPkiServerVerifier::builder_with_provider(trusted.signers(Role::Server)?, provider).build();
+        let failed = |error| Error::make("check of certificates", error);
+        Ok(Arc::new(Self {
+            of_clients: of_clients.map_err(failed)?,
+            of_servers: of_servers.map_err(failed)?,
+            trusted,
+            names: OnceLock::new(),
+        }))
+    }
+}
 
 /// Whose certificates are taken.
 #[derive(Clone, Debug, Default)]
@@ -102,17 +155,17 @@ fn numbers(list: &[u8]) -> Result<HashSet<Vec<u8>>, Error> {
     Ok(numbers)
 }
 
-/// A check of certificates that asks for more than `inner` does, which looks at the authority.
+/// The check of the other side's certificate.
 #[derive(Debug)]
-pub(crate) struct Strict<V: ?Sized> {
-    pub(crate) inner: Arc<V>,
-    /// The same authority, for the certificates that `inner` cannot judge.
-    pub(crate) trusted: Trusted,
+pub(crate) struct Strict {
+    pub(crate) authorities: Arc<Authorities>,
+    /// A client may come without one.
+    pub(crate) is_optional: bool,
     pub(crate) allowed: Allowed,
     pub(crate) revoked: Option<Arc<Revoked>>,
 }
 
-impl<V: ?Sized> Strict<V> {
+impl Strict {
     fn check(&self, shown: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
         let unreadable = |_: Error| rustls::Error::from(CertificateError::BadEncoding);
         if let Some(revoked) = &self.revoked {
@@ -131,17 +184,14 @@ impl<V: ?Sized> Strict<V> {
     }
 }
 
-impl ClientCertVerifier for Strict<dyn ClientCertVerifier> {
-    fn offer_client_auth(&self) -> bool {
-        self.inner.offer_client_auth()
-    }
-
+impl ClientCertVerifier for Strict {
     fn client_auth_mandatory(&self) -> bool {
-        self.inner.client_auth_mandatory()
+        !self.is_optional
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.inner.root_hint_subjects()
+        let bundle = self.authorities.current();
+        bundle.names.get_or_init(|| bundle.of_clients.root_hint_subjects().to_vec().leak())
     }
 
     fn verify_client_cert(
@@ -150,12 +200,12 @@ impl ClientCertVerifier for Strict<dyn ClientCertVerifier> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let chained = self.inner.verify_client_cert(shown, intermediates, now);
-        let verified =
-            match chained.and_then(|verified| self.trusted.still_vouch(shown, intermediates, now, Role::Client).map(|()| verified)) {
-                Err(_) if self.trusted.takes(shown, now, Role::Client) => ClientCertVerified::assertion(),
-                verdict => verdict?,
-            };
+        let Bundle { of_clients, trusted, .. } = &*self.authorities.current();
+        let chained = of_clients.verify_client_cert(shown, intermediates, now);
+        let verified = match chained.and_then(|verified| trusted.still_vouch(shown, intermediates, now, Role::Client).map(|()| verified)) {
+            Err(_) if trusted.takes(shown, now, Role::Client) => ClientCertVerified::assertion(),
+            verdict => verdict?,
+        };
         self.check(shown, intermediates)?;
         Ok(verified)
     }
@@ -166,7 +216,7 @@ impl ClientCertVerifier for Strict<dyn ClientCertVerifier> {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let verdict = self.inner.verify_tls12_signature(message, certificate, signed);
+        let verdict = verify_tls12_signature(message, certificate, signed, &algorithms());
         verdict.or_else(|refusal| Key::of(certificate).ok_or(refusal)?.verify_tls12(message, signed))
     }
 
@@ -176,16 +226,16 @@ impl ClientCertVerifier for Strict<dyn ClientCertVerifier> {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let verdict = self.inner.verify_tls13_signature(message, certificate, signed);
+        let verdict = verify_tls13_signature(message, certificate, signed, &algorithms());
         verdict.or_else(|refusal| Key::of(certificate).ok_or(refusal)?.verify_tls13(message, signed))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        algorithms().supported_schemes()
     }
 }
 
-impl ServerCertVerifier for Strict<dyn ServerCertVerifier> {
+impl ServerCertVerifier for Strict {
     fn verify_server_cert(
         &self,
         shown: &CertificateDer<'_>,
@@ -194,15 +244,15 @@ impl ServerCertVerifier for Strict<dyn ServerCertVerifier> {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let chained = self.inner.verify_server_cert(shown, intermediates, name, ocsp, now);
-        let verified =
-            match chained.and_then(|verified| self.trusted.still_vouch(shown, intermediates, now, Role::Server).map(|()| verified)) {
-                Err(_) if self.trusted.takes(shown, now, Role::Server) => {
-                    rustls::client::verify_server_name(&shown.try_into()?, name)?;
-                    ServerCertVerified::assertion()
-                }
-                verdict => verdict?,
-            };
+        let Bundle { of_servers, trusted, .. } = &*self.authorities.current();
+        let chained = of_servers.verify_server_cert(shown, intermediates, name, ocsp, now);
+        let verified = match chained.and_then(|verified| trusted.still_vouch(shown, intermediates, now, Role::Server).map(|()| verified)) {
+            Err(_) if trusted.takes(shown, now, Role::Server) => {
+                rustls::client::verify_server_name(&shown.try_into()?, name)?;
+                ServerCertVerified::assertion()
+            }
+            verdict => verdict?,
+        };
         self.check(shown, intermediates)?;
         Ok(verified)
     }
@@ -213,7 +263,7 @@ impl ServerCertVerifier for Strict<dyn ServerCertVerifier> {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls12_signature(message, certificate, signed)
+        verify_tls12_signature(message, certificate, signed, &algorithms())
     }
 
     fn verify_tls13_signature(
@@ -222,10 +272,10 @@ impl ServerCertVerifier for Strict<dyn ServerCertVerifier> {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls13_signature(message, certificate, signed)
+        verify_tls13_signature(message, certificate, signed, &algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        algorithms().supported_schemes()
     }
 }

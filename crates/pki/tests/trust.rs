@@ -19,6 +19,10 @@ fn authority() -> Authority {
     Authority::create("test-ca", SystemTime::now(), 10 * YEAR).unwrap()
 }
 
+fn trusting(pem: &str) -> Arc<Authorities> {
+    Authorities::new(pem).unwrap()
+}
+
 /// Shakes hands in memory and gives the certificate that the server saw.
 fn handshake(server: rustls::ServerConfig, client: rustls::ClientConfig, name: &str) -> Result<Option<Subject>, rustls::Error> {
     let mut server = ServerConnection::new(Arc::new(server))?;
@@ -53,7 +57,7 @@ fn mutual_tls_shows_the_server_who_the_client_is() {
     let client = RotatingIdentity::new(&authority.issue(&profile, SystemTime::now()).unwrap()).unwrap();
     for name in ["api.example", "127.0.0.1"] {
         let server =
-            server_config(server_identity(&authority), &ClientAuth::Required(authority.certificate_pem().into()), &["h2"]).unwrap();
+            server_config(server_identity(&authority), &ClientAuth::Required(trusting(authority.certificate_pem())), &["h2"]).unwrap();
         let client = client_config(authority.certificate_pem(), Some(client.clone()), &["h2"]).unwrap();
         let seen = handshake(server, client, name).unwrap().unwrap();
         assert_eq!(seen.common_name, "system:node:w1");
@@ -64,12 +68,12 @@ fn mutual_tls_shows_the_server_who_the_client_is() {
 #[test]
 fn strangers_wrong_names_and_wrong_usages_are_refused() {
     let (authority, other) = (authority(), authority());
-    let required = ClientAuth::Required(authority.certificate_pem().into());
+    let required = ClientAuth::Required(trusting(authority.certificate_pem()));
     let server = |clients: &ClientAuth| server_config(server_identity(&authority), clients, &[]).unwrap();
     let anonymous = || client_config(authority.certificate_pem(), None, &[]).unwrap();
     assert!(handshake(server(&required), anonymous(), "api.example").is_err(), "no certificate");
     assert!(handshake(server(&ClientAuth::None), anonymous(), "elsewhere.example").is_err(), "wrong name");
-    let optional = ClientAuth::Optional(authority.certificate_pem().into());
+    let optional = ClientAuth::Optional(trusting(authority.certificate_pem()));
     assert_eq!(handshake(server(&optional), anonymous(), "api.example").unwrap(), None);
 
     let distrustful = client_config(other.certificate_pem(), None, &[]).unwrap();
@@ -103,9 +107,53 @@ fn an_authority_that_has_expired_vouches_for_nobody_and_stands_in_no_other_ones_
     let profile = Profile::peer("member", vec!["m.example".into()], YEAR);
     let signed = |by: &Authority| RotatingIdentity::new(&by.issue(&profile, SystemTime::now()).unwrap()).unwrap();
     for (of_server, of_client, passes) in [(&new, &new, true), (&old, &new, false), (&new, &old, false)] {
-        let server = server_config(signed(of_server), &ClientAuth::Required(both.clone()), &[]).unwrap();
+        let server = server_config(signed(of_server), &ClientAuth::Required(trusting(&both)), &[]).unwrap();
         let refusal = handshake(server, client_config(&both, Some(signed(of_client)), &[]).unwrap(), "m.example").err();
         assert_eq!(refusal, (!passes).then(|| rustls::CertificateError::Expired.into()));
+    }
+}
+
+/// Notes the authorities that a server names, and shows nothing.
+#[derive(Debug, Default)]
+struct Told(std::sync::Mutex<Vec<Vec<u8>>>);
+
+impl rustls::client::ResolvesClientCert for Told {
+    fn resolve(&self, names: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        *self.0.lock().unwrap() = names.iter().map(|name| name.to_vec()).collect();
+        None
+    }
+
+    fn has_certs(&self) -> bool {
+        false
+    }
+}
+
+#[test]
+fn authorities_are_exchanged_on_both_sides_and_what_cannot_be_read_changes_nothing() {
+    let all = ["old-ca", "new-ca"].map(|name| (name, Authority::create(name, SystemTime::now(), YEAR).unwrap()));
+    let [old, new] = all.each_ref().map(|(_, authority)| authority.certificate_pem());
+    let (both, trusted) = ([old, new].concat(), trusting(old));
+    let profile = Profile::peer("member", vec!["m.example".into()], YEAR);
+    let sides = all.each_ref().map(|(name, by)| {
+        let shown = RotatingIdentity::new(&by.issue(&profile, SystemTime::now()).unwrap()).unwrap();
+        let server = |trusted| server_config(shown.clone(), &ClientAuth::Required(trusted), &[]).unwrap();
+        let client = |trusted| Handshake::default().client_config(trusted, Some(shown.clone()), &[]).unwrap();
+        (name, [(server(trusted.clone()), client(trusting(&both))), (server(trusting(&both)), client(trusted.clone()))])
+    });
+    for (now, is_read, wanted) in
+        [(old, true, [true, false]), (&both, true, [true; 2]), (new, true, [false, true]), ("", false, [false, true])]
+    {
+        assert_eq!(trusted.replace(now).is_ok(), is_read);
+        for ((name, pairs), passes) in sides.iter().zip(wanted) {
+            for (server, client) in pairs {
+                assert_eq!(handshake(server.clone(), client.clone(), "m.example").is_ok(), passes, "{name} where {wanted:?}");
+            }
+            // Clients choose what to show by these.
+            let ((server, mut client), told) = (pairs[0].clone(), Arc::new(Told::default()));
+            client.client_auth_cert_resolver = told.clone();
+            assert!(handshake(server, client, "m.example").is_err());
+            assert_eq!(told.0.lock().unwrap().iter().any(|told| told.ends_with(name.as_bytes())), passes, "{name} where {wanted:?}");
+        }
     }
 }
 
@@ -124,7 +172,7 @@ fn a_client_that_comes_back_shows_its_certificate_again() {
     let authority = authority();
     let known = authority.issue(&Profile::client("known", &[], YEAR), SystemTime::now()).unwrap();
     let client = client_config(authority.certificate_pem(), Some(RotatingIdentity::new(&known).unwrap()), &[]).unwrap();
-    for clients in [ClientAuth::Optional, ClientAuth::Required].map(|kind| kind(authority.certificate_pem().into())) {
+    for clients in [ClientAuth::Optional, ClientAuth::Required].map(|kind| kind(trusting(authority.certificate_pem()))) {
         let mut server = server_config(server_identity(&authority), &clients, &[]).unwrap();
         for _ in 0..2 {
             assert_eq!(handshake(server.clone(), client.clone(), "api.example").unwrap().unwrap().common_name, "known");
@@ -155,8 +203,8 @@ fn a_name_may_be_asked_for_beyond_the_authority() {
         let (strict, usual) = (Handshake { allowed, ..Handshake::default() }, Handshake::default());
         // Whoever calls, and whoever is called.
         for (server, client) in [(&strict, &usual), (&usual, &strict)] {
-            let server = server.server_config(member.clone(), &ClientAuth::Required(authority.certificate_pem().into()), &[]).unwrap();
-            let client = client.client_config(authority.certificate_pem(), Some(member.clone()), &[]).unwrap();
+            let server = server.server_config(member.clone(), &ClientAuth::Required(trusting(authority.certificate_pem())), &[]).unwrap();
+            let client = client.client_config(trusting(authority.certificate_pem()), Some(member.clone()), &[]).unwrap();
             let refusal = handshake(server, client, "m1.example").err().map(|error| error.to_string());
             assert_eq!(refusal.is_none(), passes, "{:?}", strict.allowed);
             assert!(refusal.iter().all(|why| why.contains("of member, for [m1.example, 10.0.0.1, ")), "{refusal:?}");
@@ -171,8 +219,9 @@ fn a_client_of_the_same_authority_is_no_peer() {
     for (profile, passes) in [(Profile::peer("member", vec!["m.example".into()], YEAR), true), (Profile::client("root", &[], YEAR), false)]
     {
         let shown = RotatingIdentity::new(&authority.issue(&profile, SystemTime::now()).unwrap()).unwrap();
-        let server =
-            only_peers.server_config(server_identity(&authority), &ClientAuth::Required(authority.certificate_pem().into()), &[]).unwrap();
+        let server = only_peers
+            .server_config(server_identity(&authority), &ClientAuth::Required(trusting(authority.certificate_pem())), &[])
+            .unwrap();
         let client = client_config(authority.certificate_pem(), Some(shown), &[]).unwrap();
         assert_eq!(handshake(server, client, "api.example").is_ok(), passes, "{profile:?}");
     }
@@ -212,11 +261,11 @@ fn a_certificate_that_was_taken_back_opens_nothing_any_more() {
     let (lost, kept) = (issue("lost"), issue("kept"));
     let revoked = Revoked::new(revocation_list(&authority, &[]).der()).unwrap();
     let (strict, usual) = (Handshake { revoked: Some(revoked.clone()), ..Handshake::default() }, Handshake::default());
-    let required = ClientAuth::Required(authority.certificate_pem().into());
+    let required = ClientAuth::Required(trusting(authority.certificate_pem()));
     let pair = |server: (&Handshake, &Identity), client: (&Handshake, &Identity)| {
         let shown = |identity| RotatingIdentity::new(identity).unwrap();
         let server_config = server.0.server_config(shown(server.1), &required, &[]).unwrap();
-        (server_config, client.0.client_config(authority.certificate_pem(), Some(shown(client.1)), &[]).unwrap())
+        (server_config, client.0.client_config(trusting(authority.certificate_pem()), Some(shown(client.1)), &[]).unwrap())
     };
     // Settings are used again, as by clients who come back: an earlier session must not open the door.
     let calls = pair((&strict, &kept), (&usual, &lost));
@@ -363,7 +412,7 @@ fn what_openssl_makes_by_default_lets_in_those_whom_go_lets_in() {
     let (user, forged) = (make("user", Some("ca"), ""), make("forged", Some("stranger"), ""));
     let pinned = make("pinned", None, "-addext basicConstraints=CA:FALSE");
     let signs_none = make("none", None, "-addext keyUsage=digitalSignature");
-    let trusted = ClientAuth::Required([&of_servers, &pinned, &signs_none, &ca].map(|one| &*one.certificate_pem).concat());
+    let trusted = ClientAuth::Required(trusting(&[&of_servers, &pinned, &signs_none, &ca].map(|one| &*one.certificate_pem).concat()));
     std::fs::write(dir.path().join("v3"), "extendedKeyUsage=clientAuth").unwrap();
     for (what, shown, key, later, is_let_in) in [
         ("signed by the authority", &user, None, 0, true),
@@ -422,7 +471,7 @@ fn any_of_gos_curves_signs_with_any_of_its_hashes() {
             let user = RotatingIdentity::new(&make("user", None, &format!("{hash} -CA ca.crt -CAkey ca.key"))).unwrap();
             for (of_clients, of_servers, passes) in [(&ca, &ca, true), (&namesake, &ca, false), (&ca, &namesake, false)] {
                 let only = Handshake { versions: vec![version], ..Handshake::default() };
-                let server = only.server_config(server.clone(), &ClientAuth::Required(of_clients.certificate_pem.clone()), &[]).unwrap();
+                let server = only.server_config(server.clone(), &ClientAuth::Required(trusting(&of_clients.certificate_pem)), &[]).unwrap();
                 let seen = handshake(server, client_config(&of_servers.certificate_pem, Some(user.clone()), &[]).unwrap(), "127.0.0.1");
                 assert_eq!(seen.is_ok(), passes, "{curve} {hash} {version:?}: {seen:?}");
             }

@@ -311,14 +311,14 @@ pub(super) mod tests {
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
-    use tricorn_pki::{Authority, ClientAuth, Profile, RotatingIdentity, server_config};
+    use tricorn_pki::{Authorities, Authority, ClientAuth, Profile, RotatingIdentity, server_config};
 
     /// Answers one request, over TLS by an authority that nobody knows, with a redirect to `/login`; what was asked.
     pub(in crate::subresources) async fn redirect_one(listener: TcpListener) -> String {
         let (now, day) = (SystemTime::now(), Duration::from_secs(86400));
         let authority = Authority::create("nobody", now, day).unwrap();
         let identity = authority.issue(&Profile::server("pod", vec!["pod".to_owned()], day), now).unwrap();
-        let clients = ClientAuth::Optional(authority.certificate_pem().to_owned());
+        let clients = ClientAuth::Optional(Authorities::new(authority.certificate_pem()).unwrap());
         let config = server_config(RotatingIdentity::new(&identity).unwrap(), &clients, &["http/1.1"]).unwrap();
         let (stream, _) = listener.accept().await.unwrap();
         let mut stream = BufReader::new(TlsAcceptor::from(Arc::new(config)).accept(stream).await.unwrap());

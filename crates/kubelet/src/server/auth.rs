@@ -11,7 +11,7 @@ use kube::api::PostParams;
 use rustls::pki_types::CertificateDer;
 use tokio_rustls::TlsAcceptor;
 use tricorn_pki::files::read;
-use tricorn_pki::{ClientAuth, Identity, RotatingIdentity, server_config};
+use tricorn_pki::{Authorities, ClientAuth, Identity, RotatingIdentity, server_config};
 
 use super::reply::{Body, text};
 use crate::config::KubeletConfig;
@@ -31,8 +31,9 @@ pub(crate) struct Subject {
 pub(crate) fn acceptor(config: &KubeletConfig) -> Result<TlsAcceptor> {
     let make = || {
         let identity = Identity { certificate_pem: read(&config.tls_cert)?, key_pem: read(&config.tls_key)? };
+        let trusted = Authorities::new(&read(&config.client_ca)?)?;
         // Streams need connections that can be taken over: HTTP/1.1.
-        server_config(RotatingIdentity::new(&identity)?, &ClientAuth::Optional(read(&config.client_ca)?), &["http/1.1"])
+        server_config(RotatingIdentity::new(&identity)?, &ClientAuth::Optional(trusted), &["http/1.1"])
     };
     let tls = make().map_err(|error| Error::Invalid(format!("set up TLS with {}: {error}", config.tls_cert.display())))?;
     Ok(TlsAcceptor::from(Arc::new(tls)))

@@ -9,13 +9,13 @@ use clap::builder::NonEmptyStringValueParser;
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 use tricorn_pki::{
-    Allowed, Authority, ClientAuth, Handshake, Identity, Profile, Revoked, RotatingIdentity, files, unverified_client_config,
+    Allowed, Authorities, Authority, ClientAuth, Handshake, Identity, Profile, Revoked, RotatingIdentity, files, unverified_client_config,
 };
 use tricorn_store::PeerTls;
 
 use super::etcd::callers;
 
-/// Files of certificates and revocation lists are looked at again this often.
+/// Files of certificates, authorities and revocation lists are looked at again this often.
 const RENEWED: Duration = Duration::from_secs(10);
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
 /// Where a certificate of the member's own making lies, as etcd calls it.
@@ -47,7 +47,7 @@ pub struct TlsArgs {
     /// Clients must show a certificate of the trusted authority, and are whom it names
     #[arg(long, env = "ETCD_CLIENT_CERT_AUTH")]
     pub client_cert_auth: bool,
-    /// The authority of clients' certificates, PEM
+    /// The authorities of clients' certificates: PEM, read again when it changes
     #[arg(long, env = "ETCD_TRUSTED_CA_FILE")]
     trusted_ca_file: Option<PathBuf>,
     /// Clients' certificates that are not taken any more: a revocation list, read again when it changes
@@ -77,7 +77,7 @@ pub struct TlsArgs {
     /// Members must show a certificate of the trusted authority; with a peer certificate they always must
     #[arg(long, env = "ETCD_PEER_CLIENT_CERT_AUTH")]
     peer_client_cert_auth: bool,
-    /// The authority of members' certificates, PEM
+    /// The authorities of members' certificates: PEM, read again when it changes
     #[arg(long, env = "ETCD_PEER_TRUSTED_CA_FILE")]
     peer_trusted_ca_file: Option<PathBuf>,
     /// Members' certificates that are not taken any more: a revocation list, read again when it changes
@@ -230,7 +230,7 @@ impl TlsArgs {
         }
         let clients = match door.authority {
             // As with etcd: whoever names an authority wants its certificates. --client-cert-auth takes the user from them, too.
-            Some(file) => ClientAuth::Required(pem(file)?),
+            Some(file) => ClientAuth::Required(authorities(file)?),
             None if door.is_choosy() => {
                 bail!("--client-cert-auth, --client-crl-file and --client-cert-allowed-hostname need --trusted-ca-file")
             }
@@ -266,15 +266,15 @@ impl TlsArgs {
             let server = handshake.server_config(self.identity(door, own, made)?, &ClientAuth::None, &[])?;
             return Ok(PeerTls { server: Some(Arc::new(server)), client: Arc::new(unverified_client_config()?), callers: None });
         }
-        let authority = pem(door.authority.context("--peer-cert-file needs --peer-trusted-ca-file")?)?;
+        let trusted = authorities(door.authority.context("--peer-cert-file needs --peer-trusted-ca-file")?)?;
         let own = self.identity(door, own, made)?;
         let shown = match self.peer_client_cert_file.as_deref().zip(self.peer_client_key_file.as_deref()) {
             Some((certificate, key)) => identity(certificate, key)?,
             None => own.clone(),
         };
         Ok(PeerTls {
-            server: Some(Arc::new(handshake.server_config(own, &ClientAuth::Required(authority.clone()), &[])?)),
-            client: Arc::new(handshake.client_config(&authority, Some(shown), &[])?),
+            server: Some(Arc::new(handshake.server_config(own, &ClientAuth::Required(trusted.clone()), &[])?)),
+            client: Arc::new(handshake.client_config(trusted, Some(shown), &[])?),
             callers: (!self.peer_skip_client_san_verification).then(callers::check),
         })
     }
@@ -352,7 +352,7 @@ fn identity(certificate: &Path, key: &Path) -> Result<Arc<RotatingIdentity>> {
     let pair = |(certificate, key): &(String, String)| Identity { certificate_pem: certificate.clone(), key_pem: key.clone() };
     let known = load()?;
     let shown = RotatingIdentity::new(&pair(&known)).with_context(|| format!("use {} with {}", certificate.display(), key.display()))?;
-    follow(&shown, known, load, move |shown, now| shown.replace(&pair(now)));
+    follow(&shown, certificate, known, load, move |shown, now| shown.replace(&pair(now)));
     Ok(shown)
 }
 
@@ -365,19 +365,30 @@ fn pem(file: &Path) -> Result<String> {
     Ok(String::from_utf8_lossy(&bytes(file)?).into_owned())
 }
 
+/// The authorities in a file, and those that are there later.
+fn authorities(file: &Path) -> Result<Arc<Authorities>> {
+    let path = file.to_owned();
+    let load = move || pem(&path);
+    let known = load()?;
+    let trusted = Authorities::new(&known).with_context(|| format!("use {}", file.display()))?;
+    follow(&trusted, file, known, load, |trusted, now| trusted.replace(now));
+    Ok(trusted)
+}
+
 /// The revocation list in a file, and what it says later.
 fn revocation_list(file: &Path) -> Result<Arc<Revoked>> {
     let path = file.to_owned();
     let load = move || bytes(&path);
     let known = load()?;
     let revoked = Revoked::new(&known).with_context(|| format!("use {}", file.display()))?;
-    follow(&revoked, known, load, |revoked, now| revoked.replace(now));
+    follow(&revoked, file, known, load, |revoked, now| revoked.replace(now));
     Ok(revoked)
 }
 
-/// Hands on what files hold whenever it has changed, for as long as somebody has use for it.
+/// Hands on what files hold whenever it has changed, for as long as somebody has use for it. The log calls them `file`.
 fn follow<T, U>(
     user: &Arc<U>,
+    file: &Path,
     mut known: T,
     load: impl Fn() -> Result<T> + Send + 'static,
     take: impl Fn(&U, &T) -> Result<(), tricorn_pki::Error> + Send + 'static,
@@ -385,7 +396,7 @@ fn follow<T, U>(
     T: PartialEq + Send + 'static,
     U: Send + Sync + 'static,
 {
-    let user = Arc::downgrade(user);
+    let (user, file) = (Arc::downgrade(user), file.display().to_string());
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(RENEWED).await;
@@ -394,8 +405,11 @@ fn follow<T, U>(
                 Ok(now) if now == known => {}
                 // One of two files may have been written, and the other not yet.
                 Ok(now) => match take(&user, &now) {
-                    Ok(()) => known = now,
-                    Err(error) => tracing::warn!(%error, "what is new in a file cannot be used: what it held before still counts"),
+                    Ok(()) => {
+                        tracing::info!(file, "what is new in a file counts for new connections");
+                        known = now;
+                    }
+                    Err(error) => tracing::warn!(file, %error, "what is new in a file cannot be used: what it held before still counts"),
                 },
                 Err(error) => tracing::warn!(error = format!("{error:#}"), "a file could not be read again: what it held still counts"),
             }
@@ -493,14 +507,48 @@ mod tests {
         assert!(info.remaining(SystemTime::now()).unwrap() > YEAR * 2);
         let trusting = Arc::new(client_config(&file, None, &[]).unwrap());
         let (here, there) = (first.peers.unwrap(), again.peers.unwrap());
-        for (server, client, name) in [(again.clients.unwrap(), trusting, "127.0.0.1"), (here.server.unwrap(), there.client, "m2.example")]
-        {
-            let (ours, theirs) = tokio::io::duplex(1 << 16);
-            let accepted = TlsAcceptor::from(server).accept(theirs);
-            let connected = TlsConnector::from(client).connect(ServerName::try_from(name).unwrap(), ours);
-            let (accepted, connected) = tokio::join!(accepted, connected);
-            accepted.unwrap();
-            connected.unwrap();
+        assert!(shake_hands(again.clients.unwrap(), trusting, "127.0.0.1").await);
+        assert!(shake_hands(here.server.unwrap(), there.client, "m2.example").await);
+    }
+
+    async fn shake_hands(server: Arc<rustls::ServerConfig>, client: Arc<rustls::ClientConfig>, name: &'static str) -> bool {
+        let (ours, theirs) = tokio::io::duplex(1 << 16);
+        let accepted = TlsAcceptor::from(server).accept(theirs);
+        let connected = TlsConnector::from(client).connect(ServerName::try_from(name).unwrap(), ours);
+        matches!(tokio::join!(accepted, connected), (Ok(_), Ok(_)))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_runs_changes_to_another_authority() {
+        let (dir, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
+        let [old, new] = ["old", "new"].map(|name| Authority::create(name, now, YEAR).unwrap());
+        let both = [old.certificate_pem(), new.certificate_pem()].concat();
+        let write = |member: &str, trusted: &str, by: &Authority| {
+            files::write_public(&dir.path().join(format!("{member}.ca")), trusted).unwrap();
+            files::write_identity(dir.path(), member, &by.issue(&Profile::peer("m", vec!["m.example".into()], YEAR), now).unwrap())
+                .unwrap();
+        };
+        let start = |member: &str, trusted: &str, by: &Authority| {
+            write(member, trusted, by);
+            let flags = "--cert-file M.crt --key-file M.key --trusted-ca-file M.ca --peer-cert-file M.crt --peer-key-file M.key --peer-trusted-ca-file M.ca";
+            let doors = doors(&flags.replace('M', dir.path().join(member).to_str().unwrap()), dir.path()).unwrap();
+            (doors.clients.unwrap(), doors.peers.unwrap())
+        };
+        let (clients, peers) = start("changing", old.certificate_pem(), &old);
+        let others = [start("old", &both, &old).1, start("new", &both, &new).1];
+        for (trusted, by, wanted) in [
+            (old.certificate_pem(), &old, [true, false]),
+            (&both, &old, [true, true]),
+            ("", &new, [true, true]),
+            (new.certificate_pem(), &new, [false, true]),
+        ] {
+            write("changing", trusted, by);
+            tokio::time::sleep(RENEWED * 3 / 2).await;
+            for (other, passes) in others.iter().zip(wanted) {
+                assert_eq!(shake_hands(clients.clone(), other.client.clone(), "m.example").await, passes);
+                assert_eq!(shake_hands(peers.server.clone().unwrap(), other.client.clone(), "m.example").await, passes);
+                assert_eq!(shake_hands(other.server.clone().unwrap(), peers.client.clone(), "m.example").await, passes);
+            }
         }
     }
 }

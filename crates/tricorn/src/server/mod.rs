@@ -24,7 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tricorn_apiserver::{AllowedOrigin, ApiServer, ApiServerConfig, Audit, Listening, RuntimeConfig};
 use tricorn_etcd_api::{EtcdApi, EtcdApiConfig};
 use tricorn_meta::ServiceAddresses;
-use tricorn_pki::{Allowed, ClientAuth, Handshake, JoinToken, Role, client_config, server_config};
+use tricorn_pki::{Allowed, Authorities, ClientAuth, Handshake, JoinToken, Role, client_config, server_config};
 use tricorn_registry::Registry;
 use tricorn_store::{AutoCompaction, Bootstrap, End, PeerListen, PeerTls, RocksOptions, Storage, Store, StoreConfig, Timing};
 
@@ -231,7 +231,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     api_config.kubelet_tls = Some(Arc::new(kubelet_tls));
     api_config.extra_routes = routes::routes(desk);
     let api = ApiServer::start(api_config, registry.clone());
-    let clients = ClientAuth::Optional(trust.ca.certificate_pem().to_owned());
+    let clients = ClientAuth::Optional(Authorities::new(trust.ca.certificate_pem())?);
     let tls = server_config(certificates.server.clone(), &clients, &["h2", "http/1.1"])?;
     let doors = CancellationToken::new();
     let etcd = open_etcd_door(&config, &trust, &certificates, &store, &doors).await?;
@@ -381,7 +381,7 @@ fn mark_keys(file: &Path, text: &str) -> Result<()> {
 }
 
 fn store_config(config: &Config, trust: &Trust, certificates: &Certificates, bootstrap: Bootstrap, is_forced: bool) -> Result<StoreConfig> {
-    let peers = ClientAuth::Required(trust.etcd_ca.certificate_pem().to_owned());
+    let peers = ClientAuth::Required(Authorities::new(trust.etcd_ca.certificate_pem())?);
     // The same authority signs for etcd's clients, and a peer may do anything.
     let only_peers = Handshake { allowed: Allowed::Servers, ..Handshake::default() };
     let peer_tls = PeerTls {
@@ -491,7 +491,7 @@ async fn open_etcd_door(
     store: &Store,
     doors: &CancellationToken,
 ) -> Result<EtcdApi> {
-    let clients = ClientAuth::Required(trust.etcd_ca.certificate_pem().to_owned());
+    let clients = ClientAuth::Required(Authorities::new(trust.etcd_ca.certificate_pem())?);
     let usual = EtcdApiConfig::default();
     let etcd_config = EtcdApiConfig {
         listen: vec![tricorn_etcd_api::Address::Tcp(SocketAddr::new(config.bind_address, config.etcd_port))],

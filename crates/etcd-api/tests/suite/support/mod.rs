@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tricorn_etcd_api::{Address, EtcdApi, EtcdApiConfig, serve};
-use tricorn_pki::{Authority, ClientAuth, Identity, Profile, RotatingIdentity, server_config};
+use tricorn_pki::{Authorities, Authority, ClientAuth, Identity, Profile, RotatingIdentity, server_config};
 use tricorn_proto::etcdserverpb::StatusRequest;
 use tricorn_proto::etcdserverpb::auth_client::AuthClient;
 use tricorn_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -228,7 +228,7 @@ impl Trust {
 
     /// Settings of a server that lets nobody in without a certificate.
     pub fn required(&self) -> Arc<rustls::ServerConfig> {
-        let clients = ClientAuth::Required(self.authority.certificate_pem().to_owned());
+        let clients = ClientAuth::Required(Authorities::new(self.authority.certificate_pem()).unwrap());
         Arc::new(server_config(RotatingIdentity::new(&self.server).unwrap(), &clients, &[]).unwrap())
     }
 }

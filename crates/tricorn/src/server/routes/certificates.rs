@@ -84,7 +84,7 @@ mod tests {
     use rustls::client::ResolvesClientCert;
     use tokio::net::TcpListener;
     use tricorn_apiserver::{ApiServer, ApiServerConfig};
-    use tricorn_pki::{ClientAuth, server_config};
+    use tricorn_pki::{Authorities, ClientAuth, server_config};
     use tricorn_registry::Registry;
 
     use super::super::tests::{desk_over, store_of_one};
@@ -111,7 +111,7 @@ mod tests {
         config.extra_routes = routes(far);
         let registry = Registry::new(store.clone(), Default::default());
         let api = ApiServer::start(config, registry.clone());
-        let clients = ClientAuth::Optional(trust.ca.certificate_pem().to_owned());
+        let clients = ClientAuth::Optional(Authorities::new(trust.ca.certificate_pem()).unwrap());
         let tls = server_config(there.server.clone(), &clients, &["h2", "http/1.1"]).unwrap();
         let listening = api.serve(listener, Arc::new(tls)).unwrap();
 
