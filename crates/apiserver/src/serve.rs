@@ -197,7 +197,7 @@ where
     }
 }
 
-/// Speaks HTTP until the client has gone, has been idle for too long, or is to go.
+/// Speaks HTTP until the client has gone, has been idle or frozen for too long, or is to go.
 async fn talk<S, A, F>(stream: S, stop: CancellationToken, answer: A) -> Result<(), Box<dyn Error + Send + Sync>>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -208,7 +208,7 @@ where
     let all = requests.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let (request, unread) = unread::lend(request);
-        let (under_way, answer) = (all.begin(), answer(request));
+        let (under_way, answer) = (all.begin(request.version()), answer(request));
         async move {
             let mut answer = answer.await;
             if let Some(unread) = unread {
@@ -231,16 +231,23 @@ where
         .keep_alive_timeout(PING_DEADLINE);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
+    let to_its_end = async {
+        tokio::select! {
+            ended = connection.as_mut() => return ended,
+            () = requests.idle() => {}
+            () = stop.cancelled() => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        tokio::select! {
+            ended = connection => ended,
+            // Who does not even take the last short answer is not waited for.
+            () = requests.idle() => Ok(()),
+        }
+    };
     tokio::select! {
-        ended = connection.as_mut() => return ended,
-        () = requests.idle() => {}
-        () = stop.cancelled() => {}
-    }
-    connection.as_mut().graceful_shutdown();
-    tokio::select! {
-        ended = connection => ended,
-        // Who does not even take the last short answer is not waited for.
-        () = requests.idle() => Ok(()),
+        biased;
+        ended = to_its_end => ended,
+        () = requests.frozen() => Err("the client takes nothing more".into()),
     }
 }
 

@@ -1,17 +1,19 @@
-//! Which requests are under way on a connection, and whether it is idle.
+//! Which requests are under way on a connection, and whether it is idle or its client frozen.
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
-use http::Response;
+use http::{Response, Version};
 use http_body::{Frame, SizeHint};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 /// A connection is idle when nothing has been asked on it for so long, as upstream has it.
 pub(super) const IDLE_DEADLINE: Duration = Duration::from_secs(90);
+/// A client of HTTP/1 is frozen when there has been no room for more of its answer for so long. It has no pings, and a full socket is how it reads slowly.
+pub(super) const FROZEN_DEADLINE: Duration = Duration::from_secs(600);
 /// An answer that is no longer is given to the connection at once.
 const SHORT_BYTES: u64 = 64 << 10;
 
@@ -23,13 +25,20 @@ pub(super) struct Requests(Arc<Counts>);
 struct Counts {
     open: AtomicUsize,
     done: AtomicUsize,
+    /// Of a long answer in HTTP/1.
+    turn: AtomicU8,
 }
+
+/// Whose turn it is: the server's, the client's, which has been given a piece, or the client's since the last look.
+const OURS: u8 = 0;
+const THEIRS: u8 = 1;
+const STILL_THEIRS: u8 = 2;
 
 impl Requests {
     /// One has come.
-    pub fn begin(&self) -> UnderWay {
+    pub fn begin(&self, version: Version) -> UnderWay {
         self.0.open.fetch_add(1, Ordering::Relaxed);
-        UnderWay(self.0.clone())
+        UnderWay { counts: self.0.clone(), is_alone: version < Version::HTTP_2 }
     }
 
     /// Waits until the connection is idle. That is seen when it has been so for up to twice as long.
@@ -42,31 +51,49 @@ impl Requests {
             }
         }
     }
+
+    /// Waits until the client is frozen. That, too, is seen when it has been so for up to twice as long.
+    pub async fn frozen(&self) {
+        while self.0.turn.compare_exchange(THEIRS, STILL_THEIRS, Ordering::Relaxed, Ordering::Relaxed) != Err(STILL_THEIRS) {
+            tokio::time::sleep(FROZEN_DEADLINE).await;
+        }
+    }
 }
 
 /// A request, for as long as it is worked on.
-pub(super) struct UnderWay(Arc<Counts>);
+pub(super) struct UnderWay {
+    counts: Arc<Counts>,
+    /// It has the connection to itself. In HTTP/2 a client may leave one answer unread, and read others.
+    is_alone: bool,
+}
 
 impl UnderWay {
     /// The answer. While a long one is sent, or a watch goes on, the request is still under way.
     pub fn answered(self, answer: Response<Body>) -> Response<Body> {
         match answer.body().size_hint().exact() {
             Some(length) if length <= SHORT_BYTES => answer,
-            _ => answer.map(|body| Body::new(Sending { body, _under_way: self })),
+            _ => answer.map(|body| Body::new(Sending { body, under_way: self })),
+        }
+    }
+
+    fn pass_turn(&self, to: u8) {
+        if self.is_alone {
+            self.counts.turn.store(to, Ordering::Relaxed);
         }
     }
 }
 
 impl Drop for UnderWay {
     fn drop(&mut self) {
-        self.0.done.fetch_add(1, Ordering::Relaxed);
-        self.0.open.fetch_sub(1, Ordering::Relaxed);
+        self.pass_turn(OURS);
+        self.counts.done.fetch_add(1, Ordering::Relaxed);
+        self.counts.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 struct Sending {
     body: Body,
-    _under_way: UnderWay,
+    under_way: UnderWay,
 }
 
 impl HttpBody for Sending {
@@ -74,7 +101,9 @@ impl HttpBody for Sending {
     type Error = axum::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        Pin::new(&mut self.body).poll_frame(context)
+        let piece = Pin::new(&mut self.body).poll_frame(context);
+        self.under_way.pass_turn(if piece.is_ready() { THEIRS } else { OURS });
+        piece
     }
 
     fn is_end_stream(&self) -> bool {

@@ -4,6 +4,7 @@ use crate::testing::within;
 use futures::future::join;
 use http::StatusCode;
 use http::header::{CONNECTION, UPGRADE};
+use requests::FROZEN_DEADLINE;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::SystemTime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
@@ -69,6 +70,34 @@ async fn a_body_that_nobody_reads_can_be_sent_to_its_end_if_any_may_be_so_large(
         let request = format!("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: {bytes}\r\n\r\n{}", " ".repeat(bytes));
         assert_eq!(client.write_all(request.as_bytes()).await.is_ok(), is_taken, "{bytes}");
     }
+}
+
+async fn endless(_: Request<Body>) -> Response<Body> {
+    Response::new(Body::from_stream(futures::stream::repeat_with(|| Ok::<_, io::Error>(vec![0; 1000]))))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_of_http1_may_read_slowly_and_is_let_go_when_it_reads_nothing() {
+    let (mut client, server) = duplex(4096);
+    let ended = tokio::spawn(talk(server, CancellationToken::new(), endless));
+    client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+    for _ in 0..5 {
+        tokio::time::sleep(FROZEN_DEADLINE * 9 / 10).await;
+        client.read_exact(&mut vec![0; 100_000]).await.unwrap();
+    }
+    let began = Instant::now();
+    tokio::time::timeout(FROZEN_DEADLINE * 2, ended).await.unwrap().unwrap().unwrap_err();
+    assert!(began.elapsed() >= FROZEN_DEADLINE, "after {:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_of_http2_may_leave_an_answer_unread() {
+    let (client, server) = duplex(1 << 16);
+    let ended = tokio::spawn(talk(server, CancellationToken::new(), endless));
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client)).await.unwrap();
+    tokio::spawn(connection);
+    let _unread = sender.send_request(Request::get("http://a/").body(Body::empty()).unwrap()).await.unwrap();
+    assert!(tokio::time::timeout(LONG, ended).await.is_err());
 }
 
 /// Its client answers pings for as long as it lives.
