@@ -5,11 +5,12 @@ use std::fmt::{Display, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use http::{HeaderMap, HeaderName};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tricorn_proto::etcdserverpb::AlarmType;
 use tricorn_store::mvcc::Census;
-use tricorn_store::{BUCKETS, Counter, Counters, Peer, Store, TimingSnapshot, process_metrics};
+use tricorn_store::{Counter, Counters, Peer, Store, TimingSnapshot, process_metrics};
 
 use crate::config::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 use crate::shared::Shared;
@@ -88,6 +89,10 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
+/// Where a client names its version, and those that are told apart. The first stands for all others, for the same reason as in [`METHODS`].
+static VERSION: HeaderName = HeaderName::from_static("client-api-version");
+const VERSIONS: [&str; 8] = ["unknown", "3.3", "3.4", "3.5", "3.6", "3.7", "3.8", "3.9"];
+
 /// Upper bounds of the buckets for handling times, in seconds: Prometheus' usual ones.
 const HANDLING: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
@@ -124,8 +129,8 @@ impl Method {
     }
 
     fn times(&self, text: &mut Text, name: &str, labels: &str) {
-        let buckets: Vec<(f64, u64)> = HANDLING.iter().zip(&self.buckets).map(|(bound, bucket)| (*bound, bucket.get())).collect();
-        text.buckets(name, labels, &buckets, self.ended(), Duration::from_micros(self.micros.get()).as_secs_f64());
+        let buckets = HANDLING.into_iter().zip(self.buckets.iter().map(Counter::get));
+        text.buckets(name, labels, buckets, self.ended(), Duration::from_micros(self.micros.get()).as_secs_f64());
     }
 }
 
@@ -140,6 +145,8 @@ struct Check {
 /// What the door counts itself.
 pub(crate) struct Metrics {
     methods: Vec<Method>,
+    /// Plain calls and streams, by [`VERSIONS`].
+    clients: [[Counter; 2]; VERSIONS.len()],
     sent: Counter,
     received: Counter,
     /// Answers of `/health`.
@@ -156,8 +163,8 @@ impl Metrics {
     pub fn new() -> Self {
         let methods = METHODS.iter().map(|_| Method::default()).collect();
         let [sent, received, healthy, unhealthy] = Default::default();
-        let (checks, census) = Default::default();
-        Self { methods, sent, received, healthy, unhealthy, checks, census, counting: Arc::new(Semaphore::new(1)) }
+        let (clients, checks, census) = Default::default();
+        Self { methods, clients, sent, received, healthy, unhealthy, checks, census, counting: Arc::new(Semaphore::new(1)) }
     }
 
     /// Notes the outcome of a check of `/livez` or `/readyz`.
@@ -175,10 +182,12 @@ impl Metrics {
     }
 
     /// Notes a call by its path; the number is for [`Self::handled`].
-    pub fn started(&self, path: &str) -> Option<usize> {
+    pub fn started(&self, path: &str, headers: &HeaderMap) -> Option<usize> {
         let (service, name) = path.strip_prefix('/')?.split_once('/')?;
         let at = METHODS.iter().position(|method| method.0 == service && method.1 == name)?;
         self.methods.get(at)?.started.add(1);
+        let version = headers.get(&VERSION).and_then(|named| VERSIONS.iter().position(|version| named == version));
+        self.clients.get(version.unwrap_or(0))?.get(usize::from(self.is_stream(at)))?.add(1);
         Some(at)
     }
 
@@ -233,8 +242,9 @@ impl Metrics {
             text.gauge("etcd_debugging_mvcc_keys_total", "Keys that there are.", keys);
         }
         store_metrics(&mut text, store);
-        counts(&mut text, &store.counters());
+        [counts, transfer_metrics, apply_metrics].iter().for_each(|write| write(&mut text, &store.counters()));
         self.call_metrics(&mut text);
+        self.client_metrics(&mut text);
         text.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", self.sent.get());
         text.counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from clients.", self.received.get());
         text.counter("etcd_server_health_success", "Times /health has said yes.", self.healthy.get());
@@ -260,6 +270,16 @@ impl Metrics {
         for ((probe, name), check) in checks.iter() {
             for (status, count) in [("error", check.errors), ("success", check.successes)] {
                 text.sample("etcd_server_healthchecks_total", &format!("name=\"{name}\",status=\"{status}\",type=\"{probe}\""), count);
+            }
+        }
+    }
+
+    fn client_metrics(&self, text: &mut Text) {
+        let name = "etcd_server_client_requests_total";
+        text.head(name, "counter", "Calls begun, by the version that their clients have named.");
+        for (version, kinds) in VERSIONS.iter().zip(&self.clients) {
+            for (kind, count) in ["unary", "stream"].iter().zip(kinds).filter(|(_, count)| count.get() > 0) {
+                text.sample(name, &format!("client_api_version=\"{version}\",type=\"{kind}\""), count.get());
             }
         }
     }
@@ -385,10 +405,6 @@ fn counts(text: &mut Text, counters: &Counters) {
         ("etcd_mvcc_txn_total", "Transactions read or applied here.", &counters.txns),
         ("etcd_network_peer_received_bytes_total", "Bytes received from other members.", &counters.peer_received_bytes),
         ("etcd_network_peer_sent_bytes_total", "Bytes sent to other members.", &counters.peer_sent_bytes),
-        ("etcd_network_snapshot_receive_failures", "States of a leader that were not taken.", &counters.snapshots_received.failures),
-        ("etcd_network_snapshot_receive_success", "Those that were.", &counters.snapshots_received.successes),
-        ("etcd_network_snapshot_send_failures", "States that a follower did not take.", &counters.snapshots_sent.failures),
-        ("etcd_network_snapshot_send_success", "Those that it did.", &counters.snapshots_sent.successes),
         ("etcd_server_learner_promote_failures", "Promotions that failed while this member led.", &counters.promotions.failures),
         ("etcd_server_learner_promote_successes", "Those that did not.", &counters.promotions.successes),
         ("tricorn_store_scrubs_total", "Scrubs that have read all files of the state and the log, or found damage.", &counters.scrubs),
@@ -403,6 +419,30 @@ fn counts(text: &mut Text, counters: &Counters) {
         ("tricorn_store_slow_watchers_total", "Times a watch fell behind and read history.", &counters.slow_watchers),
     ] {
         text.counter(name, help, counter.get());
+    }
+}
+
+fn transfer_metrics(text: &mut Text, counters: &Counters) {
+    for (way, which, transfers) in
+        [("receive", "from a leader", &counters.snapshots_received), ("send", "to a follower", &counters.snapshots_sent)]
+    {
+        let name = |what| format!("etcd_network_snapshot_{way}_{what}");
+        text.counter(&name("success"), &format!("States {which} that were taken."), transfers.outcomes.successes.get());
+        text.counter(&name("failures"), "Those that were not.", transfers.outcomes.failures.get());
+        text.gauge(&name("inflights_total"), "Those that are under way.", transfers.under_way());
+        let name = name("total_duration_seconds");
+        text.head(&name, "histogram", "Time until one was taken.");
+        text.timing(&name, "", &transfers.times.snapshot());
+    }
+}
+
+fn apply_metrics(text: &mut Text, counters: &Counters) {
+    let name = "etcd_server_apply_duration_seconds";
+    text.head(name, "histogram", "Commands that were applied, without the write to the state.");
+    for (op, success, timing) in counters.applies.all() {
+        if let Some(timing) = Some(timing.snapshot()).filter(|timing| timing.count > 0) {
+            text.timing(name, &format!("op=\"{op}\",success=\"{success}\",version=\"v3\""), &timing);
+        }
     }
 }
 
@@ -428,13 +468,12 @@ impl Text {
         self.sample(name, "", value);
     }
 
-    fn timing(&mut self, name: &str, labels: &str, timing: &TimingSnapshot) {
-        let buckets: Vec<(f64, u64)> = BUCKETS.iter().copied().zip(timing.buckets).collect();
-        self.buckets(name, labels, &buckets, timing.count, timing.sum);
+    fn timing<const MICROS: u32, const N: usize>(&mut self, name: &str, labels: &str, timing: &TimingSnapshot<MICROS, N>) {
+        self.buckets(name, labels, timing.buckets(), timing.count, timing.sum);
     }
 
     /// A histogram's samples, from buckets that each count only their own.
-    fn buckets(&mut self, name: &str, labels: &str, buckets: &[(f64, u64)], count: u64, sum: f64) {
+    fn buckets(&mut self, name: &str, labels: &str, buckets: impl Iterator<Item = (f64, u64)>, count: u64, sum: f64) {
         let comma = if labels.is_empty() { "" } else { "," };
         let mut total = 0;
         for (bound, own) in buckets {
@@ -454,11 +493,11 @@ mod tests {
     #[test]
     fn only_known_calls_are_counted_and_buckets_add_up() {
         let metrics = Metrics::new();
-        assert_eq!(metrics.started("/etcdserverpb.KV/Invented"), None);
-        let put = metrics.started("/etcdserverpb.KV/Put").unwrap_or_default();
+        assert_eq!(metrics.started("/etcdserverpb.KV/Invented", &HeaderMap::new()), None);
+        let put = metrics.started("/etcdserverpb.KV/Put", &HeaderMap::new()).unwrap_or_default();
         metrics.handled(put, 0, Duration::from_millis(7));
         metrics.handled(put, 3, Duration::from_secs(60));
-        metrics.started("/v3lockpb.Lock/Lock");
+        metrics.started("/v3lockpb.Lock/Lock", &HeaderMap::new());
         let mut text = Text(String::new());
         metrics.call_metrics(&mut text);
         assert!(!text.0.contains("grpc_server_handling_seconds_count{grpc_method=\"Lock\""));
@@ -473,5 +512,18 @@ mod tests {
         ] {
             assert!(text.0.contains(line), "{line} is not in\n{}", text.0);
         }
+    }
+
+    #[test]
+    fn clients_cannot_invent_versions() {
+        let metrics = Metrics::new();
+        for (path, version) in [("/etcdserverpb.KV/Put", "3.5"), ("/etcdserverpb.Watch/Watch", "3.5"), ("/etcdserverpb.KV/Put", "3.5\"")] {
+            metrics.started(path, &version.parse().into_iter().map(|version| (VERSION.clone(), version)).collect());
+        }
+        let mut text = Text(String::new());
+        metrics.client_metrics(&mut text);
+        let told: Vec<_> =
+            text.0.lines().filter_map(|line| line.strip_prefix("etcd_server_client_requests_total{client_api_version=")).collect();
+        assert_eq!(told, [r#""unknown",type="unary"} 1"#, r#""3.5",type="unary"} 1"#, r#""3.5",type="stream"} 1"#]);
     }
 }

@@ -218,7 +218,7 @@ struct Answering<M: Deref<Target = Metrics>> {
 impl<M: Deref<Target = Metrics>> Answering<M> {
     /// Counts a call, if it is a known one.
     fn begin(metrics: M, path: &str, headers: &HeaderMap) -> Option<Self> {
-        let method = metrics.started(path)?;
+        let method = metrics.started(path, headers)?;
         Some(Self { metrics, method, begun: Instant::now(), timeout: deadline::timeout(headers).ok().flatten(), code: None })
     }
 }

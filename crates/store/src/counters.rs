@@ -2,11 +2,12 @@
 
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tricorn_mvcc::LeaseChange;
 use tricorn_proto::etcdserverpb::TxnResponse;
 use tricorn_proto::etcdserverpb::response_op::Response;
 use tricorn_proto::peer::answer::Reply;
+use tricorn_proto::peer::command::Op;
 
 /// What etcd calls slow.
 pub(crate) const SLOW_APPLY: Duration = Duration::from_millis(100);
@@ -69,48 +70,114 @@ impl Outcomes {
     }
 }
 
-/// How long something took: totals and etcd's exponential buckets.
+/// Whole states on their way between members.
 #[derive(Debug, Default)]
-pub struct Timing {
-    cells: Mutex<TimingSnapshot>,
+pub struct Transfers {
+    begun: Counter,
+    /// How they have ended.
+    pub outcomes: Outcomes,
+    /// How long those took that went well.
+    pub times: Timing<100_000, 10>,
 }
 
-/// Upper bounds of the buckets, in seconds: 1 ms doubling up to about 8 s.
-pub const BUCKETS: [f64; 14] = [0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096, 8.192];
+impl Transfers {
+    /// See [`Outcomes::count`].
+    pub(crate) async fn count<T, E>(&self, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        let begun = Instant::now();
+        self.begun.add(1);
+        self.outcomes.count(work).await.inspect(|_| self.times.record(begun.elapsed()))
+    }
+
+    /// Those that have not ended.
+    #[must_use]
+    pub fn under_way(&self) -> u64 {
+        self.begun.get().saturating_sub(self.outcomes.successes.get() + self.outcomes.failures.get())
+    }
+}
+
+/// How long something took: totals, and `N` buckets whose bounds double from `MICROS` on, as etcd's do.
+#[derive(Debug, Default)]
+pub struct Timing<const MICROS: u32 = 1000, const N: usize = 14> {
+    cells: Mutex<TimingSnapshot<MICROS, N>>,
+}
 
 /// A [`Timing`] at one moment.
-#[derive(Debug, Default, Clone, PartialEq)]
-pub struct TimingSnapshot {
-    /// Occurrences that took no longer than the bound of the same place in [`BUCKETS`], and no less than the one before.
-    pub buckets: [u64; BUCKETS.len()],
+#[derive(Debug, Clone, PartialEq)]
+pub struct TimingSnapshot<const MICROS: u32 = 1000, const N: usize = 14> {
+    buckets: [u64; N],
     /// All occurrences.
     pub count: u64,
     /// Seconds altogether.
     pub sum: f64,
 }
 
-impl TimingSnapshot {
+impl<const MICROS: u32, const N: usize> Default for TimingSnapshot<MICROS, N> {
+    fn default() -> Self {
+        Self { buckets: [0; N], count: 0, sum: 0.0 }
+    }
+}
+
+impl<const MICROS: u32, const N: usize> TimingSnapshot<MICROS, N> {
+    fn bounds() -> impl Iterator<Item = f64> {
+        std::iter::successors(Some(f64::from(MICROS) / 1e6), |bound| Some(bound * 2.0))
+    }
+
+    /// Upper bounds in seconds, each with the occurrences that took no longer, and longer than the one before.
+    pub fn buckets(&self) -> impl Iterator<Item = (f64, u64)> {
+        Self::bounds().zip(self.buckets)
+    }
+
     pub(crate) fn record(&mut self, took: Duration) {
         let seconds = took.as_secs_f64();
         self.count += 1;
         self.sum += seconds;
-        if let Some(at) = BUCKETS.iter().position(|bound| seconds <= *bound)
-            && let Some(bucket) = self.buckets.get_mut(at)
-        {
+        if let Some((_, bucket)) = Self::bounds().zip(&mut self.buckets).find(|(bound, _)| seconds <= *bound) {
             *bucket += 1;
         }
     }
 }
 
-impl Timing {
+impl<const MICROS: u32, const N: usize> Timing<MICROS, N> {
     pub(crate) fn record(&self, took: Duration) {
         self.cells.lock().record(took);
     }
 
     /// The totals now.
     #[must_use]
-    pub fn snapshot(&self) -> TimingSnapshot {
+    pub fn snapshot(&self) -> TimingSnapshot<MICROS, N> {
         self.cells.lock().clone()
+    }
+}
+
+/// How long commands took to be applied, without the write to the state that many share.
+#[derive(Debug, Default)]
+pub struct Applies([[Timing<100, 20>; 2]; Self::KINDS.len()]);
+
+impl Applies {
+    /// As etcd calls them.
+    const KINDS: [&str; 10] =
+        ["Put", "DeleteRange", "Txn", "Compaction", "LeaseGrant", "LeaseRevoke", "LeaseCheckpoint", "Alarm", "Auth", "unknown"];
+
+    pub(crate) fn record(&self, op: Option<&Op>, is_success: bool, took: Duration) {
+        let [put, delete, txn, compaction, grant, revoke, checkpoint, alarm, auth, other] = &self.0;
+        let [failures, successes] = match op {
+            Some(Op::Put(_)) => put,
+            Some(Op::DeleteRange(_)) => delete,
+            Some(Op::Txn(_)) => txn,
+            Some(Op::Compact(_)) => compaction,
+            Some(Op::LeaseGrant(_)) => grant,
+            Some(Op::LeaseRevoke(_)) => revoke,
+            Some(Op::LeaseCheckpoint(_)) => checkpoint,
+            Some(Op::Alarm(_)) => alarm,
+            Some(Op::Auth(_)) => auth,
+            Some(Op::Group(_) | Op::Quota(_) | Op::Bump(_)) | None => other,
+        };
+        if is_success { successes } else { failures }.record(took);
+    }
+
+    /// By kind, and by whether they were done or refused.
+    pub fn all(&self) -> impl Iterator<Item = (&'static str, bool, &Timing<100, 20>)> {
+        Self::KINDS.into_iter().zip(&self.0).flat_map(|(kind, [failures, successes])| [(kind, false, failures), (kind, true, successes)])
     }
 }
 
@@ -123,6 +190,8 @@ pub struct Counters {
     pub logged_bytes: Counter,
     /// Batches written to the state.
     pub commit: Timing,
+    /// Commands that were applied.
+    pub applies: Applies,
     /// Times a leader was seen after another, or after none.
     pub leader_changes: Counter,
     /// Times that this member, as leader, has woken for a heartbeat when the next one was due already.
@@ -138,9 +207,9 @@ pub struct Counters {
     /// Bytes of requests received from other members.
     pub peer_received_bytes: Counter,
     /// Whole states that this member has sent as leader.
-    pub snapshots_sent: Outcomes,
+    pub snapshots_sent: Transfers,
     /// Those that a leader has sent it.
-    pub snapshots_received: Outcomes,
+    pub snapshots_received: Transfers,
     /// Learners that it was to make voters as leader.
     pub promotions: Outcomes,
     /// Ranges that were read here, also in transactions, and each page by itself.
@@ -202,5 +271,30 @@ impl Counters {
                 Response::ResponseTxn(inner) => self.txn(inner),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    #[test]
+    fn a_time_lies_in_the_first_bucket_that_is_long_enough_or_in_none() {
+        let mut timing = TimingSnapshot::<100, 3>::default();
+        [100, 101, 400, 401].into_iter().for_each(|micros| timing.record(Duration::from_micros(micros)));
+        assert_eq!((timing.buckets().collect::<Vec<_>>(), timing.count), (vec![(0.0001, 1), (0.0002, 1), (0.0004, 1)], 4));
+    }
+
+    #[test]
+    fn a_transfer_is_under_way_until_it_ends_or_is_given_up() {
+        let transfers = Transfers::default();
+        let mut stuck = Box::pin(transfers.count(std::future::pending::<Result<(), ()>>()));
+        assert_eq!(stuck.as_mut().now_or_never(), None);
+        for end in [Ok(()), Err(())] {
+            assert_eq!((transfers.count(async { end }).now_or_never(), transfers.under_way()), (Some(end), 1));
+        }
+        drop(stuck);
+        assert_eq!((transfers.under_way(), transfers.outcomes.failures.get(), transfers.times.snapshot().count), (0, 2, 1));
     }
 }

@@ -81,7 +81,7 @@ pub use auth::Credential;
 pub use config::{
     AuthConfig, AutoCompaction, Bootstrap, CallerCheck, CorruptionChecks, InitialMember, PeerListen, PeerTls, Storage, StoreConfig, Timing,
 };
-pub use counters::{BUCKETS, Counter, Counters, TimingSnapshot};
+pub use counters::{Counter, Counters, TimingSnapshot};
 pub use engine::{Disk, Engine, MemoryDisk, Purpose, RocksDisk, RocksOptions, Steps, inspect_log};
 pub use error::{Error, Result};
 pub use events::Events;

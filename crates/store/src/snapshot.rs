@@ -36,6 +36,8 @@ const REST: u32 = 3;
 const LONGEST_REST: Duration = Duration::from_millis(20);
 /// For so long a snapshot gives way to other work. One that went on so would be outrun by the writes that follow it.
 const GENTLE: Duration = Duration::from_secs(20);
+/// A member that has served nobody for so long has nobody to be disturbed.
+const QUIET: Duration = Duration::from_millis(250);
 /// Who takes nothing of a snapshot for so long gets no more: while it is read, no file of the state can go.
 const STALLED: Duration = Duration::from_secs(120);
 /// Largest key or value that is believed.
@@ -67,9 +69,27 @@ fn damaged(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("damaged snapshot: {what}"))
 }
 
-/// How long to rest after a chunk that took `read`, in a snapshot that has gone on for `age`: so whoever else wants the processor gets it.
-fn rest(read: Duration, age: Duration) -> Option<Duration> {
-    (age < GENTLE).then(|| read.min(LONGEST_REST) * REST)
+/// When a snapshot gives way, so that clients who want the processor get it.
+struct Rests {
+    begun: Instant,
+    /// A number that grows with whatever is written or read here.
+    served: u64,
+    /// Until when more of that is expected.
+    busy: Instant,
+}
+
+impl Rests {
+    fn new(now: Instant, served: u64) -> Self {
+        Self { begun: now, served, busy: now }
+    }
+
+    /// How long to rest after a chunk that took `read`.
+    fn after(&mut self, read: Duration, now: Instant, served: u64) -> Option<Duration> {
+        if std::mem::replace(&mut self.served, served) != served {
+            self.busy = now + QUIET;
+        }
+        (now < self.begun + GENTLE && now < self.busy).then(|| read.min(LONGEST_REST) * REST)
+    }
 }
 
 /// Says whose state it is, once that is known.
@@ -103,7 +123,7 @@ pub(crate) async fn send(state: &State, cluster_id: u64, receiver: Receiver) -> 
     let on_error = if matches!(receiver, Receiver::Starting { .. }) { Damage::remark } else { Damage::notice };
     let (chunks, read_chunks) = mpsc::channel(4);
     let (head_known, head) = tokio::sync::oneshot::channel();
-    let (engine, damage) = (state.engine(), state.damage.clone());
+    let (engine, damage, counters) = (state.engine(), state.damage.clone(), state.counters.clone());
     let read = move |pass: Pass<'_>| {
         let Err(error) = form(engine.as_ref(), cluster_id, head_known, pass) else { return };
         on_error(&damage, &error);
@@ -117,10 +137,11 @@ pub(crate) async fn send(state: &State, cluster_id: u64, receiver: Receiver) -> 
         let reading = tokio::task::spawn_blocking(move || {
             let _with_its_place = receiver;
             let gone = |()| io::Error::new(io::ErrorKind::BrokenPipe, "nobody reads the snapshot");
-            let first = Instant::now();
-            let mut begun = first;
+            let served = || counters.applied_bytes.get() + counters.ranges.get();
+            let mut begun = Instant::now();
+            let mut rests = Rests::new(begun, served());
             let mut pass = |chunk: io::Result<Bytes>| {
-                if let Some(rest) = rest(begun.elapsed(), first.elapsed()).filter(|_| !is_urgent) {
+                if let Some(rest) = rests.after(begun.elapsed(), Instant::now(), served()).filter(|_| !is_urgent) {
                     host::nap(rest);
                 }
                 let sent = match chunk {
@@ -410,11 +431,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_young_snapshot_rests() {
-        let ms = Duration::from_millis;
-        assert_eq!(rest(ms(1), ms(0)), Some(ms(3)));
-        assert_eq!(rest(ms(500), ms(19_000)), Some(ms(60)));
-        assert_eq!(rest(ms(1), ms(20_000)), None);
+    fn only_a_young_snapshot_rests_and_only_beside_clients() {
+        let (ms, begun) = (Duration::from_millis, Instant::now());
+        let mut rests = Rests::new(begun, 7);
+        for (read, age, served, wanted) in [
+            (1, 1, 7, None),
+            (1, 30, 8, Some(3)),
+            (1, 279, 8, Some(3)),
+            (1, 280, 8, None),
+            (500, 19_000, 9, Some(60)),
+            (1, 20_000, 10, None),
+        ] {
+            assert_eq!(rests.after(ms(read), begun + ms(age), served), wanted.map(ms), "at {age} ms");
+        }
     }
 
     #[test]

@@ -81,7 +81,7 @@ pub(crate) struct State {
     auth: AtomicU64,
     /// What watches over space, as the state machine has it.
     room: ArcSwap<Room>,
-    counters: Arc<Counters>,
+    pub counters: Arc<Counters>,
 }
 
 /// What has been said to all members about the space that they may take.
@@ -474,11 +474,12 @@ impl Applier {
         at: LogId,
         effects: &mut Effects,
     ) -> io::Result<tricorn_mvcc::Result<Reply>> {
-        let before = self.machine.revision();
+        let (before, begun) = (self.machine.revision(), std::time::Instant::now());
         let applied = self.machine.apply(pending, command, Place { term: at.leader_id.term, index: at.index });
         if let Some(error) = applied.answer.as_ref().err().filter(|error| error.is_local()) {
             return Err(io::Error::new(io::Error::from(error.clone()).kind(), format!("apply entry {at}: {error}")));
         }
+        self.state.counters.applies.record(command.op.as_ref(), applied.answer.is_ok(), begun.elapsed());
         self.state.counters.applied(&applied);
         if applied.revision != before {
             effects.published.push(Published { revision: applied.revision, events: applied.events.into() });

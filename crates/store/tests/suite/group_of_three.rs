@@ -166,8 +166,8 @@ async fn a_member_left_far_behind_is_sent_a_snapshot() {
     assert_eq!(within(store.range(count)).await.unwrap().count, 3000);
     let hash = group.store(leader).hash_kv(0).await.unwrap();
     assert_eq!(store.hash_kv(0).await.unwrap(), hash);
-    let sent = || (0..3).map(|n| group.store(n).counters().snapshots_sent.successes.get()).sum::<u64>();
-    until("both have counted it", async || sent() > 0 && store.counters().snapshots_received.successes.get() > 0).await;
+    let sent = || (0..3).map(|n| group.store(n).counters().snapshots_sent.outcomes.successes.get()).sum::<u64>();
+    until("both have counted it", async || sent() > 0 && store.counters().snapshots_received.outcomes.successes.get() > 0).await;
     // And it still watches and writes.
     let mut watch = store.watch(WatchOptions { key: "new".into(), ..WatchOptions::default() });
     within(store.put(put("new", "x"), None)).await.unwrap();
