@@ -1,12 +1,12 @@
 //! Whether the other members answer, and how far away they are. Each asks each once a second, which also keeps the connections open that an
-//! election needs, and those by which the others reach a member that they cannot call.
+//! election and its winner need, and those by which the others reach a member that they cannot call.
 
 use crate::counters::TimingSnapshot;
 use crate::link::{Lane, Link};
 use crate::node::Node;
 use crate::store::Store;
 use crate::ticks::Ticks;
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
@@ -141,7 +141,7 @@ pub(crate) async fn drive(node: Arc<Node>) {
                     return;
                 }
                 let due = node.others().into_iter().filter(|id| asked.insert(*id));
-                under_way.extend(due.map(|id| join(probe(&node, id), look_for(&node, id)).map(move |_| id)));
+                under_way.extend(due.map(|id| join3(probe(&node, id), prepare_to_lead(&node, id), look_for(&node, id)).map(move |_| id)));
             }
         }
         let (others, voters) = (node.others(), Vec::from_iter(node.raft.voter_ids()));
@@ -157,6 +157,17 @@ async fn time(node: &Node, link: &dyn Link) -> Option<(Duration, Option<Duration
     // Of no lease: the least that can be asked which only the member that is meant answers.
     let millis = link.time_left(0, node.election_timeout * 2).await.ok()?.election_timeout_millis;
     Some((begun.elapsed(), (millis > 0).then(|| Duration::from_millis(millis))))
+}
+
+/// Has a connection for entries to a voter before it is needed. To make one takes round trips, and seconds where the first URL leads nowhere.
+async fn prepare_to_lead(node: &Node, member: u64) {
+    let both_vote = node.raft.voter_ids().filter(|id| [node.id, member].contains(id)).count() == 2;
+    if both_vote
+        && !node.leadership.borrow().is_leader
+        && let Ok(link) = node.links.get(member, Lane::Log)
+    {
+        time(node, link.as_ref()).await;
+    }
 }
 
 /// Sees whether a member that is to move has done so.

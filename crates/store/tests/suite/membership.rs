@@ -145,6 +145,20 @@ async fn who_cannot_be_called_takes_part_through_its_own_calls() {
     group.shutdown().await;
 }
 
+/// A follower once made that for entries when it had won, which took seconds where a member could not be called.
+#[tokio::test(flavor = "multi_thread")]
+async fn followers_have_all_connections_that_a_leader_needs() {
+    let group = Group::of_three(false, calm()).await;
+    let sockets = || std::fs::read_to_string("/proc/net/tcp").unwrap();
+    for seat in &group.seats {
+        // See proc_net(5): the local address, the remote one, and the state.
+        let port = format!(":{:04X}", seat.port.address().port());
+        let is_open = |line: &&str| matches!(line.split_whitespace().collect::<Vec<_>>()[..], [_, at, _, "01", ..] if at.ends_with(&port));
+        until("both others have one for votes, one for entries and a spare", async || sockets().lines().filter(is_open).count() >= 6).await;
+    }
+    group.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_removed_before_it_has_heard_of_anybody_ends() {
     let mut group = Group::of(1, false, calm()).await;
