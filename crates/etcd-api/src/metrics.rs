@@ -362,6 +362,7 @@ fn store_metrics(text: &mut Text, store: &Store) {
     text.gauge("etcd_disk_defrag_inflight", "1 while it is defragmented.", u8::from(now.is_defragmenting));
     text.gauge("etcd_server_snapshot_apply_in_progress_total", "1 while a leader sends it a state.", u8::from(now.is_installing));
     text.gauge("etcd_debugging_mvcc_watcher_total", "Watches that are open.", now.watchers);
+    text.gauge("etcd_debugging_mvcc_slow_watcher_total", "Those that have history to read.", counters.unsynced_watchers.get());
     peer_metrics(text, now.member_id, &store.peers());
 }
 
@@ -429,7 +430,7 @@ fn transfer_metrics(text: &mut Text, counters: &Counters) {
         let name = |what| format!("etcd_network_snapshot_{way}_{what}");
         text.counter(&name("success"), &format!("States {which} that were taken."), transfers.outcomes.successes.get());
         text.counter(&name("failures"), "Those that were not.", transfers.outcomes.failures.get());
-        text.gauge(&name("inflights_total"), "Those that are under way.", transfers.under_way());
+        text.gauge(&name("inflights_total"), "Those that are under way.", transfers.under_way.get());
         let name = name("total_duration_seconds");
         text.head(&name, "histogram", "Time until one was taken.");
         text.timing(&name, "", &transfers.times.snapshot());

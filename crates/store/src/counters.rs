@@ -1,6 +1,7 @@
 //! What the store counts about itself.
 
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tricorn_mvcc::LeaseChange;
@@ -50,6 +51,26 @@ impl Drop for OneMore<'_> {
     }
 }
 
+/// How many are in some state: each of them keeps a [`Mark`] for as long as it is.
+#[derive(Debug, Default)]
+pub struct Gauge(Mark);
+
+/// See [`Gauge`].
+#[derive(Debug, Default)]
+pub(crate) struct Mark(Arc<()>);
+
+impl Gauge {
+    /// How many there are now.
+    #[must_use]
+    pub fn get(&self) -> usize {
+        Arc::strong_count(&self.0.0) - 1
+    }
+
+    pub(crate) fn mark(&self) -> Mark {
+        Mark(self.0.0.clone())
+    }
+}
+
 /// How often something has gone well, and how often not.
 #[derive(Debug, Default)]
 pub struct Outcomes {
@@ -73,7 +94,8 @@ impl Outcomes {
 /// Whole states on their way between members.
 #[derive(Debug, Default)]
 pub struct Transfers {
-    begun: Counter,
+    /// Those that have not ended.
+    pub under_way: Gauge,
     /// How they have ended.
     pub outcomes: Outcomes,
     /// How long those took that went well.
@@ -83,15 +105,8 @@ pub struct Transfers {
 impl Transfers {
     /// See [`Outcomes::count`].
     pub(crate) async fn count<T, E>(&self, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-        let begun = Instant::now();
-        self.begun.add(1);
+        let (begun, _under_way) = (Instant::now(), self.under_way.mark());
         self.outcomes.count(work).await.inspect(|_| self.times.record(begun.elapsed()))
-    }
-
-    /// Those that have not ended.
-    #[must_use]
-    pub fn under_way(&self) -> u64 {
-        self.begun.get().saturating_sub(self.outcomes.successes.get() + self.outcomes.failures.get())
     }
 }
 
@@ -202,6 +217,8 @@ pub struct Counters {
     pub failed_proposals: Counter,
     /// Times a watcher fell behind and was sent to read history.
     pub slow_watchers: Counter,
+    /// Watchers that have history to read, for whatever reason.
+    pub unsynced_watchers: Gauge,
     /// Bytes of requests sent to other members.
     pub peer_sent_bytes: Counter,
     /// Bytes of requests received from other members.
@@ -292,9 +309,9 @@ mod tests {
         let mut stuck = Box::pin(transfers.count(std::future::pending::<Result<(), ()>>()));
         assert_eq!(stuck.as_mut().now_or_never(), None);
         for end in [Ok(()), Err(())] {
-            assert_eq!((transfers.count(async { end }).now_or_never(), transfers.under_way()), (Some(end), 1));
+            assert_eq!((transfers.count(async { end }).now_or_never(), transfers.under_way.get()), (Some(end), 1));
         }
         drop(stuck);
-        assert_eq!((transfers.under_way(), transfers.outcomes.failures.get(), transfers.times.snapshot().count), (0, 2, 1));
+        assert_eq!((transfers.under_way.get(), transfers.outcomes.failures.get(), transfers.times.snapshot().count), (0, 2, 1));
     }
 }

@@ -3,7 +3,7 @@
 //! Each watcher has a bounded queue. One that does not keep up is taken off the live feed and reads history until it has
 //! caught up; it never holds up apply, and it misses nothing. Nor may all queues together keep much: what has lain in them for long is dropped.
 
-use crate::counters::Counters;
+use crate::counters::{Counters, Mark};
 use crate::events::Events;
 use crate::interests::{Interests, Keys};
 use crate::lately::Lately;
@@ -47,8 +47,8 @@ pub(crate) enum Item {
 struct Queue {
     items: VecDeque<Item>,
     bytes: usize,
-    /// On the live feed: everything from `next` on will be queued.
-    live: bool,
+    /// It has history to read.
+    unsynced: Option<Mark>,
     /// The first revision that is neither queued nor delivered.
     next: i64,
     progress_wanted: bool,
@@ -87,6 +87,16 @@ impl Item {
 }
 
 impl Queue {
+    /// On the live feed: everything from `next` on will be queued.
+    fn is_live(&self) -> bool {
+        self.unsynced.is_none()
+    }
+
+    /// Takes it off the live feed: its watcher is to read history from `next` on.
+    fn fall_back(&mut self, next: i64, counters: &Counters) {
+        (self.next, self.unsynced) = (next, Some(counters.unsynced_watchers.mark()));
+    }
+
     /// Whether what comes next has to be read from history.
     fn is_full(&self) -> bool {
         self.items.len() >= QUEUE || self.bytes >= QUEUE_BYTES
@@ -100,9 +110,10 @@ impl Queue {
     fn drop_if_as_old(&mut self, old: i64, counters: &Counters) {
         let first = self.items.iter().find_map(|item| if let Item::Events(revision, _) = item { Some(*revision) } else { None });
         let Some(first) = first.filter(|first| *first <= old) else { return };
-        counters.slow_watchers.add(self.live.into());
+        counters.slow_watchers.add(self.is_live().into());
         self.progress_wanted |= std::mem::take(&mut self.items).iter().any(|item| matches!(item, Item::Progress(_)));
-        (self.next, self.bytes, self.live) = (first, 0, false);
+        self.bytes = 0;
+        self.fall_back(first, counters);
     }
 
     fn pop(&mut self) -> Option<Item> {
@@ -133,7 +144,7 @@ impl Feed {
         if queue.closed {
             return Step::Closed;
         }
-        if !queue.live {
+        if !queue.is_live() {
             return Step::CatchUp(queue.next);
         }
         if queue.items.capacity() > USUAL {
@@ -152,12 +163,12 @@ impl Feed {
     fn push(self: &Arc<Self>, news: &[(i64, Events)], counters: &Counters, laden: &mut Vec<Weak<Self>>) -> Option<Waker> {
         let mut queue = self.queue.lock();
         for (revision, events) in news {
-            if !queue.live || *revision < queue.next {
+            if !queue.is_live() || *revision < queue.next {
                 continue;
             }
             if queue.is_full() {
                 // It lacks nothing before this, however long its keys were quiet: that time may be compacted.
-                (queue.live, queue.next) = (false, *revision);
+                queue.fall_back(*revision, counters);
                 counters.slow_watchers.add(1);
             } else {
                 queue.bytes += events.weight();
@@ -207,22 +218,22 @@ struct Inner {
     laden: Vec<Weak<Feed>>,
     /// Where the newest watcher runs.
     runtime: Option<Handle>,
+    counters: Arc<Counters>,
 }
 
 impl Inner {
     /// Queues a progress report behind every event before it, or notes that it is wanted: of a time before it begins a watch is told
     /// nothing, and one that reads history is told when it has read it. Whether it was queued.
     fn report_progress(&mut self, feed: &Arc<Feed>, queue: &mut Queue) -> bool {
-        if queue.live && queue.is_full() {
+        if queue.is_live() && queue.is_full() {
             // Only one that has read history is told of what was wanted meanwhile; there is nothing for it up to here.
-            queue.live = false;
-            queue.next = queue.next.max(self.revision + 1);
+            queue.fall_back(queue.next.max(self.revision + 1), &self.counters);
         }
-        let early = queue.live && queue.next > self.revision + 1;
+        let early = queue.is_live() && queue.next > self.revision + 1;
         if early {
             self.early.insert((queue.next, feed.id), feed.clone());
         }
-        let now = queue.live && !early;
+        let now = queue.is_live() && !early;
         queue.progress_wanted = !now;
         if now {
             queue.items.push_back(Item::Progress(self.revision));
@@ -242,7 +253,7 @@ impl Inner {
     }
 
     /// Hears that events of so many bytes have been handed out.
-    fn age(&mut self, bytes: usize, counters: &Counters) {
+    fn age(&mut self, bytes: usize) {
         self.generation.1 += bytes;
         if self.generation.1 >= GENERATION_BYTES {
             let (old, _) = std::mem::replace(&mut self.generation, (self.revision, 0));
@@ -250,7 +261,7 @@ impl Inner {
                 let Some(feed) = feed.upgrade() else { return false };
                 let mut queue = feed.queue.lock();
                 if queue.keeps_much(feed.audience()) {
-                    queue.drop_if_as_old(old, counters);
+                    queue.drop_if_as_old(old, &self.counters);
                 }
                 queue.is_laden = queue.keeps_much(feed.audience());
                 queue.is_laden
@@ -262,7 +273,6 @@ impl Inner {
 /// All watchers of one member.
 pub(crate) struct Hub {
     inner: Mutex<Inner>,
-    counters: Arc<Counters>,
     pub past: Past,
     /// Watchers that want to know what keys were before. While there are none, apply reads no large value that it replaces.
     pub recalling: AtomicUsize,
@@ -270,8 +280,8 @@ pub(crate) struct Hub {
 
 impl Hub {
     pub fn new(revision: i64, counters: Arc<Counters>) -> Self {
-        let inner = Mutex::new(Inner { revision, lately: Lately::behind(revision), ..Inner::default() });
-        Self { inner, counters, past: Past::default(), recalling: AtomicUsize::new(0) }
+        let inner = Mutex::new(Inner { revision, lately: Lately::behind(revision), counters, ..Inner::default() });
+        Self { inner, past: Past::default(), recalling: AtomicUsize::new(0) }
     }
 
     /// Feeds a new watcher from `start` on; 0 for what happens from now on.
@@ -280,7 +290,8 @@ impl Hub {
         inner.next_id += 1;
         inner.runtime = Handle::try_current().ok();
         let next = if start > 0 { start } else { inner.revision + 1 };
-        let queue = Queue { live: next > inner.revision, next, closed: inner.closed, ..Queue::default() };
+        let unsynced = (next <= inner.revision).then(|| inner.counters.unsynced_watchers.mark());
+        let queue = Queue { unsynced, next, closed: inner.closed, ..Queue::default() };
         let feed = Arc::new(Feed { id: inner.next_id, keys: keys.clone(), queue: Mutex::new(queue), audience: AtomicUsize::new(1) });
         inner.feeds.add(keys, feed.id, feed.clone());
         feed
@@ -302,7 +313,7 @@ impl Hub {
         if !inner.lately.is_quiet(feed.span(), queue.next) {
             return false;
         }
-        (queue.next, queue.live) = (queue.next.max(inner.revision + 1), true);
+        (queue.next, queue.unsynced) = (queue.next.max(inner.revision + 1), None);
         if std::mem::take(&mut queue.progress_wanted) {
             inner.report_progress(feed, &mut queue);
         }
@@ -334,17 +345,17 @@ impl Hub {
         batch.iter().for_each(|published| inner.lately.note(published));
         let mut sleepers = Sleepers::default();
         if !inner.feeds.is_empty() {
-            let (Inner { feeds, laden, .. }, mut bytes) = (&mut *inner, 0);
+            let (Inner { feeds, laden, counters, .. }, mut bytes) = (&mut *inner, 0);
             feeds.concerned(&by_key(batch), &mut |group, inside| {
                 let news = news(batch, inside);
                 bytes += news.iter().map(|(_, events)| events.weight()).sum::<usize>();
                 for feed in group.values() {
                     feed.audience.store(group.len(), Ordering::Relaxed);
-                    sleepers.0.extend(feed.push(&news, &self.counters, laden));
+                    sleepers.0.extend(feed.push(&news, counters, laden));
                 }
             });
             // Groups share the keys and values that they have got.
-            inner.age(bytes.min(batch.iter().map(|published| published.events.weight()).sum()), &self.counters);
+            inner.age(bytes.min(batch.iter().map(|published| published.events.weight()).sum()));
         }
         inner.report_to_early(&mut sleepers);
         sleepers.wake(inner.runtime.as_ref());
@@ -362,9 +373,9 @@ impl Hub {
         }
         for feed in inner.feeds.values() {
             let mut queue = feed.queue.lock();
-            if queue.live {
-                queue.next = queue.next.max(before + 1);
-                queue.live = false;
+            if queue.is_live() {
+                let next = queue.next.max(before + 1);
+                queue.fall_back(next, &inner.counters);
             }
             sleepers.0.extend(queue.sleeper.take());
         }

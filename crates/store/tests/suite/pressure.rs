@@ -159,6 +159,7 @@ async fn little_is_kept_for_a_watcher_that_does_not_listen_and_it_misses_nothing
     }
     // Of forty large changes only some are kept for it, and it is left alone from then on.
     assert_eq!(store.counters().slow_watchers.get(), 1);
+    assert_eq!(store.counters().unsynced_watchers.get(), 1);
     for expected in 2..42 {
         assert_eq!(revision(within(slow.next()).await), expected);
     }
@@ -166,6 +167,9 @@ async fn little_is_kept_for_a_watcher_that_does_not_listen_and_it_misses_nothing
     within(store.put(put("k", "now"), None)).await.unwrap();
     assert_eq!(revision(within(slow.next()).await), 42);
     assert_eq!(store.counters().slow_watchers.get(), 1);
+    slow.request_progress();
+    assert_eq!(within(slow.next()).await, Some(WatchMessage::Progress { revision: 42 }));
+    assert_eq!(store.counters().unsynced_watchers.get(), 0);
     store.shutdown().await.unwrap();
 }
 
