@@ -242,7 +242,10 @@ impl Metrics {
             text.gauge("etcd_debugging_mvcc_keys_total", "Keys that there are.", keys);
         }
         store_metrics(&mut text, store);
-        [counts, transfer_metrics, apply_metrics].iter().for_each(|write| write(&mut text, &store.counters()));
+        let counters = store.counters();
+        counts(&mut text, &counters);
+        transfer_metrics(&mut text, &counters);
+        apply_metrics(&mut text, &counters);
         self.call_metrics(&mut text);
         self.client_metrics(&mut text);
         text.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", self.sent.get());

@@ -89,6 +89,16 @@ fn subject_of(certificate: &X509Certificate<'_>) -> Subject {
     }
 }
 
+/// All that are in `pem`, which must be one at least. An error calls them `what`.
+pub(crate) fn certificates(pem: &str, what: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let certificates: Vec<_> =
+        CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(|error| Error::read(what, error))?;
+    if certificates.is_empty() {
+        return Err(Error::read(what, "there is no certificate in it"));
+    }
+    Ok(certificates)
+}
+
 fn names_of(certificate: &X509Certificate<'_>) -> Result<Vec<String>, Error> {
     let alternative = certificate.subject_alternative_name().map_err(|error| Error::read("certificate's names", error))?;
     Ok(alternative.map(|extension| extension.value.general_names.iter().filter_map(name_text).collect()).unwrap_or_default())

@@ -4,13 +4,14 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme, SupportedCipherSuite, SupportedProtocolVersion};
 
+use crate::inspect::certificates;
 use crate::verify::{Allowed, Authorities, Revoked, Strict};
 use crate::{Error, Identity, provider};
 
@@ -150,15 +151,6 @@ pub fn server_config(identity: Arc<RotatingIdentity>, clients: &ClientAuth, prot
 /// What [`Handshake::client_config`] gives by default, for authorities that stay.
 pub fn client_config(authority_pem: &str, identity: Option<Arc<RotatingIdentity>>, protocols: &[&str]) -> Result<ClientConfig, Error> {
     Handshake::default().client_config(Authorities::new(authority_pem)?, identity, protocols)
-}
-
-pub(crate) fn certificates(pem: &str, what: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let certificates: Vec<_> =
-        CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(|error| Error::read(what, error))?;
-    if certificates.is_empty() {
-        return Err(Error::read(what, "there is no certificate in it"));
-    }
-    Ok(certificates)
 }
 
 fn certified_key(identity: &Identity) -> Result<Arc<CertifiedKey>, Error> {

@@ -16,9 +16,8 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::X509Certificate;
 
 use crate::Error;
-use crate::inspect::parse;
+use crate::inspect::{certificates, parse};
 use crate::provider::{algorithms, provider};
-use crate::tls::certificates;
 use crate::trusted::{Key, Role, Trusted};
 
 const LIST: &str = "certificate revocation list";

@@ -1,5 +1,6 @@
 //! Certificates of `tricorn etcd`, and who must show which, in etcd's words.
 
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -365,24 +366,25 @@ fn pem(file: &Path) -> Result<String> {
     Ok(String::from_utf8_lossy(&bytes(file)?).into_owned())
 }
 
-/// The authorities in a file, and those that are there later.
 fn authorities(file: &Path) -> Result<Arc<Authorities>> {
-    let path = file.to_owned();
-    let load = move || pem(&path);
-    let known = load()?;
-    let trusted = Authorities::new(&known).with_context(|| format!("use {}", file.display()))?;
-    follow(&trusted, file, known, load, |trusted, now| trusted.replace(now));
-    Ok(trusted)
+    followed(file, pem, Authorities::new, Authorities::replace)
 }
 
-/// The revocation list in a file, and what it says later.
 fn revocation_list(file: &Path) -> Result<Arc<Revoked>> {
-    let path = file.to_owned();
-    let load = move || bytes(&path);
-    let known = load()?;
-    let revoked = Revoked::new(&known).with_context(|| format!("use {}", file.display()))?;
-    follow(&revoked, file, known, load, |revoked, now| revoked.replace(now));
-    Ok(revoked)
+    followed(file, bytes, Revoked::new, Revoked::replace)
+}
+
+/// What is made of one file, and is told what that holds later.
+fn followed<T: Deref + PartialEq + Send + 'static, U: Send + Sync + 'static>(
+    file: &Path,
+    read: fn(&Path) -> Result<T>,
+    make: fn(&T::Target) -> Result<Arc<U>, tricorn_pki::Error>,
+    take: fn(&U, &T::Target) -> Result<(), tricorn_pki::Error>,
+) -> Result<Arc<U>> {
+    let (path, known) = (file.to_owned(), read(file)?);
+    let made = make(&known).with_context(|| format!("use {}", file.display()))?;
+    follow(&made, file, known, move || read(&path), move |made, now| take(made, now));
+    Ok(made)
 }
 
 /// Hands on what files hold whenever it has changed, for as long as somebody has use for it. The log calls them `file`.
