@@ -5,6 +5,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Parser, Subcommand};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use std::io::IsTerminal;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -285,7 +286,9 @@ async fn told_to_end() -> Result<()> {
 #[tokio::main]
 async fn main() -> ExitCode {
     let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn".into());
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    // Left alone, it heeds NO_COLOR.
+    if std::io::stderr().is_terminal() { log } else { log.with_ansi(false) }.init();
     let outcome = tokio::select! {
         outcome = command(Jepsen::parse()) => outcome,
         // What is under way is dropped, and its hosts go with it.
