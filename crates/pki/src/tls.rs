@@ -120,9 +120,8 @@ impl Handshake {
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = alpn(protocols);
-        if self.revoked.is_some() {
-            config.resumption = Resumption::disabled();
-        }
+        // A server shows no certificate to who takes up an earlier session: one that was taken back since, or whose authority was, would still count.
+        config.resumption = Resumption::disabled();
         Ok(config)
     }
 
@@ -148,9 +147,11 @@ pub fn server_config(identity: Arc<RotatingIdentity>, clients: &ClientAuth, prot
     Handshake::default().server_config(identity, clients, protocols)
 }
 
-/// What [`Handshake::client_config`] gives by default, for authorities that stay.
+/// What [`Handshake::client_config`] gives by default, for authorities that stay: so it may take up earlier sessions.
 pub fn client_config(authority_pem: &str, identity: Option<Arc<RotatingIdentity>>, protocols: &[&str]) -> Result<ClientConfig, Error> {
-    Handshake::default().client_config(Authorities::new(authority_pem)?, identity, protocols)
+    let mut config = Handshake::default().client_config(Authorities::new(authority_pem)?, identity, protocols)?;
+    config.resumption = Resumption::default();
+    Ok(config)
 }
 
 fn certified_key(identity: &Identity) -> Result<Arc<CertifiedKey>, Error> {

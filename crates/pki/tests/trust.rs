@@ -157,6 +157,17 @@ fn authorities_are_exchanged_on_both_sides_and_what_cannot_be_read_changes_nothi
     }
 }
 
+/// A server shows no certificate to who takes up an earlier session.
+#[test]
+fn an_earlier_session_does_not_outlast_its_authority() {
+    let (old, new) = (authority(), authority());
+    let (server, trusted) = (server_config(server_identity(&old), &ClientAuth::None, &[]).unwrap(), trusting(old.certificate_pem()));
+    let client = Handshake::default().client_config(trusted.clone(), None, &[]).unwrap();
+    handshake(server.clone(), client.clone(), "api.example").unwrap();
+    trusted.replace(new.certificate_pem()).unwrap();
+    assert!(handshake(server, client, "api.example").is_err());
+}
+
 /// A clock that has stopped.
 #[derive(Debug)]
 struct Stopped(SystemTime);
