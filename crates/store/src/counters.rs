@@ -53,21 +53,22 @@ impl Drop for OneMore<'_> {
 
 /// How many are in some state: each of them keeps a [`Mark`] for as long as it is.
 #[derive(Debug, Default)]
-pub struct Gauge(Mark);
+pub struct Gauge(Arc<()>);
 
 /// See [`Gauge`].
-#[derive(Debug, Default)]
-pub(crate) struct Mark(Arc<()>);
+pub(crate) struct Mark {
+    _counted: Arc<()>,
+}
 
 impl Gauge {
     /// How many there are now.
     #[must_use]
     pub fn get(&self) -> usize {
-        Arc::strong_count(&self.0.0) - 1
+        Arc::strong_count(&self.0) - 1
     }
 
     pub(crate) fn mark(&self) -> Mark {
-        Mark(self.0.0.clone())
+        Mark { _counted: self.0.clone() }
     }
 }
 
@@ -169,7 +170,7 @@ impl<const MICROS: u32, const N: usize> Timing<MICROS, N> {
 pub struct Applies([[Timing<100, 20>; 2]; Self::KINDS.len()]);
 
 impl Applies {
-    /// As etcd calls them.
+    /// As etcd calls them, but that it has a name for each kind of `Auth`.
     const KINDS: [&str; 10] =
         ["Put", "DeleteRange", "Txn", "Compaction", "LeaseGrant", "LeaseRevoke", "LeaseCheckpoint", "Alarm", "Auth", "unknown"];
 
@@ -196,7 +197,7 @@ impl Applies {
     }
 }
 
-/// Counts and timings that only grow, for metrics.
+/// Counts and timings, for metrics.
 #[derive(Debug, Default)]
 pub struct Counters {
     /// Synced writes of the log.
