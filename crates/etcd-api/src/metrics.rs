@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -246,6 +247,7 @@ impl Metrics {
         counts(&mut text, &counters);
         transfer_metrics(&mut text, &counters);
         apply_metrics(&mut text, &counters);
+        compaction_metrics(&mut text, &counters);
         self.call_metrics(&mut text);
         self.client_metrics(&mut text);
         text.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", self.sent.get());
@@ -342,6 +344,11 @@ fn store_metrics(text: &mut Text, store: &Store) {
         let is_on = store.alarms().iter().any(|alarm| alarm.alarm() == kind);
         text.sample("tricorn_store_alarm", &format!("alarm=\"{}\"", kind.as_str_name()), u8::from(is_on));
     }
+    text.head("etcd_debugging_server_alarms", "gauge", "1 for each alarm that is on, with its member.");
+    for alarm in store.alarms().iter() {
+        let labels = format!("alarm_type=\"{}\",server_id=\"{:x}\"", alarm.alarm().as_str_name(), alarm.member_id);
+        text.sample("etcd_debugging_server_alarms", &labels, 1);
+    }
     text.gauge("etcd_server_is_learner", "1 when this member does not vote.", u8::from(now.is_learner));
     text.gauge("etcd_server_proposals_committed_total", "Last entry known to be committed.", now.committed_index);
     text.gauge("etcd_server_proposals_applied_total", "Last entry applied here.", now.applied_index);
@@ -401,6 +408,7 @@ fn counts(text: &mut Text, counters: &Counters) {
         ("etcd_debugging_lease_granted_total", "Leases that came.", &counters.granted_leases),
         ("etcd_debugging_lease_renewed_total", "Renewals while this member led.", &counters.renewed_leases),
         ("etcd_debugging_lease_revoked_total", "Leases that went.", &counters.revoked_leases),
+        ("etcd_debugging_mvcc_events_total", "Events sent to clients' watches.", &counters.sent_events),
         ("etcd_debugging_server_lease_expired_total", "Leases that ran out while this member led.", &counters.expired_leases),
         ("etcd_disk_wal_write_bytes_total", "Bytes of the rows that were written to the log.", &counters.logged_bytes),
         ("etcd_mvcc_delete_total", "Deletions applied here.", &counters.deletes),
@@ -450,6 +458,14 @@ fn apply_metrics(text: &mut Text, counters: &Counters) {
     }
 }
 
+fn compaction_metrics(text: &mut Text, Counters { sweeps, .. }: &Counters) {
+    let name = |what| format!("etcd_debugging_mvcc_db_compaction_{what}");
+    text.counter(&name("keys_total"), "Versions of keys that were dropped.", sweeps.versions.get());
+    text.gauge(&name("last"), "When the last compaction came, since 1970; 0 for none since the start.", sweeps.last.load(Relaxed));
+    text.milliseconds(&name("pause_duration_milliseconds"), "Steps of dropping, for which writes wait.", &sweeps.pauses.snapshot());
+    text.milliseconds(&name("total_duration_milliseconds"), "Time until all was dropped.", &sweeps.times.snapshot());
+}
+
 /// The classic text format.
 struct Text(String);
 
@@ -474,6 +490,11 @@ impl Text {
 
     fn timing<const MICROS: u32, const N: usize>(&mut self, name: &str, labels: &str, timing: &TimingSnapshot<MICROS, N>) {
         self.buckets(name, labels, timing.buckets(), timing.count, timing.sum);
+    }
+
+    fn milliseconds<const MICROS: u32, const N: usize>(&mut self, name: &str, help: &str, timing: &TimingSnapshot<MICROS, N>) {
+        self.head(name, "histogram", help);
+        self.buckets(name, "", timing.buckets().map(|(bound, own)| ((bound * 1e3).round(), own)), timing.count, timing.sum * 1e3);
     }
 
     /// A histogram's samples, from buckets that each count only their own.

@@ -197,6 +197,19 @@ impl Applies {
     }
 }
 
+/// How the rows go that compactions have made unreadable.
+#[derive(Debug, Default)]
+pub struct Sweeps {
+    /// Versions of keys that were dropped. Those that a compaction's own revision has superseded count again with the next.
+    pub versions: Counter,
+    /// Steps, for each of which entries may have to wait.
+    pub pauses: Timing<1000, 13>,
+    /// From a compaction until all was dropped. Those that come meanwhile are part of it.
+    pub times: Timing<100_000, 14>,
+    /// When the last compaction was applied, in seconds since 1970; 0 for none since the start.
+    pub last: AtomicU64,
+}
+
 /// Counts and timings, for metrics.
 #[derive(Debug, Default)]
 pub struct Counters {
@@ -208,6 +221,8 @@ pub struct Counters {
     pub commit: Timing,
     /// Commands that were applied.
     pub applies: Applies,
+    /// What has come of compactions.
+    pub sweeps: Sweeps,
     /// Times a leader was seen after another, or after none.
     pub leader_changes: Counter,
     /// Times that this member, as leader, has woken for a heartbeat when the next one was due already.
@@ -220,6 +235,8 @@ pub struct Counters {
     pub slow_watchers: Counter,
     /// Watchers that have history to read, for whatever reason.
     pub unsynced_watchers: Gauge,
+    /// Events that were sent to etcd's clients, once for each watch.
+    pub sent_events: Counter,
     /// Bytes of requests sent to other members.
     pub peer_sent_bytes: Counter,
     /// Bytes of requests received from other members.

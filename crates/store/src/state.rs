@@ -313,6 +313,8 @@ pub(crate) struct Applier {
     sweeping: bool,
     /// By how many rows writes have outrun that.
     lag: usize,
+    /// When the first of the compactions came whose rows are being dropped; none for what a start or a snapshot has left to do.
+    compacted_at: Option<std::time::Instant>,
     recent: RefCell<Recent>,
     /// Engines that snapshots have replaced while somebody was reading them.
     replaced: Vec<Retired>,
@@ -338,6 +340,7 @@ impl Applier {
             logged_before: None,
             sweeping: true,
             lag: 0,
+            compacted_at: None,
             state: state.clone(),
             recent: RefCell::default(),
             replaced: Vec::new(),
@@ -425,6 +428,8 @@ impl Applier {
             }
             self.state.compacted.store(self.machine.compacted(), Ordering::Release);
             self.sweeping = true;
+            self.compacted_at.get_or_insert(taken);
+            self.state.counters.sweeps.last.store(crate::host::wall_ms() / 1000, Ordering::Relaxed);
         }
         if self.sweeping {
             self.lag += effects.published.iter().map(|published| published.events.len()).sum::<usize>();
@@ -493,17 +498,21 @@ impl Applier {
 
     /// Drops a few compacted rows.
     pub fn idle(&mut self) -> io::Result<()> {
-        let engine = self.state.engine();
+        let (begun, engine, sweeps) = (std::time::Instant::now(), self.state.engine(), &self.state.counters.sweeps);
         let view = engine.view()?;
         let mut pending = Pending::new(view.as_ref());
         let done = pending.sweep(SWEEP_ROWS)?;
         pending.store(|changes| {
+            sweeps.versions.add(changes.iter().filter(|change| change.table == Table::OLD).count() as u64);
             self.recent.borrow_mut().written(&changes);
-            engine.keep_house(changes)
+            engine.keep_house(changes).inspect(|()| sweeps.pauses.record(begun.elapsed()))
         })?;
         self.lag = self.lag.saturating_sub(SWEEP_ROWS);
         if done {
             (self.sweeping, self.lag) = (false, 0);
+            if let Some(at) = self.compacted_at.take() {
+                sweeps.times.record(at.elapsed());
+            }
             self.state.swept.send_replace(self.machine.compacted());
         }
         Ok(())

@@ -225,6 +225,7 @@ impl Session {
             }
             let fragment = open.fragment.then(|| self.shared.config.largest_message());
             self.told = self.told.max(revision);
+            self.shared.store.counters().sent_events.add(events.iter().map(|events| events.len() as u64).sum());
             self.answers.push_back(Answer { own: self.at(watch_id, revision), events, fragment });
         }
         match other {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::support::{Ours, Trust, get, within};
 use crate::watches::watching;
+use futures::future::join_all;
 use futures::{SinkExt, StreamExt};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -419,6 +420,26 @@ async fn http_shares_the_port() {
 }
 
 #[tokio::test]
+async fn a_compaction_is_measured() {
+    let ours = Ours::start(|_| {}).await;
+    let mut clients = ours.clients().await;
+    let told = async |what: &str| {
+        let (name, (_, metrics)) = (format!("etcd_debugging_mvcc_db_compaction_{what} "), get(ours.address, "/metrics").await);
+        metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok()).unwrap()
+    };
+    let counts = ["keys_total", "pause_duration_milliseconds_count", "total_duration_milliseconds_bucket{le=\"819200\"}"];
+    for _ in 0..5 {
+        clients.kv.put(PutRequest { key: "k".into(), ..PutRequest::default() }).await.unwrap();
+    }
+    assert_eq!(join_all(counts.map(&told)).await, [0, 0, 0]);
+    assert_eq!(told("last").await, 0);
+    clients.kv.compact(CompactionRequest { revision: 5, physical: true }).await.unwrap();
+    assert_eq!(join_all(counts.map(&told)).await, [3, 1, 1]);
+    assert!(told("last").await.abs_diff(std::time::UNIX_EPOCH.elapsed().unwrap().as_secs()) < 60);
+    ours.stop().await;
+}
+
+#[tokio::test]
 async fn alarms_show_in_its_health() {
     let ours = Ours::start(|_| {}).await;
     let mut clients = ours.clients().await;
@@ -429,6 +450,9 @@ async fn alarms_show_in_its_health() {
         let name = alarm.as_str_name();
         assert_eq!(get(ours.address, "/health").await, (503, format!(r#"{{"health":"false","reason":"ALARM {name}"}}"#)));
         assert_eq!(get(ours.address, "/readyz/data_corruption").await.0, ready);
+        let (_, metrics) = get(ours.address, "/metrics").await;
+        let told: Vec<_> = metrics.lines().filter_map(|line| line.strip_prefix("etcd_debugging_server_alarms")).collect();
+        assert_eq!(told, [format!(r#"{{alarm_type="{name}",server_id="{:x}"}} 1"#, request.member_id)]);
         if alarm == AlarmType::Nospace {
             assert_eq!(get(ours.address, "/health?exclude=NOSPACE").await.0, 200);
         }
@@ -472,7 +496,9 @@ async fn a_stream_is_handled_when_it_ends() {
     for (name, count) in [("started", 1), ("msg_received", 1), ("msg_sent", 2)] {
         assert!(metrics.contains(&format!("grpc_server_{name}_total{watches} {count}\n")), "{name}: {metrics}");
     }
-    assert!(metrics.contains("\netcd_debugging_mvcc_watch_stream_total 1\n"), "{metrics}");
+    for name in ["watch_stream", "events"] {
+        assert!(metrics.contains(&format!("\netcd_debugging_mvcc_{name}_total 1\n")), "{name}: {metrics}");
+    }
     let is_handled = |metrics: &str| metrics.lines().any(|line| line.contains(r#",grpc_method="Watch""#) && !line.ends_with(" 0"));
     assert!(!is_handled(&metrics), "{metrics}");
     drop((ask, watch));
