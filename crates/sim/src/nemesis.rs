@@ -215,13 +215,10 @@ impl Nemesis {
         }
     }
 
-    /// Whether a member's data may be lost: one at a time, or there would be nothing left. And none of fewer than three voters, or of an old
-    /// configuration that still decides with a new one.
+    /// Whether a member's data may be lost: one at a time, or there would be nothing left. And none of fewer than three voters.
     fn can_lose_one(&self) -> bool {
-        let enough = self.world.tower.ledger.lock().memberships.last().is_some_and(|(_, now)| match now.voters.as_slice() {
-            [voters] => voters.ids.len() >= 3,
-            _ => false,
-        });
+        let enough =
+            self.world.tower.ledger.lock().memberships.last().is_some_and(|(_, now)| now.voters.iter().all(|set| set.ids.len() >= 3));
         enough && self.world.repairing().is_none() && self.world.rotten().is_none()
     }
 
@@ -337,8 +334,6 @@ async fn replace(world: &Arc<World>, lost: usize) {
         let voters = ledger.memberships.last().into_iter().flat_map(|(_, now)| &now.voters).flat_map(|set| &set.ids);
         id.is_some_and(|id| voters.into_iter().any(|voter| *voter == id))
     };
-    // As long as two configurations decide together, the old one must not lose anybody else.
-    let settled = || world.tower.ledger.lock().memberships.last().is_some_and(|(_, now)| now.voters.len() == 1);
     let mut fresh = None;
     for round in 0..60 {
         sleep(Duration::from_millis(700)).await;
@@ -348,7 +343,7 @@ async fn replace(world: &Arc<World>, lost: usize) {
             remove_member(world, asked, lost).await;
         } else if fresh.is_none() {
             fresh = add_member(world, asked).await;
-        } else if fresh.is_some_and(|fresh| votes(world.id(fresh))) && settled() {
+        } else if fresh.is_some_and(|fresh| votes(world.id(fresh))) {
             world.end_repair();
             return;
         }

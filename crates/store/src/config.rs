@@ -48,8 +48,6 @@ pub struct StoreConfig {
     /// The member does not start if other voters look for it elsewhere than at `peer_urls`. It would take part all the same, over connections of
     /// its own: but not with another that has moved, and a copy of its directory would vote whenever it is away.
     pub stays_put: bool,
-    /// Reads on the leader trust its clock for the length of a lease instead of asking a quorum.
-    pub lease_reads: bool,
     /// How clients log in.
     pub auth: AuthConfig,
     /// Raft, and all that members say to each other, runs on a thread of its own and not on the caller's runtime. For a process that has
@@ -119,7 +117,6 @@ impl StoreConfig {
             scrub_interval: Duration::from_secs(24 * 60 * 60),
             force_new_cluster: false,
             stays_put: false,
-            lease_reads: false,
             auth: AuthConfig::default(),
             has_own_thread: false,
             give_up: CancellationToken::new(),

@@ -97,7 +97,7 @@ pub(crate) fn amended(known: &Member, news: &Member) -> Member {
     }
 }
 
-/// Whether those who `count` are a majority of each set of `voters`, of which there are two while the group changes.
+/// Whether those who `count` are a majority of each set of `voters`. Raft allows for several; see [`Node::submit`] for why there is one.
 pub(crate) fn is_quorum(voters: &[BTreeSet<u64>], count: impl Fn(u64) -> bool) -> bool {
     !voters.is_empty() && voters.iter().all(|set| set.iter().filter(|voter| count(**voter)).count() * 2 > set.len())
 }
@@ -258,8 +258,7 @@ impl Node {
         if !self.leadership.borrow().is_leader {
             return Err(Error::NotLeader);
         }
-        // A change of voters takes two entries of the log. Another one between them, such as a member that tells its address, would have it fail
-        // half way.
+        // Raft refuses a change while the one before is not committed, be that only a member that tells its address.
         let turn = tokio::time::timeout(self.request_timeout, self.changing.lock()).await;
         let _turn = turn.map_err(|_| Error::Timeout)?;
         if matches!(change, Change::Remove(_) | Change::Promote(_) | Change::Lead(_)) {
@@ -311,9 +310,7 @@ impl Node {
         if !members.voter_ids().any(|voter| voter == id) {
             return self.submit(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await;
         }
-        // Of a change that was left half done, only those stay whom it was to leave.
-        let mut voters = members.membership().get_joint_config().last().cloned().unwrap_or_default();
-        voters.remove(&id);
+        let voters: BTreeSet<u64> = members.voter_ids().filter(|voter| *voter != id).collect();
         if voters.is_empty() {
             return Err(Error::LastVoter);
         }
@@ -346,23 +343,6 @@ impl Node {
             return Err(Error::LearnerNotReady);
         }
         self.submit(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
-    }
-
-    /// Finishes a change of voters of which only the first of two entries is there: whoever made it led no more, or waited no longer. Until
-    /// that is done nothing is decided without a majority of the old voters and one of the new ones.
-    async fn finish_change(&self) -> Result<()> {
-        // One that is under way finishes itself.
-        let Ok(_turn) = self.changing.try_lock() else { return Ok(()) };
-        let members = self.membership();
-        let [_, .., new] = members.membership().get_joint_config().as_slice() else { return Ok(()) };
-        if !self.has_applied(&members) {
-            return Ok(());
-        }
-        if !new.contains(&self.id) {
-            // As when this member is removed: somebody who stays does it.
-            return self.hand_over_to_one_of(new).await;
-        }
-        self.submit(ChangeMembers::AddVoterIds(BTreeSet::new())).await
     }
 
     /// Hands leadership to the one of these that is the first to have all, if one can be reached.
@@ -406,15 +386,17 @@ impl Node {
         }
     }
 
+    /// Adds or removes one voter at most, so that old and new majorities meet and one entry is enough (Ongaro's dissertation, 4.1). Raft would make two
+    /// of a larger change, and nobody here would write the second if this member did not.
     async fn submit(&self, change: ChangeMembers<u64, Member>) -> Result<()> {
         let before = self.membership();
-        // Whoever votes no more leaves the group, also whom a change that was left half done was to remove: any change of voters finishes that.
+        // Whoever votes no more leaves the group.
         let submitted = tokio::time::timeout(self.request_timeout, self.raft.change_membership(change, false)).await;
         match submitted {
             Err(_) => Err(Error::Timeout),
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::Fatal(error))) => Err(self.fatal(&error)),
-            // The first of two entries may be there, and the next leader will finish that: asked again, it would refuse what has been done.
+            // The entry is there, and the next leader may commit it: asked again, it would refuse what has been done.
             Ok(Err(RaftError::APIError(_))) if self.membership().log_id() != before.log_id() => Err(Error::LeaderChanged),
             Ok(Err(RaftError::APIError(error))) => Err(match error {
                 ClientWriteError::ForwardToLeader(_) => Error::NotLeader,
@@ -477,7 +459,7 @@ impl Node {
     }
 }
 
-/// Promotes learners and finishes changes on the leader, and tells the group this member's name and addresses when they have changed.
+/// Promotes learners on the leader, and tells the group this member's name and addresses when they have changed.
 pub(crate) async fn drive(node: Arc<Node>) {
     // The first look comes with the first leader: the member's start waits for it.
     let _led = node.leadership.subscribe().wait_for(|now| now.leader.is_some()).await.is_ok();
@@ -486,11 +468,6 @@ pub(crate) async fn drive(node: Arc<Node>) {
         let leadership = node.leadership.borrow().clone();
         if leadership.leader.is_none() {
             continue;
-        }
-        if leadership.is_leader
-            && let Err(error) = node.finish_change().await
-        {
-            tracing::debug!(%error, "a change of voters that was left half done could not be finished yet");
         }
         let members = node.membership();
         if leadership.is_leader && node.state.room().is_stray(node.id) {
@@ -533,6 +510,19 @@ mod tests {
         ] {
             assert_eq!(amended(&known, &news), then);
         }
+    }
+
+    #[test]
+    fn a_quorum_is_most_of_each_set() {
+        let is = |sets: &[&[u64]], there: &[u64]| {
+            is_quorum(&Vec::from_iter(sets.iter().map(|set| set.iter().copied().collect())), |voter| there.contains(&voter))
+        };
+        assert!(is(&[&[1]], &[1, 9]));
+        assert!(is(&[&[1, 2, 3], &[1, 2, 4]], &[1, 2]));
+        assert!(!is(&[&[1, 2, 3], &[1, 2, 4]], &[1, 3]));
+        assert!(!is(&[&[1, 2, 3, 4]], &[1, 2]));
+        assert!(!is(&[&[2, 3]], &[1, 2]), "a leader that is leaving has no voice");
+        assert!(!is(&[], &[1]), "nor has one that knows of no group");
     }
 
     #[test]

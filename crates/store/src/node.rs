@@ -42,7 +42,6 @@ pub(crate) struct Node {
     pub election_timeout: Duration,
     pub limits: Limits,
     pub quota_bytes: u64,
-    pub lease_reads: bool,
     pub raft: Raft,
     pub log: Log,
     pub state: Arc<State>,

@@ -7,6 +7,7 @@
 use crate::counters::SLOW_READ_INDEX;
 use crate::error::{Error, Result};
 use crate::link::Lane;
+use crate::members::is_quorum;
 use crate::mutation::{Mutation, active};
 use crate::node::{Attempt, Node, queued, replaced};
 use crate::stride::Stride;
@@ -16,7 +17,6 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{RaftState, ReadPolicy};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -93,12 +93,7 @@ fn seconded(state: &RaftState<Types>, me: u64, request: ReadIndexRequest) -> Opt
     // Until an entry of its own is committed, a leader does not know how far those before it came.
     let knows_all = committed.leader_id.term == vote.leader_id.term;
     let voters = state.membership_state.effective().membership().get_joint_config();
-    (leads && knows_all && is_quorum(voters, &[me, request.from])).then(|| committed.index())
-}
-
-/// Whether members are most of each set of voters: there are two sets while the group changes.
-fn is_quorum(voters: &[BTreeSet<u64>], members: &[u64]) -> bool {
-    voters.iter().all(|set| set.iter().filter(|id| members.contains(id)).count() > set.len() / 2)
+    (leads && knows_all && is_quorum(voters, |voter| [me, request.from].contains(&voter))).then(|| committed.index())
 }
 
 impl Node {
@@ -191,9 +186,8 @@ impl Node {
         if self.leadership.borrow().leader.is_none() {
             return Ok(Attempt::Again);
         }
-        let policy = if self.lease_reads { ReadPolicy::LeaseRead } else { ReadPolicy::ReadIndex };
         // Who hears nothing of its quorum for so long has been replaced, or is about to be; others wait for this round to end.
-        let asked = tokio::time::timeout(self.election_timeout * 2, self.raft.get_read_linearizer(policy));
+        let asked = tokio::time::timeout(self.election_timeout * 2, self.raft.get_read_linearizer(ReadPolicy::ReadIndex));
         match asked.await {
             Err(_) => Ok(Attempt::Again),
             Ok(Ok(linearizer)) => Ok(Attempt::Done(linearizer.read_log_id().index())),
@@ -278,15 +272,5 @@ mod tests {
         assert!(!node.reaches(index + 100, term - 1, node.deadline()).await.unwrap());
         assert!(matches!(node.reaches(index + 100, term, Instant::now()).await, Err(Error::Timeout)));
         store.shutdown().await.unwrap();
-    }
-
-    #[test]
-    fn a_quorum_is_most_of_each_set() {
-        let sets = |all: &[&[u64]]| all.iter().map(|set| set.iter().copied().collect()).collect::<Vec<_>>();
-        assert!(is_quorum(&sets(&[&[1]]), &[1, 9]));
-        assert!(is_quorum(&sets(&[&[1, 2, 3], &[1, 2, 4]]), &[1, 2]));
-        assert!(!is_quorum(&sets(&[&[1, 2, 3], &[1, 2, 4]]), &[1, 3]));
-        assert!(!is_quorum(&sets(&[&[1, 2, 3, 4]]), &[1, 2]));
-        assert!(!is_quorum(&sets(&[&[2, 3]]), &[1, 2]), "a leader that is leaving has no voice");
     }
 }

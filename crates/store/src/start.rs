@@ -407,7 +407,6 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         election_timeout: config.timing.election.1,
         limits: config.limits,
         quota_bytes: config.quota_bytes,
-        lease_reads: config.lease_reads,
         raft,
         standing,
         log,

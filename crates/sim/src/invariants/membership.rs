@@ -1,5 +1,5 @@
 //! Membership is sound: there is no moment at which two disjoint majorities could decide (Raft, section 6). Every majority of one
-//! committed configuration has a member in common with every majority of the next; joint ones need a majority of each half.
+//! committed configuration has a member in common with every majority of the next. None is joint: the store would not finish such a change.
 
 use super::Invariant;
 use crate::event::Event;
@@ -48,6 +48,9 @@ impl Invariant for MembershipSound {
             else {
                 continue;
             };
+            if after.voters.len() != 1 {
+                return Err(format!("the configuration of entry {index} is joint: {after:?}"));
+            }
             if after.voters.iter().any(|set| set.ids.is_empty()) || disjoint(before, after) {
                 return Err(format!("the configuration of entry {index} can decide without the one before: {before:?}, {after:?}"));
             }

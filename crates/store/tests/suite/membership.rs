@@ -231,7 +231,7 @@ async fn who_is_removed_ends_also_when_it_was_away_and_knows_no_leader() {
     group.shutdown().await;
 }
 
-/// A change of voters takes two entries of the log, and here the leader gives up between them.
+/// The leader gives up waiting before the entry is committed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removal_that_nobody_waits_for_any_more_is_finished() {
     let mut group = Group::of_three(false, Timing { request: Duration::from_secs(2), ..calm() }).await;
