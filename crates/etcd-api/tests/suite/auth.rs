@@ -1,6 +1,7 @@
 //! Who asks: the name in a certificate, a signed token, another client library's token; and what ends the process of an older etcd.
 
-use crate::support::{Ours, Trust, within};
+use crate::support::calls::{all_but, every_call};
+use crate::support::{Clients, Ours, Trust, within};
 use crate::watches::watching;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -61,6 +62,22 @@ async fn a_certificate_names_a_user_and_a_token_counts_for_more() {
     }
 }
 
+/// A watch is refused within its stream, which `auth_as_etcd` looks at.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn few_calls_are_for_those_who_have_been_given_nothing() {
+    let ours = Ours::start(|_| {}).await;
+    ours.store.lease_grant(LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
+    ours.store.put(PutRequest { key: "k".into(), lease: 1, ..PutRequest::default() }, None).await.unwrap();
+    guard(&ours.store).await;
+    let told = every_call(ours.address, None).await;
+    assert_eq!(all_but(&told, "etcdserver: user name is empty"), ["Authenticate", "Watch"], "{told:#?}");
+    let token = ours.store.authenticate(AuthenticateRequest { name: "alice".into(), password: "alice".into() }).await.unwrap().token;
+    let told = every_call(ours.address, Some(&token)).await;
+    let open = ["Authenticate", "LeaseGrant", "MemberList", "Status", "Watch"];
+    assert_eq!(all_but(&told, "etcdserver: permission denied"), open, "{told:#?}");
+    ours.stop().await;
+}
+
 /// A member whose tokens are signed.
 async fn signing() -> Ours {
     let dir = tempfile::tempdir().unwrap();
@@ -70,7 +87,7 @@ async fn signing() -> Ours {
     Ours::start(|config| config.tokens = mode).await
 }
 
-fn with<T>(token: &str, message: T) -> tonic::Request<T> {
+pub fn with<T>(token: &str, message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.metadata_mut().insert("token", token.parse().unwrap());
     request
@@ -80,8 +97,12 @@ fn with<T>(token: &str, message: T) -> tonic::Request<T> {
 async fn guarded(ours: &Ours) -> String {
     let mut clients = ours.clients().await;
     guard(&ours.store).await;
-    let log_in = AuthenticateRequest { name: "root".into(), password: "root".into() };
-    within(clients.auth.authenticate(log_in)).await.unwrap().into_inner().token
+    log_in(&mut clients, "root").await
+}
+
+/// A token of one of the users that [`guard`] adds.
+pub async fn log_in(clients: &mut Clients, name: &str) -> String {
+    within(clients.auth.authenticate(AuthenticateRequest { name: name.into(), password: name.into() })).await.unwrap().into_inner().token
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -316,6 +316,21 @@ async fn who_has_lost_the_key_does_not_wait_on() {
     ours.stop().await;
 }
 
+/// As a client does whose connection has broken.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_asks_again_keeps_its_place() {
+    let ours = Ours::start(|_| {}).await;
+    let mut client = Client::of(&ours).await;
+    for lease in [1, 2] {
+        client.grant(lease, 100).await;
+    }
+    let first = within(client.campaigning("e", 1, "v")).await.unwrap().unwrap().into_inner().leader;
+    let _behind = client.campaigning("e", 2, "w");
+    client.until_keys("e", &["e/1", "e/2"]).await;
+    assert_eq!(within(client.campaigning("e", 1, "v")).await.unwrap().unwrap().into_inner().leader, first);
+    ours.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_goes_away_leaves_nothing_behind() {
     let ours = Ours::start(|_| {}).await;

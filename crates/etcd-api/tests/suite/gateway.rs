@@ -358,6 +358,23 @@ async fn however_long_an_answer_is_it_comes_in_pieces() {
 }
 
 #[tokio::test]
+async fn a_line_that_is_too_long_for_one_chunk_is_whole() {
+    let ours = Ours::start(|_| {}).await;
+    for key in ["k1", "k2", "k3", "k4", "k5"] {
+        ours.store.put(PutRequest { key: key.into(), value: "v".repeat(1_500_000).into(), ..PutRequest::default() }, None).await.unwrap();
+    }
+    let all = r#""key":"aw==","range_end":"bA==""#;
+    let address = ours.address.to_string();
+    let mut watch = post(&address, "/v3/watch", &format!(r#"{{"create_request":{{{all},"prev_kv":true}}}}"#)).await;
+    watch.lines(1).await;
+    post(&address, "/v3/kv/deleterange", &format!("{{{all}}}")).await.whole().await;
+    let told: Value = serde_json::from_str(&watch.lines(1).await).unwrap();
+    let lengths = told["result"]["events"].as_array().unwrap().iter().map(|event| event["prev_kv"]["value"].as_str().unwrap().len());
+    assert_eq!(Vec::from_iter(lengths), [2_000_000; 5]);
+    ours.stop().await;
+}
+
+#[tokio::test]
 async fn each_answer_of_a_watch_is_one_chunk() {
     let ours = Ours::start(|_| {}).await;
     let watches = r#"{"create_request":{"key":"aw==","start_revision":-1}}{"create_request":{"key":"aw==","prev_kv":true}}"#;

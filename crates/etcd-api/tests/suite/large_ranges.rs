@@ -40,8 +40,12 @@ async fn a_stream_is_cut_by_bytes_whatever_was_there_before() {
     let mut client = ours.clients().await.kv;
     let request = RangeRequest { key: "s/".into(), range_end: "s0".into(), ..RangeRequest::default() };
     let whole = ours.store.range(request.clone()).await.unwrap();
-    let chunks: Vec<_> = within(client.range_stream(request).await.unwrap().into_inner().collect::<Vec<_>>()).await;
-    let chunks: Vec<RangeResponse> = chunks.into_iter().map(|chunk| chunk.unwrap().range_response.unwrap()).collect();
+    let mut stream = client.range_stream(request).await.unwrap().into_inner();
+    let first = within(stream.next()).await.unwrap();
+    // All of it is of one revision. Most has not been read yet: it would not fit into the stream's window.
+    ours.store.put(PutRequest { key: "s/late".into(), ..PutRequest::default() }, None).await.unwrap();
+    let chunks = std::iter::once(first).chain(within(stream.collect::<Vec<_>>()).await);
+    let chunks: Vec<RangeResponse> = chunks.map(|chunk| chunk.unwrap().range_response.unwrap()).collect();
     let largest = chunks.iter().map(Message::encoded_len).max().unwrap();
     assert!(largest < CHUNK, "a chunk has {largest} bytes");
     assert!(chunks.len() < 30, "{} chunks", chunks.len());

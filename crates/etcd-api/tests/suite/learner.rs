@@ -7,6 +7,7 @@ use tonic::{Code, Response, Status};
 use tricorn_proto::etcdserverpb::*;
 use tricorn_store::{Bootstrap, PeerListen, Store, StoreConfig};
 
+use crate::support::calls::{all_but, every_call};
 use crate::support::{self, Ours, member, url, within};
 
 /// A member with its door.
@@ -78,17 +79,9 @@ async fn a_learner_answers_what_may_be_old_until_it_votes() {
     assert!(learners.maintenance.status(StatusRequest {}).await.unwrap().into_inner().is_learner);
     assert_eq!(support::get(learner.address, "/readyz/non_learner").await.0, 503);
     assert!(learners.maintenance.snapshot(SnapshotRequest {}).await.is_ok());
-    for refused in [
-        refusal(learners.kv.range(get(false)).await),
-        refusal(learners.kv.put(put("w")).await),
-        refusal(learners.lease.lease_leases(LeaseLeasesRequest {}).await),
-        refusal(learners.cluster.member_list(MemberListRequest::default()).await),
-        refusal(learners.maintenance.alarm(AlarmRequest::default()).await),
-        refusal(learners.auth.authenticate(AuthenticateRequest::default()).await),
-        refusal(learners.watch.watch(futures::stream::pending::<WatchRequest>()).await),
-    ] {
-        assert_eq!(refused, "etcdserver: rpc not supported for learner");
-    }
+    assert_eq!(refusal(learners.kv.range(get(false)).await), "etcdserver: rpc not supported for learner");
+    let told = every_call(learner.address, None).await;
+    assert_eq!(all_but(&told, "etcdserver: rpc not supported for learner"), ["Snapshot", "Status"], "{told:#?}");
     for (version, code) in [("3.4", Code::Unavailable), ("3.5", Code::Unavailable), ("3.6", Code::FailedPrecondition)] {
         let mut request = tonic::Request::new(put("w"));
         request.metadata_mut().insert("client-api-version", version.parse().unwrap());
@@ -105,6 +98,8 @@ async fn a_learner_answers_what_may_be_old_until_it_votes() {
     until(async || voters.cluster.member_promote(MemberPromoteRequest { id }).await.is_ok()).await;
     assert_eq!(refusal(voters.cluster.member_promote(MemberPromoteRequest { id }).await), "etcdserver: can only promote a learner member");
     until(async || learners.kv.put(put("w")).await.is_ok()).await;
+    let asked = MoveLeaderRequest { target_id: id };
+    assert_eq!(refusal(learners.maintenance.move_leader(asked).await), "etcdserver: not leader");
     assert_eq!(voters.kv.range(get(false)).await.unwrap().into_inner().kvs[0].value, "w");
     assert!(voters.cluster.member_add(add("http://127.0.0.1:9", true)).await.is_ok(), "its place is free again");
     learner.stop().await;

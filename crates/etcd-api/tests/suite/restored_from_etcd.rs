@@ -5,9 +5,12 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use crate::auth::{guard, log_in, with};
 use crate::support::{Clients, Ours, Theirs, within};
 use bytes::Bytes;
 use futures::StreamExt;
+use tonic::Request;
+use tricorn_proto::authpb::Permission;
 use tricorn_proto::etcdserverpb::*;
 use tricorn_store::{Error, InitialMember, RestoreConfig, Storage, Store, StoreConfig, inspect_etcd, is_etcd, restore_etcd};
 
@@ -59,8 +62,12 @@ pub async fn users(c: &mut Clients) {
 }
 
 pub async fn save(c: &mut Clients, path: &Path) -> File {
+    save_by(c, Request::new(SnapshotRequest {}), path).await
+}
+
+async fn save_by(c: &mut Clients, request: Request<SnapshotRequest>, path: &Path) -> File {
     let mut file = File::options().create(true).truncate(true).write(true).read(true).open(path).unwrap();
-    let mut chunks = c.maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+    let mut chunks = c.maintenance.snapshot(request).await.unwrap().into_inner();
     while let Some(chunk) = within(chunks.next()).await {
         file.write_all(&chunk.unwrap().blob).unwrap();
     }
@@ -166,4 +173,41 @@ async fn a_snapshot_of_etcd_becomes_ours() {
     file.write_all_at(&[byte[0] ^ 1], 20_000).unwrap();
     let refused = restore_etcd(&file, false, plan(&dir.path().join("other"))).unwrap_err();
     assert!(matches!(&refused, Error::Snapshot(reason) if reason.contains("checksum does not match")), "{refused}");
+}
+
+/// Else whoever reaches the restored member would have all that users and roles were to keep from them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn authentication_stays_on_there_and_back() {
+    let ours = Ours::start(|_| {}).await;
+    let mut c = ours.clients().await;
+    guard(&ours.store).await;
+    let may = Permission { key: "k".into(), ..Permission::default() };
+    ours.store.role_add(AuthRoleAddRequest { name: "reader".into() }).await.unwrap();
+    ours.store.role_grant_permission(AuthRoleGrantPermissionRequest { name: "reader".into(), perm: Some(may) }).await.unwrap();
+    ours.store.user_grant_role(AuthUserGrantRoleRequest { user: "alice".into(), role: "reader".into() }).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let (path, data) = (dir.path().join("snapshot"), dir.path().join("data"));
+    let is_guarded = async |c: &mut Clients| {
+        let get = |key: &'static str| RangeRequest { key: key.into(), ..RangeRequest::default() };
+        assert_eq!(c.kv.range(get("k")).await.unwrap_err().message(), "etcdserver: user name is empty");
+        let alice = log_in(c, "alice").await;
+        c.kv.range(with(&alice, get("k"))).await.unwrap();
+        assert_eq!(c.kv.range(with(&alice, get("l"))).await.unwrap_err().message(), "etcdserver: permission denied");
+    };
+    let save_as_root = async |c: &mut Clients| {
+        let request = with(&log_in(c, "root").await, SnapshotRequest {});
+        save_by(c, request, &path).await
+    };
+    save_as_root(&mut c).await;
+    ours.stop().await;
+
+    let Some(theirs) = Theirs::restored(&path).await else { return };
+    let mut c = theirs.clients().await;
+    is_guarded(&mut c).await;
+    restore_etcd(&save_as_root(&mut c).await, false, plan(&data)).unwrap();
+    let store = within(Store::start(StoreConfig::new("a", &data))).await.unwrap();
+    within(store.settled()).await;
+    let back = Ours::before(store, |_| {}).await;
+    is_guarded(&mut Clients::at(&format!("http://{}", back.address)).await).await;
+    back.stop().await;
 }

@@ -222,6 +222,16 @@ impl Talk {
 }
 
 #[tokio::test]
+async fn a_watch_is_not_given_an_id_that_its_client_has_chosen_for_another() {
+    let ours = Ours::start(|_| {}).await;
+    let mut talk = Talk::open(&ours).await;
+    for (watch_id, given) in [(1, 1), (0, 0), (0, 2)] {
+        assert_eq!(talk.create(WatchCreateRequest { key: "k".into(), watch_id, ..WatchCreateRequest::default() }).await.watch_id, given);
+    }
+    ours.stop().await;
+}
+
+#[tokio::test]
 async fn events_that_a_watch_leaves_out_do_not_put_off_its_progress() {
     let ours = Ours::start(|config| config.progress_interval = Duration::from_millis(100)).await;
     let mut talk = Talk::open(&ours).await;

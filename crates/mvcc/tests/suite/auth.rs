@@ -3,7 +3,6 @@
 use crate::rows::{Host, bytes, delete, op, put, range, txn};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use proptest::prelude::*;
 use tricorn_mvcc::{Access, AuthState, Code, Error, Rights, RightsCache, Span, Table, TokenChange};
 use tricorn_proto::authpb::permission::Type::{self, Read, Readwrite, Write};
@@ -39,6 +38,10 @@ fn take(name: &str, role: &str) -> AuthOp {
 fn grant(role: &str, kind: Type, key: &str, end: &str) -> AuthOp {
     let perm = Permission { perm_type: kind.into(), key: bytes(key), range_end: bytes(end) };
     AuthOp::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(perm) })
+}
+
+fn revoke(role: &str, key: &str, end: &str) -> AuthOp {
+    AuthOp::RoleRevokePermission(AuthRoleRevokePermissionRequest { role: role.into(), key: bytes(key), range_end: bytes(end) })
 }
 
 fn issue(user: &str, revision: u64) -> AuthOp {
@@ -112,9 +115,6 @@ fn every_refusal_leaves_nothing_behind() {
     host.auth(role_add("r")).unwrap();
     host.auth(grant("r", Read, "a", "")).unwrap();
     let (rows, state) = (host.rows_of_auth(), host.machine.auth());
-    let revoke = |role: &str, key: &str| {
-        AuthOp::RoleRevokePermission(AuthRoleRevokePermissionRequest { role: role.into(), key: bytes(key), range_end: Bytes::new() })
-    };
     let cases = [
         (AuthOp::Enable(AuthEnableRequest {}), Error::RootRoleNotGranted),
         (user_add(""), Error::UserEmpty),
@@ -136,8 +136,9 @@ fn every_refusal_leaves_nothing_behind() {
         (grant("r", Read, "", "b"), Error::InvalidAuthManagement),
         (grant("r", Read, "b", "a"), Error::InvalidAuthManagement),
         (AuthOp::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: "r".into(), perm: None }), Error::PermissionNotGiven),
-        (revoke("x", "a"), Error::RoleNotFound),
-        (revoke("r", "b"), Error::PermissionNotGranted),
+        (revoke("x", "a", ""), Error::RoleNotFound),
+        (revoke("r", "b", ""), Error::PermissionNotGranted),
+        (revoke("r", "a", "b"), Error::PermissionNotGranted),
         (issue("root", 4), Error::AuthNotEnabled),
     ];
     for (op, error) in cases {
@@ -179,8 +180,52 @@ fn nobody_can_lock_everybody_out() {
     for op in [user_delete("root"), take("root", "root"), role_delete("root")] {
         assert_eq!(host.by("root", auth(op)).unwrap_err(), Error::InvalidAuthManagement);
     }
+    for op in [give("alice", "root"), take("alice", "root"), give("root", "r"), take("root", "r"), role_add("root")] {
+        host.auth(op).unwrap();
+    }
     host.auth(AuthOp::Disable(AuthDisableRequest {})).unwrap();
-    host.auth(user_delete("root")).unwrap();
+    for op in [take("root", "root"), role_delete("root"), user_delete("root")] {
+        host.auth(op).unwrap();
+    }
+    assert_eq!(host.reader().users().unwrap().users, ["alice"]);
+    assert_eq!(host.reader().roles().unwrap().roles, ["r"]);
+}
+
+/// Rights are remembered from one command to the next.
+#[test]
+fn what_is_taken_away_is_gone_for_the_next_command() {
+    for op in [revoke("r", "w/", "w0"), grant("r", Read, "w/", "w0"), take("alice", "r"), role_delete("r"), user_delete("alice")] {
+        let mut host = guarded();
+        host.by("alice", Op::Put(put("w/1", "v"))).unwrap();
+        host.auth(op.clone()).unwrap();
+        assert_eq!(host.by("alice", Op::Put(put("w/1", "v"))), Err(Error::PermissionDenied), "{op:?}");
+    }
+}
+
+/// Readers come with views of different ages, in any order.
+#[test]
+fn rights_are_those_of_the_view_that_is_asked_about() {
+    let mut host = guarded();
+    let before = (host.rows.clone(), host.machine.auth().revision);
+    host.auth(take("alice", "r")).unwrap();
+    let (after, mut cache) = ((host.rows.clone(), host.machine.auth().revision), RightsCache::default());
+    let may = [&before, &after, &before, &after].map(|(rows, at)| cache.get(rows, *at, "alice").unwrap().unwrap().may_write(b"w/1", b""));
+    assert_eq!(may, [true, false, true, false]);
+}
+
+#[test]
+fn permissions_that_touch_are_one_whichever_roles_have_them() {
+    let mut host = guarded();
+    for op in [role_add("s"), give("alice", "s"), grant("s", Read, "j", "k/"), grant("s", Read, "y", "\0")] {
+        host.auth(op).unwrap();
+    }
+    let rights = Rights::load(&host.rows, "alice").unwrap().unwrap();
+    // A range that runs backwards needs both of its ends inside.
+    for (key, end, may) in
+        [("j", "k0", true), ("j", "k1", false), ("k", "j1", true), ("k", "j", false), ("k0", "k", false), ("z", "y", false)]
+    {
+        assert_eq!(rights.may_read(key.as_bytes(), end.as_bytes()), may, "{key} to {end}");
+    }
 }
 
 #[test]
@@ -269,7 +314,10 @@ fn a_lease_is_for_those_who_may_write_its_keys() {
     host.by("root", Op::Put(PutRequest { lease: 1, ..put("secret", "") })).unwrap();
     assert_eq!(host.by("alice", Op::Put(PutRequest { lease: 1, ..put("w/2", "") })).unwrap_err(), Error::PermissionDenied);
     assert_eq!(host.by("alice", Op::LeaseRevoke(LeaseRevokeRequest { id: 1 })).unwrap_err(), Error::PermissionDenied);
-    assert_eq!(host.by("", Op::LeaseRevoke(LeaseRevokeRequest { id: 1 })).unwrap_err(), Error::UserEmpty);
+    host.by("alice", Op::LeaseGrant(LeaseGrantRequest { id: 2, ttl: 60 })).unwrap();
+    for id in [1, 2] {
+        assert_eq!(host.by("", Op::LeaseRevoke(LeaseRevokeRequest { id })).unwrap_err(), Error::UserEmpty, "with keys or without");
+    }
     host.by("root", Op::LeaseRevoke(LeaseRevokeRequest { id: 1 })).unwrap();
 }
 

@@ -18,9 +18,9 @@ use tricorn_proto::etcdserverpb::{
     LeaseRevokeRequest, PutRequest, RangeRequest, TxnRequest,
 };
 use tricorn_proto::mvccpb::Event;
-use tricorn_proto::peer::Command;
 use tricorn_proto::peer::answer::Reply;
 use tricorn_proto::peer::command::Op;
+use tricorn_proto::peer::{BumpRevision, Command, SetQuota};
 
 fn compact(revision: i64) -> Op {
     Op::Compact(CompactionRequest { revision, physical: false })
@@ -74,6 +74,7 @@ fn ranges_limit_sort_filter_and_count() {
     assert_eq!(keys(RangeRequest { keys_only: true, ..by(SortTarget::Value, SortOrder::Ascend) }).0, "dbca");
     assert_eq!(keys(RangeRequest { min_mod_revision: 4, max_mod_revision: 5, ..all() }), ("cd".into(), false, 4));
     assert_eq!(keys(RangeRequest { max_create_revision: 3, ..all() }).0, "ab");
+    assert_eq!(keys(RangeRequest { min_create_revision: 4, ..all() }).0, "cd");
     let only = host.reader().range(&RangeRequest { keys_only: true, ..all() }).unwrap();
     assert!(only.kvs.iter().all(|kv| kv.value.is_empty() && kv.mod_revision > 1));
 }
@@ -204,6 +205,62 @@ fn nothing_is_written_while_members_hold_different_data() {
     assert_eq!(host.range("k", "", 0).unwrap(), [("k".to_owned(), "v".to_owned())]);
     host.apply(alarm(AlarmAction::Deactivate)).answer.unwrap();
     host.apply(Op::Put(put("k", "w"))).answer.unwrap();
+}
+
+#[test]
+fn alarms_come_and_go_one_by_one_and_a_quota_takes_back_those_about_room() {
+    use AlarmAction::{Activate, Deactivate, Get};
+    use AlarmType::{Corrupt, Nospace};
+    let mut host = Host::new();
+    let alarm = |host: &mut Host, action: AlarmAction, member_id, kind: AlarmType| {
+        let request = AlarmRequest { action: action.into(), member_id, alarm: kind.into() };
+        let Reply::Alarm(response) = host.apply(Op::Alarm(request)).answer.unwrap() else { panic!("no answer to an alarm") };
+        Vec::from_iter(response.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())))
+    };
+    for (member, kind) in [(1, Nospace), (1, Nospace), (1, Corrupt), (2, Nospace)] {
+        assert_eq!(alarm(&mut host, Activate, member, kind), [(member, kind)]);
+    }
+    assert_eq!(alarm(&mut host, Get, 0, Nospace), [(1, Nospace), (2, Nospace)]);
+    assert_eq!(alarm(&mut host, Deactivate, 1, Nospace), [(1, Nospace)]);
+    assert_eq!(alarm(&mut host, Get, 0, AlarmType::None), [(1, Corrupt), (2, Nospace)]);
+    host.apply(Op::Quota(SetQuota { bytes: 7 })).answer.unwrap();
+    assert_eq!((alarm(&mut host, Get, 0, AlarmType::None), host.machine.quota()), (vec![(1, Corrupt)], Some(7)));
+}
+
+#[test]
+fn a_bump_leaves_nothing_of_the_past() {
+    let mut host = Host::new();
+    host.put("k", "v");
+    host.apply(Op::Bump(BumpRevision { by: 10 })).answer.unwrap();
+    assert_eq!((host.machine.revision(), host.range("k", "", 12).unwrap().len()), (12, 1));
+    assert_eq!((host.range("k", "", 11), host.reader().hash(11)), (Err(Error::Compacted), Err(Error::Compacted)));
+}
+
+/// One that failed half way would end every member.
+#[test]
+fn a_transaction_is_refused_before_its_first_write() {
+    let mut host = Host::new();
+    for (last, error) in [
+        (Request::RequestPut(PutRequest { ignore_value: true, ..put("b", "") }), Error::KeyNotFound),
+        (Request::RequestPut(PutRequest { ignore_lease: true, ..put("b", "") }), Error::KeyNotFound),
+        (Request::RequestPut(PutRequest { lease: 9, ..put("b", "") }), Error::LeaseNotFound),
+        (Request::RequestRange(RangeRequest { revision: 9, ..range("b", "") }), Error::FutureRevision),
+    ] {
+        for last in [Request::RequestTxn(txn(vec![], vec![op(last.clone())], vec![])), last] {
+            assert_eq!(host.txn(txn(vec![], vec![op(Request::RequestPut(put("a", ""))), op(last)], vec![])), Err(error.clone()));
+            assert_eq!(host.rows, Rows::default());
+        }
+    }
+}
+
+#[test]
+fn the_checksum_of_everything_is_of_keys_and_of_values() {
+    let sums = [("a", "1"), ("a", "2"), ("b", "1")].map(|(key, value)| {
+        let mut rows = Rows::default();
+        rows.take(vec![Change { table: Table::AUTH, key: bytes(key), value: Some(bytes(value)) }]);
+        Reader::open(&rows).unwrap().hash_everything().unwrap()
+    });
+    assert!(sums[0] != sums[1] && sums[0] != sums[2], "{sums:?}");
 }
 
 #[test]
@@ -418,6 +475,8 @@ fn requests_are_checked_before_they_are_proposed() {
     assert_eq!([32_768, 32_769].map(role), [Ok(()), Err(Error::RequestTooLarge)]);
     assert_eq!(check_range(&range("", "")), Err(Error::EmptyKey));
     assert_eq!(check_range(&RangeRequest { sort_order: 7, ..range("a", "") }), Err(Error::InvalidSortOption));
+    assert_eq!(check_range(&RangeRequest { sort_target: 7, ..range("a", "") }), Err(Error::InvalidSortOption));
+    assert_eq!(check(Op::Txn(txn(vec![Compare::default()], vec![], vec![]))), Err(Error::EmptyKey));
     let puts = |keys: &[&str]| keys.iter().map(|key| op(Request::RequestPut(put(key, "")))).collect::<Vec<_>>();
     let dels = |key: &str, end: &str| op(Request::RequestDeleteRange(delete(key, end)));
     let inner = |success, failure| op(Request::RequestTxn(txn(vec![], success, failure)));
@@ -433,6 +492,9 @@ fn requests_are_checked_before_they_are_proposed() {
     assert_eq!(deep(vec![inner(puts(&["a"]), puts(&["a"]))]), Ok(()), "branches exclude each other");
     assert_eq!(deep(vec![inner(puts(&["a"]), vec![]), op(Request::RequestPut(put("a", "")))]), Err(Error::DuplicateKey));
     assert_eq!(deep(vec![inner(puts(&["a"]), vec![]), inner(vec![], puts(&["a"]))]), Err(Error::DuplicateKey));
+    for deleting in [inner(vec![dels("a", "c")], vec![]), inner(vec![], vec![dels("a", "c")])] {
+        assert_eq!(deep(vec![deleting, op(Request::RequestPut(put("b", "")))]), Err(Error::DuplicateKey));
+    }
     let square = |end| deep(vec![inner(vec![op(Request::RequestRange(range("a", end))); 64], vec![]); 64]);
     assert_eq!([square(""), square("z")], [Ok(()), Err(Error::TooManyOps)]);
 }

@@ -4,6 +4,7 @@ use crate::group::disk::Trouble;
 use crate::group::{Group, calm, get, put, until, within};
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -215,6 +216,41 @@ async fn a_token_of_root_that_has_ended_changes_nothing_through_a_member_that_is
     let (granted, revoked, ()) =
         within(async { tokio::join!(thief.user_grant_role(give("alice", "root")), thief.lease_revoke(1), go_on) }).await;
     assert_eq!([refused(granted), refused(revoked)], [mvcc::Error::InvalidAuthToken, mvcc::Error::InvalidAuthToken]);
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_is_behind_tells_nothing_old_of_keys_leases_and_users() {
+    let group = Group::of_three(false, Timing { request: Duration::from_secs(30), ..calm() }).await;
+    let leader = group.leader().await;
+    let (ahead, late, hands) = (group.store(leader), group.store((leader + 1) % 3), &group.seats[(leader + 1) % 3].hands);
+    guard(ahead).await;
+    within(late.read_index()).await.unwrap();
+    hands.state.set(Some(Trouble::Stuck));
+    within(ahead.put(put("first", "v"), None)).await.unwrap();
+    until("it is stuck", async || hands.state.has_held.load(Ordering::Relaxed)).await;
+    within(ahead.lease_grant(LeaseGrantRequest { id: 1, ttl: 600 })).await.unwrap();
+    within(ahead.put(PutRequest { lease: 1, ..put("k", "v") }, None)).await.unwrap();
+    within(ahead.user_add(user("bob", "b"))).await.unwrap();
+
+    let all = || RangeRequest { range_end: "l".into(), ..get("k") };
+    let is_missing = TxnRequest { compare: vec![Compare { key: "k".into(), ..Compare::default() }], ..TxnRequest::default() };
+    let read = RequestOp { request: Some(request_op::Request::RequestRange(get("k"))) };
+    let left = LeaseTimeToLiveRequest { id: 1, keys: true };
+    let are_new = join_all([
+        async { late.range(all()).await.unwrap().count == 1 }.boxed(),
+        async { late.range_page(all(), 1000).await.unwrap().count == 1 }.boxed(),
+        async { !late.txn(TxnRequest { failure: vec![read], ..is_missing }, None).await.unwrap().succeeded }.boxed(),
+        async { late.leases().await.unwrap().leases.len() == 1 }.boxed(),
+        async { late.lease_time_to_live(left).await.unwrap().keys == ["k"] }.boxed(),
+        async { late.user_list().await.unwrap().users.len() == 3 }.boxed(),
+        async { late.check_password("bob".into(), "b".into()).await.is_ok() }.boxed(),
+    ]);
+    let go_on = async {
+        late.leadership().wait_for(|now| now.is_stalled).await.unwrap();
+        hands.let_go();
+    };
+    assert_eq!(within(async { tokio::join!(are_new, go_on) }).await.0, [true; 7]);
     group.shutdown().await;
 }
 

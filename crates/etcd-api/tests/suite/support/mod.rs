@@ -1,5 +1,7 @@
 //! Servers for the tests: ours in this process, and the machine's etcd as a process of its own.
 
+pub mod calls;
+
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
