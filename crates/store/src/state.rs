@@ -680,6 +680,46 @@ mod tests {
         assert_eq!(disk.engines().unwrap(), ["state-2"]);
     }
 
+    fn send(from: &Applier, to: &mut Applier) {
+        let staged = to.state.stage().unwrap();
+        let (mut loader, (head, _known)) =
+            (crate::snapshot::Loader::new(staged.engine().unwrap().clone()), tokio::sync::oneshot::channel());
+        crate::snapshot::stream_rows(from.state.engine().as_ref(), 7, head, &mut |chunk| loader.feed(&chunk?)).unwrap();
+        loader.finish().unwrap();
+        to.install(staged).unwrap();
+    }
+
+    /// In a quiet group no entry comes behind it that would set things right.
+    #[tokio::test]
+    async fn all_of_a_snapshot_counts_at_once_and_outlasts_a_crash() {
+        use tricorn_proto::etcdserverpb::{AuthRoleAddRequest, CompactionRequest, LeaseGrantRequest, PutRequest};
+        let disk = Doubtful::default();
+        let [mut ahead, mut behind] = [&Doubtful::default(), &disk].map(|disk| Applier::new(open(disk)).unwrap());
+        let role = peer::auth_command::Op::RoleAdd(AuthRoleAddRequest { name: "r".into() });
+        let ops = [
+            Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() }),
+            Op::Compact(CompactionRequest { revision: 2, physical: false }),
+            Op::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 60 }),
+            Op::Auth(peer::AuthCommand { op: Some(role) }),
+            Op::Quota(peer::SetQuota { bytes: 7 }),
+        ];
+        (0..).zip(ops).for_each(|(index, op)| ahead.apply(batch_of(index, op)).unwrap());
+        behind.state.tokens.changed(&[TokenChange::Issued { token: "old".into(), user: "u".into() }]);
+        let options = crate::WatchOptions { key: "k".into(), ..crate::WatchOptions::default() };
+        let mut watch = crate::Watcher::new(behind.state.clone(), options);
+        send(&ahead, &mut behind);
+
+        let told =
+            |state: &State| (state.applied.borrow().index, state.compacted(), state.lessor.ids(), state.auth().revision, state.quota());
+        assert_eq!(
+            [told(&behind.state), told(&open(&Doubtful { disk: disk.disk.crash(), ..Doubtful::default() }))],
+            [(); 2].map(|()| (4, 2, vec![9], 2, Some(7)))
+        );
+        assert_eq!(behind.state.tokens.user("old"), None, "it may have been revoked meanwhile");
+        let heard = tokio::time::timeout(Duration::from_secs(30), watch.next()).await;
+        assert!(matches!(heard, Ok(Some(crate::WatchMessage::Events { revision: 2, .. }))), "{heard:?}");
+    }
+
     #[test]
     fn what_was_read_of_a_state_is_not_told_of_the_next() {
         let filled = |keys: u64, byte: u8| {
@@ -700,12 +740,7 @@ mod tests {
         // As many revisions, and other rows.
         let (mut stray, sound) = (filled(2000, 1), filled(1999, 2));
         assert!(told(&stray.state) == told(&stray.state));
-        let staged = stray.state.stage().unwrap();
-        let (mut loader, (head, _known)) =
-            (crate::snapshot::Loader::new(staged.engine().unwrap().clone()), tokio::sync::oneshot::channel());
-        crate::snapshot::stream_rows(sound.state.engine().as_ref(), 7, head, &mut |chunk| loader.feed(&chunk?)).unwrap();
-        loader.finish().unwrap();
-        stray.install(staged).unwrap();
+        send(&sound, &mut stray);
         assert!(told(&stray.state) == told(&sound.state));
     }
 

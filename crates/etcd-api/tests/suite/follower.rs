@@ -89,6 +89,8 @@ async fn a_quota_that_was_raised_at_another_member_counts_at_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_that_has_settled_is_listed_and_can_lead() {
     let members = two().await;
+    let [one, other] = members.each_ref().map(|member| member.store.header());
+    assert!(one.cluster_id != 0 && one.cluster_id == other.cluster_id, "{one:?} {other:?}");
     let listed = within(members[0].store.members(true)).await.unwrap();
     assert!(listed.iter().any(|one| one.member.client_urls == ["http://b:2379"] && !one.is_learner), "{listed:?}");
     let mut clients = [members[0].clients().await, members[1].clients().await];
@@ -122,6 +124,7 @@ async fn one_that_has_lost_its_leader_tells_all_who_want_to_know() {
     }
     assert_eq!(get(follower.address, "/health").await, (503, r#"{"health":"false","reason":"RAFT NO LEADER"}"#.to_owned()));
     assert_eq!(get(follower.address, "/readyz/linearizable_read").await.0, 503);
+    assert_eq!(clients.maintenance.status(StatusRequest {}).await.unwrap().into_inner().errors, ["etcdserver: no leader"]);
     for path in ["/health?serializable=true", "/livez"] {
         assert_eq!(get(follower.address, path).await.0, 200, "{path}");
     }

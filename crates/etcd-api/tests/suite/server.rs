@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::support::{Ours, Trust, get, within};
 use crate::watches::watching;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use futures::{SinkExt, StreamExt};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -428,13 +428,14 @@ async fn a_compaction_is_measured() {
         metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok()).unwrap()
     };
     let counts = ["keys_total", "pause_duration_milliseconds_count", "total_duration_milliseconds_bucket{le=\"819200\"}"];
-    for _ in 0..5 {
-        clients.kv.put(PutRequest { key: "k".into(), ..PutRequest::default() }).await.unwrap();
+    // So many that dropping them takes a while, which a physical compaction waits for.
+    for _ in 0..20 {
+        try_join_all((0..500).map(|_| ours.store.put(PutRequest { key: "k".into(), ..PutRequest::default() }, None))).await.unwrap();
     }
     assert_eq!(join_all(counts.map(&told)).await, [0, 0, 0]);
     assert_eq!(told("last").await, 0);
-    clients.kv.compact(CompactionRequest { revision: 5, physical: true }).await.unwrap();
-    assert_eq!(join_all(counts.map(&told)).await, [3, 1, 1]);
+    clients.kv.compact(CompactionRequest { revision: ours.store.revision(), physical: true }).await.unwrap();
+    assert!(matches!(join_all(counts.map(&told)).await[..], [9999, (2..), 1]));
     assert!(told("last").await.abs_diff(std::time::UNIX_EPOCH.elapsed().unwrap().as_secs()) < 60);
     ours.stop().await;
 }
@@ -450,6 +451,8 @@ async fn alarms_show_in_its_health() {
         let name = alarm.as_str_name();
         assert_eq!(get(ours.address, "/health").await, (503, format!(r#"{{"health":"false","reason":"ALARM {name}"}}"#)));
         assert_eq!(get(ours.address, "/readyz/data_corruption").await.0, ready);
+        let errors = clients.maintenance.status(StatusRequest {}).await.unwrap().into_inner().errors;
+        assert_eq!(errors, [format!("memberID:{} alarm:{name} ", request.member_id)]);
         let (_, metrics) = get(ours.address, "/metrics").await;
         let told: Vec<_> = metrics.lines().filter_map(|line| line.strip_prefix("etcd_debugging_server_alarms")).collect();
         assert_eq!(told, [format!(r#"{{alarm_type="{name}",server_id="{:x}"}} 1"#, request.member_id)]);

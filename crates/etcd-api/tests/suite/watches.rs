@@ -232,6 +232,18 @@ async fn a_watch_is_not_given_an_id_that_its_client_has_chosen_for_another() {
 }
 
 #[tokio::test]
+async fn progress_does_not_wait_for_a_watch_that_has_been_cancelled() {
+    let ours = Ours::start(|_| {}).await;
+    let mut talk = Talk::open(&ours).await;
+    let late = talk.create(WatchCreateRequest { key: "k".into(), start_revision: 100, ..WatchCreateRequest::default() }).await;
+    talk.ask(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
+    talk.cancel(late.watch_id).await;
+    assert!(talk.hear().await.canceled);
+    assert_eq!(talk.hear().await.watch_id, -1);
+    ours.stop().await;
+}
+
+#[tokio::test]
 async fn events_that_a_watch_leaves_out_do_not_put_off_its_progress() {
     let ours = Ours::start(|config| config.progress_interval = Duration::from_millis(100)).await;
     let mut talk = Talk::open(&ours).await;

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tricorn_bench::Port;
 use tricorn_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest, RangeRequest};
+use tricorn_proto::peer;
 use tricorn_store::{Bootstrap, End, Error, MemoryDisk, PeerListen, Store, StoreConfig, Timing};
 
 /// So many heartbeats, ten a second, take longer than it does to notice that somebody does not answer.
@@ -256,6 +257,44 @@ async fn a_removal_that_nobody_waits_for_any_more_is_finished() {
     group.seats[slow].hands.let_go();
     until("two are left", async || within(store.members(true)).await.is_ok_and(|members| members.len() == 2)).await;
     until("they go on", async || within(store.put(put("k", "v"), None)).await.is_ok()).await;
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_stays_one_though_it_has_caught_up() {
+    let mut group = Group::of(1, false, calm()).await;
+    let store = group.store(group.leader().await).clone();
+    group.seat();
+    let id = within(store.learner_add(vec![group.url(1)], 1)).await.unwrap();
+    group.revive(1).await;
+    within(group.store(1).settled()).await;
+    // So the leader has looked who is ready.
+    let later = group.join(0).await;
+    let learners = within(store.members(true)).await.unwrap().into_iter().filter(|one| one.is_learner);
+    assert_eq!(Vec::from_iter(learners.map(|one| one.id)), [id]);
+    assert_eq!([1, later].map(|n| group.store(n).stays_learner()), [Some(true), Some(false)]);
+
+    let taken = within(store.member_add(String::new(), vec![group.url(1)], Vec::new(), false)).await;
+    assert!(matches!(taken, Err(Error::PeerUrlExists)), "{taken:?}");
+    group.shutdown().await;
+}
+
+/// Or one that was cut off would come back with a term that deposes the leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn to_be_asked_whether_it_would_vote_changes_nothing_in_a_member() {
+    let mut group = Group::of_three(false, calm()).await;
+    let leader = group.leader().await;
+    let (left, asker) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (candidate, store) = (group.store(asker).member_id(), group.store(left).clone());
+    group.kill(asker);
+    group.kill(leader);
+    let term = store.status().term + 100;
+    let (vote, last) =
+        (peer::Vote { term, candidate, committed: false }, peer::LogId { term: term - 1, index: 1000, ..Default::default() });
+    let ask = peer::VoteRequest { vote: Some(vote), last: Some(last), pre_vote: true, ..Default::default() };
+    let told = async || within(store.handler().vote(ask)).await.unwrap();
+    until("it would", async || told().await.granted).await;
+    assert!(told().await.vote.unwrap().term < term);
     group.shutdown().await;
 }
 

@@ -7,7 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
-use tricorn_proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
+use tricorn_proto::etcdserverpb::request_op::Request;
+use tricorn_proto::etcdserverpb::{
+    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
 use tricorn_store::{AutoCompaction, Disk, Error, Host, MemoryDisk, PeerListen, Purpose, Storage, Store, StoreConfig, Timing, mvcc};
 
 /// Much more than RocksDB takes for its own good.
@@ -107,6 +110,18 @@ async fn a_quota_holds_for_what_is_written_through_other_members() {
     until("writes are refused", async || is_full(&within(group.store(leader).put(put("k", &large), None)).await)).await;
     assert_eq!(Vec::from_iter(group.store(leader).alarms().iter().map(|alarm| alarm.member_id)), [bounded.member_id()]);
     within(bounded.shutdown()).await.unwrap();
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transactions_and_leases_are_held_to_the_quota_as_puts_are() {
+    let group = Group::of(1, false, calm()).await;
+    let store = group.store(group.leader().await);
+    let write = RequestOp { request: Some(Request::RequestPut(put("k", "v"))) };
+    within(store.set_quota(1)).await.unwrap();
+    assert!(is_full(&within(store.txn(TxnRequest { success: vec![write], ..TxnRequest::default() }, None)).await));
+    disarm(store).await;
+    assert!(is_full(&within(store.lease_grant(LeaseGrantRequest { id: 1, ttl: 60 })).await));
     group.shutdown().await;
 }
 

@@ -188,6 +188,21 @@ fn a_start_writes_again_what_no_later_batch_knows_to_be_on_the_disk() {
     assert!(path.metadata().unwrap().modified().unwrap() > std::time::UNIX_EPOCH);
 }
 
+/// It would stand just where the next batch is looked for, and be taken for that.
+#[test]
+fn what_came_to_the_disk_behind_a_lost_batch_does_not_come_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = open(dir.path()).unwrap();
+    let ends = [0, 1, 2].map(|index| {
+        wal.write(vec![entry(index, 100)], index == 0).unwrap();
+        wal.writer.lock().at
+    });
+    files::wipe(&wal.writer.lock().current.file, ends[0]..ends[1]).unwrap();
+    drop(wal);
+    open(dir.path()).unwrap().write(vec![entry(1, 100)], true).unwrap();
+    assert_eq!(rows(&open(dir.path()).unwrap(), Table::LOG).len(), 2);
+}
+
 #[test]
 fn one_process_at_a_time() {
     let dir = tempfile::tempdir().unwrap();
