@@ -1,7 +1,8 @@
 //! Members of `tricorn etcd` are killed with SIGKILL at any moment of a load, one, two or all of them, again and again: nothing that was
 //! acknowledged is lost, nothing is there that nobody wrote, and all members end up with the same data.
+//! The same holds where all lose their power, and with it what they have not synced.
 //!
-//! `TRICORN_KILLS` says how many rounds are played; by itself it is a number that takes two minutes.
+//! `TRICORN_KILLS` says how many rounds are played, and ten times how many power cuts; by itself it is a number that takes two minutes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use etcd_client::{Client, Error, GetOptions, PutOptions};
 use tokio::task::JoinSet;
-use tricorn_e2e::{Members, alone, free_urls, spawn, until};
+use tricorn_e2e::{Leaves, Members, alone, free_urls, spawn, until};
 
 const ROUNDS: usize = 200;
 const WRITERS: usize = 8;
@@ -70,22 +71,7 @@ impl Dice {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_to_kills() {
-    let rounds = std::env::var("TRICORN_KILLS").ok().and_then(|rounds| rounds.parse().ok()).unwrap_or(ROUNDS);
-    let mut group = Members::start().await;
-    for member in 0..3 {
-        group.healthy(member).await;
-    }
-    let endpoints: Vec<String> = (0..3).map(|member| group.endpoint(member).to_owned()).collect();
-    let (stop, answers) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-    let mut writers = JoinSet::new();
-    for writer in 0..WRITERS {
-        let (endpoints, stop, answers) = (endpoints.clone(), stop.clone(), answers.clone());
-        writers.spawn(async move { (writer, count(endpoints, writer, stop, answers).await) });
-    }
-    let (mut dice, mut under_load) = (Dice(0x9E37_79B9_7F4A_7C15), 0);
-    for _ in 0..rounds {
-        tokio::time::sleep(Duration::from_millis(dice.below(700))).await;
-        under_load += usize::from(answers.swap(0, Ordering::Relaxed) > 0);
+    loses_nothing(Members::start().await, rounds(), async |group, dice| {
         let first = usize::try_from(dice.below(3)).unwrap();
         // Mostly one; now and then a majority, or all at once.
         let victims = match dice.below(8) {
@@ -101,10 +87,54 @@ async fn nothing_acknowledged_is_lost_to_kills() {
         for victim in victims {
             group.start_again(victim);
         }
-    }
+    })
+    .await;
+}
+
+/// What a killed process has written the kernel keeps, synced or not. Only this shows that syncs reach a real file system, and in the right order.
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_acknowledged_is_lost_to_power_cuts() {
+    let Some(group) = Members::on_own_disks("--snapshot-catchup-entries 10").await else { return };
+    loses_nothing(group, rounds() / 10, async |group, dice| {
+        // So that the log goes on in other files, and uses old ones again.
+        let mut client = Client::connect([group.endpoint(0)], None).await.unwrap();
+        for _ in 0..dice.below(16) {
+            until("much is written", SOON, async || client.put("much", vec![0; 256 << 10], None).await).await;
+        }
+        group.cut_power(if dice.below(2) == 0 { Leaves::Names } else { Leaves::Nothing }).await;
+        (0..3).for_each(|member| group.start_again(member));
+        all_healthy(group).await;
+    })
+    .await;
+}
+
+fn rounds() -> usize {
+    std::env::var("TRICORN_KILLS").ok().and_then(|rounds| rounds.parse().ok()).unwrap_or(ROUNDS)
+}
+
+async fn all_healthy(group: &Members) {
     for member in 0..3 {
         group.healthy(member).await;
     }
+}
+
+/// Has `strike` take members away and start them again, so many times, while clients write.
+async fn loses_nothing(mut group: Members, rounds: usize, strike: impl AsyncFn(&mut Members, &mut Dice)) {
+    all_healthy(&group).await;
+    let endpoints: Vec<String> = (0..3).map(|member| group.endpoint(member).to_owned()).collect();
+    let (stop, answers) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+    let mut writers = JoinSet::new();
+    for writer in 0..WRITERS {
+        let (endpoints, stop, answers) = (endpoints.clone(), stop.clone(), answers.clone());
+        writers.spawn(async move { (writer, count(endpoints, writer, stop, answers).await) });
+    }
+    let (mut dice, mut under_load) = (Dice(0x9E37_79B9_7F4A_7C15), 0);
+    for _ in 0..rounds {
+        tokio::time::sleep(Duration::from_millis(dice.below(700))).await;
+        under_load += usize::from(answers.swap(0, Ordering::Relaxed) > 0);
+        strike(&mut group, &mut dice).await;
+    }
+    all_healthy(&group).await;
     // The last word: every writer gets some more of its own through.
     tokio::time::sleep(Duration::from_millis(500)).await;
     stop.store(true, Ordering::Relaxed);

@@ -7,6 +7,7 @@
 
 mod cache;
 mod command;
+mod disk;
 mod javascript;
 mod lab;
 pub mod lone;
@@ -18,6 +19,7 @@ mod upstream;
 mod wait;
 
 pub use command::{Ran, binary, run, run_within};
+pub use disk::Leaves;
 pub use javascript::javascript;
 pub use lab::Lab;
 pub use lone::LoneServer;

@@ -10,17 +10,22 @@ use tokio::process::{Child, Command};
 use tokio::sync::RwLockReadGuard;
 
 use crate::command::{Ran, binary, run};
+use crate::disk::{self, Leaves};
 use crate::ports::{free_ports, free_urls};
 use crate::turn::together;
 use crate::wait::until;
 
 const SOON: Duration = Duration::from_secs(60);
 
+/// Starts a member with its arguments and its log.
+type Spawn = fn(&[String], &Path) -> Child;
+
 /// Three members on loopback; they go when it is dropped.
 pub struct Members {
     dir: TempDir,
     members: Vec<(Vec<String>, Child)>,
     endpoints: Vec<String>,
+    spawn: Spawn,
     _turn: RwLockReadGuard<'static, ()>,
 }
 
@@ -46,15 +51,23 @@ impl Members {
     /// # Panics
     /// As [`Members::start`].
     pub async fn of_etcd(flags: &str) -> Self {
-        Self::of(spawn_etcd, if flags.contains("--peer-auto-tls") { "https" } else { "http" }, flags).await
+        Self { spawn, ..Self::of(spawn_etcd, if flags.contains("--peer-auto-tls") { "https" } else { "http" }, flags).await }
     }
 
-    async fn of(spawn: fn(&[String], &Path) -> Child, scheme: &str, flags: &str) -> Self {
+    /// Three with a disk each that can [lose its power](Members::cut_power); none where this machine has no such disks, which is said.
+    ///
+    /// # Panics
+    /// As [`Members::start`].
+    pub async fn on_own_disks(flags: &str) -> Option<Self> {
+        if disk::can_mount().await { Some(Self::of(spawn_on_own_disk, "http", flags).await) } else { None }
+    }
+
+    async fn of(spawn: Spawn, scheme: &str, flags: &str) -> Self {
         let turn = together().await;
         let (clients, peers) = (free_urls::<3>(), free_ports::<3>().map(|port| format!("{scheme}://127.0.0.1:{port}")));
         let cluster = peers.iter().enumerate().map(|(n, peer)| format!("m{n}={peer}")).collect::<Vec<_>>().join(",");
         let dir = tempfile::tempdir().unwrap();
-        let mut group = Self { members: Vec::new(), endpoints: clients.to_vec(), dir, _turn: turn };
+        let mut group = Self { members: Vec::new(), endpoints: clients.to_vec(), spawn, dir, _turn: turn };
         for n in 0..3 {
             let data = group.dir.path().join(format!("m{n}")).display().to_string();
             // One dash or two, a value after a blank or after `=`: etcd takes all of it. The last ones are what Jepsen's test of etcd gives it.
@@ -100,6 +113,20 @@ impl Members {
         self.members[member].1.kill().await.unwrap();
     }
 
+    /// Takes all away at once, and with them what their [own disks](Members::on_own_disks) have not been told to keep.
+    ///
+    /// # Panics
+    /// When one is not there, or has not come as far as to mount its disk.
+    pub async fn cut_power(&mut self, leaves: Leaves) {
+        let processes: Vec<u32> = self.members.iter().map(|(_, child)| child.id().unwrap()).collect();
+        // Not killed yet: a disk that goes with its process is written out first.
+        run("sh", &["-c", &processes.iter().fold("kill -STOP".to_owned(), |line, process| format!("{line} {process}"))], &[]).await.ok();
+        for (member, process) in processes.into_iter().enumerate() {
+            disk::cut(process, data_dir(&self.members[member].0), leaves);
+            self.kill(member).await;
+        }
+    }
+
     /// Asks a member to end, and waits until it has.
     ///
     /// # Panics
@@ -124,7 +151,7 @@ impl Members {
 
     /// Starts a member that was killed.
     pub fn start_again(&mut self, member: usize) {
-        self.members[member].1 = spawn(&self.members[member].0, &self.log(member));
+        self.members[member].1 = (self.spawn)(&self.members[member].0, &self.log(member));
     }
 
     /// The same through a command that ends by running its further arguments.
@@ -193,6 +220,16 @@ pub fn spawn(arguments: &[String], log: &Path) -> Child {
 /// The first argument is `etcd`.
 fn spawn_etcd(arguments: &[String], log: &Path) -> Child {
     logged(Command::new(&arguments[0]), &arguments[1..], log)
+}
+
+fn spawn_on_own_disk(arguments: &[String], log: &Path) -> Child {
+    let mut command = disk::mounting(data_dir(arguments));
+    command.arg(binary());
+    logged(command, arguments, log)
+}
+
+fn data_dir(arguments: &[String]) -> &Path {
+    Path::new(arguments.iter().find_map(|argument| argument.strip_prefix("--data-dir=")).unwrap())
 }
 
 fn logged(mut command: Command, arguments: &[String], log: &Path) -> Child {
