@@ -10,9 +10,11 @@ use tokio::process::Command;
 use crate::command::run;
 
 /// Makes the disk for the directory `$0` unless there is one, mounts it there, and runs the other arguments. Left to itself, ext4 would
-/// make up for a sync that is missing before a rename.
+/// make up for a sync that is missing before a rename. It waits until the disk is mounted no more: a process that another test starts during a
+/// [`cut`] holds it for a moment.
 const MOUNT: &str = r#"set -e
 [ -e "$0.img" ] || { mkdir -p "$0" && mkfs.ext4 -q -E lazy_itable_init,lazy_journal_init "$0.img" 2g; }
+while [ -n "$(losetup --associated "$0.img")" ]; do sleep 0.02; done
 mount -o loop,noinit_itable,noauto_da_alloc "$0.img" "$0"
 exec "$@""#;
 

@@ -289,8 +289,7 @@ async fn to_be_asked_whether_it_would_vote_changes_nothing_in_a_member() {
     group.kill(asker);
     group.kill(leader);
     let term = store.status().term + 100;
-    let (vote, last) =
-        (peer::Vote { term, candidate, committed: false }, peer::LogId { term: term - 1, index: 1000, ..Default::default() });
+    let (vote, last) = (peer::Vote { term, candidate, committed: false }, peer::LogId { term: term - 1, index: 1000 });
     let ask = peer::VoteRequest { vote: Some(vote), last: Some(last), pre_vote: true, ..Default::default() };
     let told = async || within(store.handler().vote(ask)).await.unwrap();
     until("it would", async || told().await.granted).await;
