@@ -362,31 +362,35 @@ async fn certificates(lab: &Lab) {
     let authority = read_identity(&dir.join("s1/pki"), "ca").unwrap();
     let authority = Authority::from_pem(&authority.certificate_pem, &authority.key_pem).unwrap();
     std::fs::remove_file(dir.join("s1/token/agent")).unwrap();
-    let runs = async || {
+    let told = async || lab.kubectl("get pod many -o jsonpath={.status.podIPs}{.status.containerStatuses[*].containerID}").await.ok();
+    let runs = async |earlier: &str| {
         until("the worker serves its pods", SOON, async || {
             let ran = lab.kubectl("exec many -c one -- true").await;
             if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
         })
         .await;
-        // Its host was off meanwhile: the pod has another address, and containers of this start.
+        // Its host was off meanwhile: the pod has another address, and containers of this start. The API may hear of them after they run.
+        let is_new = |status: &Value| status["containerID"].as_str().is_some_and(|id| !earlier.contains(id));
+        until_object(lab, "pod many", |pod| pod["status"]["containerStatuses"].as_array().is_some_and(|all| all.iter().all(is_new))).await;
         ready(lab, "many").await;
-        lab.kubectl("get pod many -o jsonpath={.status.podIPs}{.status.containerStatuses[*].containerID}").await.ok()
+        told().await
     };
     // Once it is due already when the worker starts, and once some time later.
     for left in [DAY, 90 * DAY + Duration::from_secs(30)] {
+        let earlier = told().await;
         tricorn_testbed::stop(lab.file(), "w1", SOON).await.unwrap();
         let profile = Profile::client("system:node:w1", &["system:nodes"], left);
         let old = authority.certify(&profile, &kept_key(&pki, "node").unwrap(), SystemTime::now()).unwrap();
         write_public(&pki.join("node.crt"), &old).unwrap();
         tricorn_testbed::start(lab.file(), "w1").await.unwrap();
-        let before = runs().await;
+        let before = runs(&earlier).await;
         until("the worker has a new certificate", SOON, async || {
             let now = read_identity(&pki, "node").unwrap().certificate_pem;
             let left = certificate_info(&now).unwrap().remaining(SystemTime::now());
             if left > Some(300 * DAY) { Ok(()) } else { Err(format!("{left:?}")) }
         })
         .await;
-        assert_eq!(runs().await, before, "a pod was started again");
+        assert_eq!(runs(&earlier).await, before, "a pod was started again");
     }
     lab.cluster.node_ready("w1", true).await.unwrap();
 }
