@@ -79,7 +79,17 @@ async fn a_learner_answers_what_may_be_old_until_it_votes() {
     assert!(learners.maintenance.status(StatusRequest {}).await.unwrap().into_inner().is_learner);
     assert_eq!(support::get(learner.address, "/readyz/non_learner").await.0, 503);
     assert!(learners.maintenance.snapshot(SnapshotRequest {}).await.is_ok());
-    assert_eq!(refusal(learners.kv.range(get(false)).await), "etcdserver: rpc not supported for learner");
+    for refused in [
+        refusal(learners.kv.range(get(false)).await),
+        refusal(learners.kv.put(put("w")).await),
+        refusal(learners.lease.lease_leases(LeaseLeasesRequest {}).await),
+        refusal(learners.cluster.member_list(MemberListRequest::default()).await),
+        refusal(learners.maintenance.alarm(AlarmRequest::default()).await),
+        refusal(learners.auth.authenticate(AuthenticateRequest::default()).await),
+        refusal(learners.watch.watch(futures::stream::pending::<WatchRequest>()).await),
+    ] {
+        assert_eq!(refused, "etcdserver: rpc not supported for learner");
+    }
     let told = every_call(learner.address, None).await;
     assert_eq!(all_but(&told, "etcdserver: rpc not supported for learner"), ["Snapshot", "Status"], "{told:#?}");
     for (version, code) in [("3.4", Code::Unavailable), ("3.5", Code::Unavailable), ("3.6", Code::FailedPrecondition)] {

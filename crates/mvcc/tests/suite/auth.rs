@@ -184,7 +184,7 @@ fn nobody_can_lock_everybody_out() {
         host.auth(op).unwrap();
     }
     host.auth(AuthOp::Disable(AuthDisableRequest {})).unwrap();
-    for op in [take("root", "root"), role_delete("root"), user_delete("root")] {
+    for op in [take("root", "root"), give("root", "root"), user_delete("root"), role_delete("root")] {
         host.auth(op).unwrap();
     }
     assert_eq!(host.reader().users().unwrap().users, ["alice"]);
