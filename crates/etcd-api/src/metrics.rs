@@ -328,7 +328,7 @@ impl Metrics {
 }
 
 fn store_metrics(text: &mut Text, store: &Store) {
-    let (now, counters) = (store.status(), store.counters());
+    let (now, counters, alarms) = (store.status(), store.counters(), store.alarms());
     let leads = now.leader == Some(now.member_id);
     text.gauge("etcd_server_has_leader", "1 when a leader is known.", u8::from(now.leader.is_some()));
     text.gauge("etcd_server_is_leader", "1 when this member leads.", u8::from(leads));
@@ -341,11 +341,11 @@ fn store_metrics(text: &mut Text, store: &Store) {
     // etcd's alert goes by the size, which falls by itself here while the alarm stays.
     text.head("tricorn_store_alarm", "gauge", "1 while that alarm is on, for any member.");
     for kind in [AlarmType::Nospace, AlarmType::Corrupt] {
-        let is_on = store.alarms().iter().any(|alarm| alarm.alarm() == kind);
+        let is_on = alarms.iter().any(|alarm| alarm.alarm() == kind);
         text.sample("tricorn_store_alarm", &format!("alarm=\"{}\"", kind.as_str_name()), u8::from(is_on));
     }
     text.head("etcd_debugging_server_alarms", "gauge", "1 for each alarm that is on, with its member.");
-    for alarm in store.alarms().iter() {
+    for alarm in &alarms {
         let labels = format!("alarm_type=\"{}\",server_id=\"{:x}\"", alarm.alarm().as_str_name(), alarm.member_id);
         text.sample("etcd_debugging_server_alarms", &labels, 1);
     }

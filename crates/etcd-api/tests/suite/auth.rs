@@ -66,12 +66,13 @@ async fn a_certificate_names_a_user_and_a_token_counts_for_more() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn few_calls_are_for_those_who_have_been_given_nothing() {
     let ours = Ours::start(|_| {}).await;
+    let mut clients = ours.clients().await;
     ours.store.lease_grant(LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
     ours.store.put(PutRequest { key: "k".into(), lease: 1, ..PutRequest::default() }, None).await.unwrap();
     guard(&ours.store).await;
     let told = every_call(ours.address, None).await;
     assert_eq!(all_but(&told, "etcdserver: user name is empty"), ["Authenticate", "Watch"], "{told:#?}");
-    let token = ours.store.authenticate(AuthenticateRequest { name: "alice".into(), password: "alice".into() }).await.unwrap().token;
+    let token = log_in(&mut clients, "alice").await;
     let told = every_call(ours.address, Some(&token)).await;
     let open = ["Authenticate", "LeaseGrant", "MemberList", "Status", "Watch"];
     assert_eq!(all_but(&told, "etcdserver: permission denied"), open, "{told:#?}");
