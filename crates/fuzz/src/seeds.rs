@@ -132,7 +132,10 @@ pub fn etcd_logs() -> Result<Vec<Vec<u8>>> {
     let put = InternalRaftRequest { header: Some(takeover::RequestHeader::default()), request: Some(put) };
     let entries = [(entry::Kind::ConfChange, 1, member.encode_to_vec()), (entry::Kind::Normal, 2, put.encode_to_vec())];
     let entries = entries.map(|(kind, index, data)| Entry { kind: kind.into(), term: 1, index, data: data.into() }.encode_to_vec());
-    let records = [(record::Kind::Crc, Vec::new())].into_iter().chain(entries.map(|entry| (record::Kind::Entry, entry)));
+    let metadata = takeover::Metadata { member_id: 7, cluster_id: 8 }.encode_to_vec();
+    let records = [(record::Kind::Crc, Vec::new()), (record::Kind::Metadata, metadata)]
+        .into_iter()
+        .chain(entries.map(|entry| (record::Kind::Entry, entry)));
     Ok(vec![etcd_log(records.map(|(kind, data)| takeover::Record { kind: kind.into(), crc: 0, data: data.into() }))])
 }
 

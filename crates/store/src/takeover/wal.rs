@@ -43,6 +43,20 @@ pub(super) fn is_change(entry: &Entry) -> bool {
     entry.kind != i32::from(entry::Kind::Normal)
 }
 
+/// Whether the `nth` record of a file, from 0, can be of the kind that it says. No checksum covers that, and each kind decodes as any other.
+fn is_of_its_kind(record: &Record, nth: usize) -> bool {
+    // A state has its term, which is never 0, where an entry has its kind. An entry that is not normal has data, and a state has none.
+    let is_state = || Entry::decode(record.data.clone()).is_ok_and(|entry| is_change(&entry) && entry.data.is_empty());
+    match record.kind() {
+        record::Kind::None => false,
+        record::Kind::Crc => nth == 0,
+        record::Kind::Metadata => nth == 1,
+        record::Kind::Snapshot => nth > 1,
+        record::Kind::State => nth > 1 && is_state(),
+        record::Kind::Entry => nth > 1 && !is_state(),
+    }
+}
+
 /// Reads one file of an etcd's log as if it were the only one, and says how many entries it has.
 pub fn inspect_etcd_log(file: &[u8]) -> io::Result<usize> {
     let mut log = Log::new(0);
@@ -73,7 +87,7 @@ impl Log {
     /// Only the last file may end in the middle of a write. etcd takes more for that than is taken here, and then forgets what follows.
     fn take_file(&mut self, file: &[u8], is_last: bool) -> io::Result<()> {
         let written = file.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        let mut at = 0;
+        let (mut at, mut nth) = (0, 0);
         while at < written {
             let refused = |why: &dyn std::fmt::Display| unsound(format!("the record at byte {at} {why}"));
             let head = file.get(at..).and_then(<[u8]>::first_chunk::<HEAD>).ok_or_else(|| refused(&"is cut off"))?;
@@ -81,20 +95,21 @@ impl Log {
             let (begin, end) = (at + HEAD, (at + HEAD).saturating_add(length));
             let record = Record::decode(file.get(begin..end).ok_or_else(|| refused(&"is cut off"))?).ok();
             // Its last sector is empty, and so is all behind it. A length that is damaged would look so, too, but is not that of its data.
-            let is_torn = written.next_multiple_of(SECTOR) < end && (record.is_some() || written < begin + BEFORE_DATA);
-            match record.filter(|record| self.goes_on_with(record)) {
+            let tear = written.next_multiple_of(SECTOR);
+            let is_torn = tear < end && (record.is_some() || tear < begin + BEFORE_DATA);
+            match record.filter(|record| is_of_its_kind(record, nth) && self.goes_on_with(record)) {
                 Some(record) => self.take(record).map_err(|error| refused(&format!("cannot be read: {error}")))?,
                 None if is_last && is_torn => break,
                 None => return Err(refused(&"is damaged, or what came before it is missing")),
             }
             at = end + usize::from(head[HEAD - 1] & 7);
+            nth += 1;
         }
         Ok(())
     }
 
     fn goes_on_with(&self, record: &Record) -> bool {
-        let before = self.crc.or((record.kind() == record::Kind::Crc).then_some(record.crc));
-        record.kind() != record::Kind::None && before.is_some_and(|before| record.crc == crc32c::crc32c_append(before, &record.data))
+        record.crc == crc32c::crc32c_append(self.crc.unwrap_or(record.crc), &record.data)
     }
 
     fn take(&mut self, record: Record) -> Result<(), prost::DecodeError> {
@@ -125,14 +140,23 @@ impl Log {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use proptest::prelude::*;
+
+    /// What etcd has made room for behind the last record.
+    const ZEROS: usize = 64 << 10;
+
+    fn entry(term: u64, index: u64, length: usize) -> (record::Kind, Vec<u8>) {
+        (record::Kind::Entry, Entry { term, index, data: vec![7; length].into(), ..Entry::default() }.encode_to_vec())
+    }
 
     /// A file with entries of these terms and indexes, and where each of those ends. `crc` goes on from file to file.
     fn file(crc: &mut u32, entries: &[(u64, u64)]) -> (Vec<u8>, Vec<usize>) {
-        let entry =
-            |&(term, index)| (record::Kind::Entry, Entry { term, index, data: vec![7; 700].into(), ..Entry::default() }.encode_to_vec());
+        file_of(crc, entries.iter().map(|&(term, index)| entry(term, index, 700)))
+    }
+
+    fn file_of(crc: &mut u32, records: impl IntoIterator<Item = (record::Kind, Vec<u8>)>) -> (Vec<u8>, Vec<usize>) {
+        let first = [(record::Kind::Crc, Vec::new()), (record::Kind::Metadata, Metadata { member_id: 8, cluster_id: 9 }.encode_to_vec())];
         let (mut file, mut ends) = (Vec::new(), Vec::new());
-        for (kind, data) in [(record::Kind::Crc, Vec::new())].into_iter().chain(entries.iter().map(entry)) {
+        for (kind, data) in first.into_iter().chain(records) {
             *crc = crc32c::crc32c_append(*crc, &data);
             let record = Record { kind: kind.into(), crc: *crc, data: data.into() }.encode_to_vec();
             let padding = record.len().next_multiple_of(8) - record.len();
@@ -141,7 +165,7 @@ mod tests {
             ends.extend((kind == record::Kind::Entry).then_some(file.len()));
             file.resize(file.len() + padding, 0);
         }
-        file.resize(file.len() + (64 << 10), 0);
+        file.resize(file.len() + ZEROS, 0);
         (file, ends)
     }
 
@@ -174,12 +198,32 @@ mod tests {
         }
     }
 
-    proptest! {
-        #[test]
-        fn damage_is_refused_or_loses_nothing(at in 0..3000_usize, bit in 0..8_u8, is_sector: bool) {
-            let (mut damaged, _) = file(&mut 0, &[(1, 1), (1, 2), (1, 3), (1, 4), (1, 5)]);
-            if is_sector { damaged[at / SECTOR * SECTOR..][..SECTOR].fill(0) } else { damaged[at] ^= 1 << bit }
-            prop_assert!(read(0, &[&damaged]).ok().is_none_or(|(entries, last)| (entries.len(), last) == (5, 5)));
+    /// Every bit and every sector, whatever the last record is: chance would seldom find the few bits that no checksum covers.
+    #[test]
+    fn damage_is_refused_or_loses_nothing() {
+        let state = |term, commit| (record::Kind::State, HardState { term, commit }.encode_to_vec());
+        let mark = (record::Kind::Snapshot, SnapshotMark { index: 2, term: 1 }.encode_to_vec());
+        let whole = |file: &[u8]| {
+            let mut log = Log::new(0);
+            log.take_file(file, true).ok().map(|()| (log.member, log.state, log.marks, log.last, log.entries))
+        };
+        for last in [entry(2, 5, 700), entry(2, 5, 0), state(2, 4), state(3, 4), mark.clone()] {
+            let records = [entry(1, 1, 0), entry(1, 2, 700), state(1, 2), mark.clone(), entry(2, 3, 0), entry(2, 4, 700), last];
+            let (mut file, _) = file_of(&mut 0, records);
+            let (sound, written) = (whole(&file).unwrap(), file.len() - ZEROS);
+            for (at, bit) in (0..written).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+                // The zeros take most of the time, and only a length can reach into them.
+                let end = if file[at..at + 2] == [7, 7] { written + SECTOR } else { file.len() };
+                file[at] ^= 1 << bit;
+                assert!(whole(&file[..end]).is_none_or(|read| read == sound), "bit {bit} of byte {at} of {written}");
+                file[at] ^= 1 << bit;
+            }
+            // Not the last one: that is how a write looks that has not ended.
+            for at in (0..written - SECTOR).step_by(SECTOR) {
+                let mut damaged = file.clone();
+                damaged[at..][..SECTOR].fill(0);
+                assert!(whole(&damaged).is_none_or(|read| read == sound), "the sector at {at} of {written}");
+            }
         }
     }
 }
