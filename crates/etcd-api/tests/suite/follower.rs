@@ -9,7 +9,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
 use tricorn_proto::etcdserverpb::*;
-use tricorn_store::{Bootstrap, Store, StoreConfig, Timing};
+use tricorn_store::{Bootstrap, InitialMember, Store, StoreConfig, Timing};
 
 use crate::support::{Clients, Ours, get, member, url, with_leader, within};
 
@@ -129,4 +129,25 @@ async fn one_that_has_lost_its_leader_tells_all_who_want_to_know() {
         assert_eq!(get(follower.address, path).await.0, 200, "{path}");
     }
     follower.stop().await;
+}
+
+/// For all that it knows, the others have added members and turned authentication on.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_that_has_never_heard_a_leader_begins_no_watch_and_vouches_for_no_list() {
+    let [mine, absent] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let members = [("a", &mine), ("b", &absent)].map(|(name, at)| InitialMember { name: name.into(), peer_urls: vec![url(at)] });
+    let config = member("a", mine, Bootstrap::Group { members: members.into(), token: "test".into() });
+    let timing = Timing { request: Duration::from_millis(300), ..Timing::default() };
+    let alone = Ours::before(within(Store::start(StoreConfig { timing, ..config })).await.unwrap(), |_| {}).await;
+    let mut clients = Clients::at(&format!("http://{}", alone.address)).await;
+
+    let create = RequestUnion::CreateRequest(WatchCreateRequest { key: "k".into(), start_revision: 1, ..WatchCreateRequest::default() });
+    let requests = futures::stream::iter([WatchRequest { request_union: Some(create) }]).chain(futures::stream::pending());
+    let ended = within(async { clients.watch.watch(requests).await?.into_inner().message().await }).await.unwrap_err();
+    assert_eq!((ended.code(), ended.message()), (Code::Unavailable, "etcdserver: request timed out"));
+
+    let mut list = async |linearizable| within(clients.cluster.member_list(MemberListRequest { linearizable })).await;
+    assert_eq!(list(false).await.unwrap().into_inner().members.len(), 2);
+    assert_eq!(list(true).await.unwrap_err().code(), Code::Unavailable);
+    alone.stop().await;
 }

@@ -2,6 +2,7 @@
 
 use crate::damage::{files, flip};
 use crate::group::{Group, calm, put, until, value, within};
+use prost::Message;
 use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::StdRng;
@@ -11,8 +12,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use tricorn_proto::peer::Entry;
 use tricorn_store::mvcc::{Change, Table};
-use tricorn_store::{Disk, End, Error, PeerListen, Purpose, Storage, Store, Timing};
+use tricorn_store::{Disk, End, Error, MemoryDisk, PeerListen, Purpose, Storage, Store, Timing};
 
 /// Three members that hold the same, in tables and in files of large values, and whose logs no longer reach back to the beginning.
 async fn written() -> Group {
@@ -275,6 +277,63 @@ async fn a_member_whose_log_is_damaged_or_given_up_stays_who_it_is() {
         assert_eq!((group.store(n).member_id(), lost.exists()), (id, false));
         all_are_well(&group).await;
     }
+    group.shutdown().await;
+}
+
+fn row(index: u64, entry: Vec<u8>) -> Change {
+    Change { table: Table::LOG, key: index.to_be_bytes().to_vec().into(), value: Some(entry.into()) }
+}
+
+/// Has a log go on with copies of its entry `last`, up to `end`: as a leader's does that nobody hears.
+fn prolong(disk: &MemoryDisk, last: u64, end: u64) {
+    let log = disk.open("raft", Purpose::Log).unwrap();
+    let mut entry = Entry::decode(log.view().unwrap().get(Table::LOG, &last.to_be_bytes()).unwrap().unwrap()).unwrap();
+    let copies = (last + 1..=end).map(|index| {
+        entry.id.as_mut().unwrap().index = index;
+        row(index, entry.encode_to_vec())
+    });
+    log.write(copies.collect(), true).unwrap();
+}
+
+/// The log is longer than the state that comes, with entries that nobody else has: none of them may stay behind that state.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mending_goes_on_wherever_a_power_cut_has_ended_it() {
+    let mut group = Group::of_three(false, calm()).await;
+    let former = group.leader().await;
+    within(group.store(former).put(put("promised", "v"), None)).await.unwrap();
+    let last = group.store(former).status().last_index;
+    group.stop(former).await;
+    let (before, end) = (group.seats[former].memory.take().unwrap(), last + 1000);
+    prolong(&before, last, end);
+    let other = (former + 1) % 3;
+    until("the others go on", async || group.store(other).put(put("meanwhile", "v"), None).await.is_ok()).await;
+    let revision = within(group.store((former + 2) % 3).read_index()).await.unwrap();
+    let sum = within(group.store(other).hash_kv(revision)).await.unwrap().hash;
+    for damaged in ["state.current", "raft.lost", "an entry"] {
+        for changes in 0.. {
+            let disk = before.crash();
+            match damaged {
+                "an entry" => disk.open("raft", Purpose::Log).unwrap().write(vec![row(end, b"damaged".into())], true).unwrap(),
+                file => disk.replace(file, b"damaged").unwrap(),
+            }
+            group.set_disk(former, &disk);
+            group.seats[former].hands.fuse.set(Some(changes));
+            let has_started = within(Store::start(group.config(former, PeerListen::Nowhere))).await.is_ok();
+            group.kill(former);
+            let store = within(Store::start(group.config(former, PeerListen::Nowhere))).await.unwrap();
+            let status = store.status();
+            assert!(!status.is_damaged && status.last_index < end, "{damaged} after {changes}: {status:?}");
+            assert_eq!(within(store.hash_kv(revision)).await.unwrap().hash, sum, "{damaged} after {changes}");
+            within(store.shutdown()).await.unwrap();
+            if has_started {
+                assert!(changes > 5, "it has not been mended");
+                break;
+            }
+        }
+    }
+    group.revive(former).await;
+    until("it writes", async || group.store(former).put(put("after", "v"), None).await.is_ok()).await;
+    assert_eq!(value(group.store(former), "promised").await.unwrap(), "v");
     group.shutdown().await;
 }
 

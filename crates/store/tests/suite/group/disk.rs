@@ -74,6 +74,23 @@ impl Hand {
     }
 }
 
+/// Has a disk stay as it is after so many more changes of any kind: all others fail.
+#[derive(Default)]
+pub struct Fuse(Mutex<Option<usize>>);
+
+impl Fuse {
+    pub fn set(&self, changes: Option<usize>) {
+        *self.0.lock() = changes;
+    }
+
+    fn pass(&self) -> io::Result<()> {
+        if let Some(left) = &mut *self.0.lock() {
+            *left = left.checked_sub(1).ok_or_else(|| io::Error::other("the fuse has blown"))?;
+        }
+        Ok(())
+    }
+}
+
 /// The hands on one member's disk; clones are the same.
 #[derive(Clone, Default)]
 pub struct Hands {
@@ -83,6 +100,7 @@ pub struct Hands {
     pub reads: Arc<Hand>,
     /// On the state's defragmentations.
     pub reclaims: Arc<Hand>,
+    pub fuse: Arc<Fuse>,
 }
 
 impl Hands {
@@ -97,6 +115,7 @@ impl Hands {
         self.state.set(None);
         self.reads.set(None);
         self.reclaims.set(None);
+        self.fuse.set(None);
     }
 }
 
@@ -111,10 +130,12 @@ impl Disk for HeldDisk {
             Purpose::Log => (self.hands.log.clone(), Arc::default(), Arc::default()),
             Purpose::State => (self.hands.state.clone(), self.hands.reads.clone(), self.hands.reclaims.clone()),
         };
-        Ok(Arc::new(HeldEngine { engine: self.disk.open(name, purpose)?, hand, reads, reclaims }))
+        self.hands.fuse.pass()?;
+        Ok(Arc::new(HeldEngine { engine: self.disk.open(name, purpose)?, hand, reads, reclaims, fuse: self.hands.fuse.clone() }))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
+        self.hands.fuse.pass()?;
         self.disk.remove(name)
     }
 
@@ -127,6 +148,7 @@ impl Disk for HeldDisk {
     }
 
     fn replace(&self, file: &str, content: &[u8]) -> io::Result<()> {
+        self.hands.fuse.pass()?;
         self.disk.replace(file, content)
     }
 
@@ -140,6 +162,7 @@ struct HeldEngine {
     hand: Arc<Hand>,
     reads: Arc<Hand>,
     reclaims: Arc<Hand>,
+    fuse: Arc<Fuse>,
 }
 
 impl Engine for HeldEngine {
@@ -155,14 +178,17 @@ impl Engine for HeldEngine {
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
         self.hand.look_at(&changes);
         self.hand.pass(sync)?;
+        self.fuse.pass()?;
         self.engine.write(changes, sync)
     }
 
     fn delete_range(&self, table: Table, start: &[u8], end: &[u8]) -> io::Result<()> {
+        self.fuse.pass()?;
         self.engine.delete_range(table, start, end)
     }
 
     fn flush(&self) -> io::Result<()> {
+        self.fuse.pass()?;
         self.engine.flush()
     }
 
