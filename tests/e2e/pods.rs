@@ -8,7 +8,7 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::api::{Api, EvictParams, Patch, PatchParams, WatchEvent, WatchParams};
 use serde_json::{Value, json};
-use tricorn_e2e::{Lab, Ran, run, until, within};
+use tricorn_e2e::{Lab, Leaves, Ran, run, until, within};
 use tricorn_pki::files::{kept_key, read_identity, write_public};
 use tricorn_pki::{Authority, Profile, certificate_info};
 
@@ -49,6 +49,34 @@ async fn a_worker_runs_whatever_a_pod_asks_for() {
     nodes(&lab).await;
     alone(&lab, &host).await;
     certificates(&lab).await;
+    drop(watch);
+    lab.down().await;
+}
+
+/// Its images have just been unpacked then, the one of every sandbox too.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_runs_its_pods_again_after_a_power_cut() {
+    let Some(lab) = Lab::on_own_disk().await else { return };
+    let watch = lab.watch_over();
+    lab.apply(OWNER).await.ok();
+    let runs = async || {
+        until("the pod runs", SOON, async || {
+            let ran = lab.kubectl("exec deployment/owner --pod-running-timeout=1s -- grep -q root /etc/passwd").await;
+            if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
+        })
+        .await;
+    };
+    let cut = async |leaves| {
+        lab.cut_power(leaves).await;
+        tricorn_testbed::start(lab.file(), "w1").await.unwrap();
+        runs().await;
+    };
+    runs().await;
+    cut(Leaves::Nothing).await;
+    // A blob is lost only if the power goes within moments of its import.
+    let blobs = lab.cluster.dir().join("w1/agent/containerd/root/io.containerd.content.v1.content/blobs/sha256");
+    lab.on("w1", &format!("find {} -type f -delete", blobs.display())).await.ok();
+    cut(Leaves::Names).await;
     drop(watch);
     lab.down().await;
 }

@@ -2,12 +2,12 @@
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use tokio::process::Command;
 
-use crate::command::run;
+use crate::command::{binary, run};
 
 /// Makes the disk for the directory `$0` unless there is one, mounts it there, and runs the other arguments. Left to itself, ext4 would
 /// make up for a sync that is missing before a rename. It waits until the disk is mounted no more: a process that another test starts during a
@@ -35,6 +35,14 @@ pub(crate) fn mounting(dir: &Path) -> Command {
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-c", MOUNT]).arg(dir);
     command
+}
+
+/// Writes a program that is `tricorn`, whose agent has a disk of its own at `dir`. That is mounted on the agent's host, and goes with it.
+pub(crate) fn write_mounting_agent(program: &Path, dir: &Path) {
+    let (tricorn, dir) = (binary().display().to_string(), dir.display());
+    let script = format!("#!/bin/sh\n[ \"$1\" = agent ] || exec '{tricorn}' \"$@\"\nexec sh -c '{MOUNT}' '{dir}' '{tricorn}' \"$@\"\n");
+    std::fs::write(program, script).unwrap();
+    std::fs::set_permissions(program, std::fs::Permissions::from_mode(0o755)).unwrap();
 }
 
 /// Whether this machine has what that takes; says so if not.

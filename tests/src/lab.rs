@@ -8,6 +8,7 @@ use tokio::sync::RwLockWriteGuard;
 use tricorn_testbed::{Cluster, ClusterConfig, Silent, StateFile, Status, exec_command, is_root, status};
 
 use crate::command::{Ran, binary, run, run_within};
+use crate::disk::{self, Leaves};
 use crate::turn::alone;
 use crate::wait::until;
 
@@ -15,6 +16,9 @@ use crate::wait::until;
 const SOON: Duration = Duration::from_secs(60);
 /// How much of each log is shown of a test that fails.
 const LOG_LINES: usize = 60;
+
+/// Where `w1` has its pods and images, in the cluster's directory.
+const NODE: &str = "w1/agent";
 
 /// A cluster of its own, gone when dropped.
 pub struct Lab {
@@ -49,6 +53,29 @@ impl Lab {
             }
         };
         Some(Self { cluster, dir, _turn: turn })
+    }
+
+    /// One server, and one worker that can [lose its power](Lab::cut_power); none where this machine has no such disks, which is said.
+    ///
+    /// # Panics
+    /// As [`Lab::start`].
+    pub async fn on_own_disk() -> Option<Self> {
+        let change = |config: &mut ClusterConfig| {
+            (config.servers, config.workers, config.binary) = (1, 1, config.data_dir.with_file_name("tricorn"));
+            disk::write_mounting_agent(&config.binary, &config.data_dir.join(NODE));
+        };
+        if disk::can_mount().await { Self::start(change).await } else { None }
+    }
+
+    /// Takes the worker away, and with it what its [own disk](Lab::on_own_disk) has not been told to keep.
+    ///
+    /// # Panics
+    /// When it does not run.
+    pub async fn cut_power(&self, leaves: Leaves) {
+        let worker = self.status().await.hosts.into_iter().find(|host| host.name == "w1").unwrap();
+        tricorn_testbed::pause(self.file(), "w1").unwrap();
+        disk::cut(worker.pid.unwrap().cast_unsigned(), &self.cluster.dir().join(NODE), leaves);
+        tricorn_testbed::kill(self.file(), "w1").await.unwrap();
     }
 
     /// The cluster's state, for the testbed's functions.

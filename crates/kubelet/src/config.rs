@@ -93,6 +93,11 @@ impl KubeletConfig {
         self.root_dir.join("containerd")
     }
 
+    /// Where containerd keeps images and what it knows of containers.
+    pub fn containerd_root(&self) -> PathBuf {
+        self.root_dir.join("containerd/root")
+    }
+
     /// containerd's socket.
     pub fn containerd_socket(&self) -> PathBuf {
         self.root_dir.join("containerd/c.sock")

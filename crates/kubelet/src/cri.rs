@@ -23,7 +23,8 @@ pub struct Cri {
     images: ImageServiceClient<Channel>,
 }
 
-async fn call<T>(
+/// The answer to a call of the runtime, or an error that names it: also if it takes longer than `limit`.
+pub(crate) async fn call<T>(
     operation: &'static str,
     object: &str,
     limit: Duration,

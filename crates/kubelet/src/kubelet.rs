@@ -63,6 +63,7 @@ impl Kubelet {
 
     async fn with_runtime(config: KubeletConfig, client: kube::Client, cri: Cri, stop: CancellationToken) -> Result<()> {
         let socket = config.containerd_socket();
+        images::durable::drop_unsynced(&socket).await?;
         images::import_pause(&socket).await?;
         preload(&socket, &config.images_dir).await;
         let machine = Machine::probe(&config);
@@ -87,6 +88,7 @@ impl Kubelet {
         tasks.spawn(lasting("the node's status", &context, &stop, node::run));
         tasks.spawn(lasting("the node's lease", &context, &stop, node::lease::run));
         tasks.spawn(lasting("rotating logs", &context, &stop, logs::rotate));
+        tasks.spawn(lasting("syncing images", &context, &stop, images::durable::keep_synced));
         let keep = move |event| {
             writer.apply_watcher_event(&event);
             if matches!(event, watcher::Event::InitDone) {

@@ -56,10 +56,21 @@ fn tempfile_unlinked() -> std::io::Result<std::fs::File> {
     std::fs::OpenOptions::new().read(true).write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(std::env::temp_dir())
 }
 
+/// A connection to containerd's own API, which has what CRI has not.
+pub(super) async fn connect(socket: &Path) -> Result<Channel> {
+    let connected = containerd_client::connect(socket).await;
+    connected.map_err(|error| Error::Invalid(format!("connect to containerd at {}: {error}", socket.display())))
+}
+
+/// A request about what CRI sees.
+pub(super) fn in_namespace<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("containerd-namespace", MetadataValue::from_static(NAMESPACE));
+    request
+}
+
 async fn import_plain<R: Read + Seek + Send>(socket: &Path, source: &str, reader: R) -> Result<Vec<String>> {
-    let channel = containerd_client::connect(socket)
-        .await
-        .map_err(|error| Error::Invalid(format!("connect to containerd at {}: {error}", socket.display())))?;
+    let channel = connect(socket).await?;
     let mut archive = Archive::open(reader)?;
     let contents = archive.contents()?;
     let mut writer = Writer::open(channel, source).await?;
@@ -97,11 +108,9 @@ impl Writer {
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        let metadata = request.metadata_mut();
-        metadata.insert("containerd-namespace", MetadataValue::from_static(NAMESPACE));
+        let mut request = in_namespace(message);
         if let Ok(lease) = self.lease.parse() {
-            metadata.insert("containerd-lease", lease);
+            request.metadata_mut().insert("containerd-lease", lease);
         }
         request
     }

@@ -19,6 +19,8 @@ const BACKOFF_MOST: Duration = Duration::from_secs(30);
 const STOP_LIMIT: Duration = Duration::from_secs(10);
 /// How long containerd may take from its start to serving CRI.
 pub const READY_LIMIT: Duration = Duration::from_secs(60);
+/// How containerd keeps the layers of images.
+pub const SNAPSHOTTER: &str = "overlayfs";
 /// The longest path that fits in a Unix socket address.
 const SOCKET_PATH_LIMIT_BYTES: usize = 107;
 
@@ -173,7 +175,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
     max_conf_num = 1
 
   [plugins."io.containerd.grpc.v1.cri".containerd]
-    snapshotter = "overlayfs"
+    snapshotter = "{SNAPSHOTTER}"
     default_runtime_name = "runc"
 
     [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
@@ -184,7 +186,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
         Root = {runc_root}
         SystemdCgroup = false
 "#,
-        root = quoted(&directory.join("root")),
+        root = quoted(&config.containerd_root()),
         state = quoted(&directory.join("state")),
         socket = quoted(&config.containerd_socket()),
         pause = pause::IMAGE,

@@ -5,4 +5,4 @@ pub mod containerd;
 pub mod events;
 
 pub use cleanup::cleanup;
-pub use containerd::Containerd;
+pub use containerd::{Containerd, SNAPSHOTTER};
