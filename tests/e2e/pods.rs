@@ -74,9 +74,18 @@ async fn a_worker_runs_its_pods_again_after_a_power_cut() {
     runs().await;
     cut(Leaves::Nothing).await;
     // A blob is lost only if the power goes within moments of its import.
-    let blobs = lab.cluster.dir().join("w1/agent/containerd/root/io.containerd.content.v1.content/blobs/sha256");
-    lab.on("w1", &format!("find {} -type f -delete", blobs.display())).await.ok();
+    let root = lab.cluster.dir().join("w1/agent/containerd/root");
+    lab.on("w1", &format!("find {}/io.containerd.content.v1.content/blobs -type f -delete", root.display())).await.ok();
     cut(Leaves::Names).await;
+    // An agent that finds its containers running leaves them their layers, and syncs those: they are not made again.
+    run("kill", &["-KILL", &lab.process_of("w1").await.to_string()], &[]).await.ok();
+    until("a layer is said to be synced", SOON, async || {
+        let ran = lab.on("w1", &format!("grep -r tricorn.dev/synced {}/io.containerd.metadata.v1.bolt", root.display())).await;
+        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
+    })
+    .await;
+    runs().await;
+    cut(Leaves::Nothing).await;
     drop(watch);
     lab.down().await;
 }

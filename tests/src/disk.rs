@@ -40,7 +40,12 @@ pub(crate) fn mounting(dir: &Path) -> Command {
 /// Writes a program that is `tricorn`, whose agent has a disk of its own at `dir`. That is mounted on the agent's host, and goes with it.
 pub(crate) fn write_mounting_agent(program: &Path, dir: &Path) {
     let (tricorn, dir) = (binary().display().to_string(), dir.display());
-    let script = format!("#!/bin/sh\n[ \"$1\" = agent ] || exec '{tricorn}' \"$@\"\nexec sh -c '{MOUNT}' '{dir}' '{tricorn}' \"$@\"\n");
+    let script = format!(
+        r#"#!/bin/sh
+if [ "$1" = agent ] && ! mountpoint -q '{dir}'; then exec sh -c '{MOUNT}' '{dir}' '{tricorn}' "$@"; fi
+exec '{tricorn}' "$@"
+"#
+    );
     std::fs::write(program, script).unwrap();
     std::fs::set_permissions(program, std::fs::Permissions::from_mode(0o755)).unwrap();
 }

@@ -56,12 +56,14 @@ impl Lab {
     }
 
     /// One server, and one worker that can [lose its power](Lab::cut_power); none where this machine has no such disks, which is said.
+    /// A process that ends is started again.
     ///
     /// # Panics
     /// As [`Lab::start`].
     pub async fn on_own_disk() -> Option<Self> {
         let change = |config: &mut ClusterConfig| {
             (config.servers, config.workers, config.binary) = (1, 1, config.data_dir.with_file_name("tricorn"));
+            config.restart = true;
             disk::write_mounting_agent(&config.binary, &config.data_dir.join(NODE));
         };
         if disk::can_mount().await { Self::start(change).await } else { None }
@@ -72,9 +74,9 @@ impl Lab {
     /// # Panics
     /// When it does not run.
     pub async fn cut_power(&self, leaves: Leaves) {
-        let worker = self.status().await.hosts.into_iter().find(|host| host.name == "w1").unwrap();
+        let agent = self.process_of("w1").await;
         tricorn_testbed::pause(self.file(), "w1").unwrap();
-        disk::cut(worker.pid.unwrap().cast_unsigned(), &self.cluster.dir().join(NODE), leaves);
+        disk::cut(agent, &self.cluster.dir().join(NODE), leaves);
         tricorn_testbed::kill(self.file(), "w1").await.unwrap();
     }
 
@@ -135,6 +137,15 @@ impl Lab {
     /// When it cannot be looked at.
     pub async fn status(&self) -> Status {
         status(self.file()).await.expect("the cluster's status")
+    }
+
+    /// The machine's number of a host's main process.
+    ///
+    /// # Panics
+    /// When there is none.
+    pub async fn process_of(&self, name: &str) -> u32 {
+        let host = self.status().await.hosts.into_iter().find(|host| host.name == name);
+        host.and_then(|host| host.pid).expect("a process").cast_unsigned()
     }
 
     /// The name of the leader, once all servers that run agree on one.
