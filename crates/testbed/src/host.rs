@@ -120,12 +120,10 @@ impl Host {
     /// How the main process ended, if it did since the last call.
     pub fn main_ended(&mut self) -> Option<String> {
         let (child, id) = self.main.as_mut()?;
-        let status = match child.try_wait() {
-            Ok(Some(status)) => status.to_string(),
-            // nsenter passes the status on, unless it was stopped with the host and is still so.
-            Ok(None) if process::stopped(child.id()?) && !id.alive() => "killed".to_owned(),
-            _ => return None,
-        };
+        if !id.alive() {
+            wake(child);
+        }
+        let status = child.try_wait().ok()??.to_string();
         self.main = None;
         Some(status)
     }
@@ -133,8 +131,8 @@ impl Host {
     /// The same for who will not ask again: nsenter takes a moment to pass the status on.
     pub(crate) async fn main_has_just_ended(&mut self) -> Option<String> {
         let (child, id) = self.main.as_mut()?;
-        if !id.alive() && !child.id().is_some_and(process::stopped) {
-            let _ = tokio::time::timeout(STATUS_DEADLINE, child.wait()).await;
+        if !id.alive() {
+            collect(child, STATUS_DEADLINE).await;
         }
         self.main_ended()
     }
@@ -147,18 +145,31 @@ impl Host {
     /// Takes the host away and collects its processes.
     pub async fn power_off(mut self) -> Result<()> {
         let what = format!("power off {}", self.name);
+        [self.init(), self.main()].into_iter().flatten().for_each(|root| root.signal(Signal::SIGKILL));
+        // In this order: the first process of a host does not end before all others have been collected.
+        if let Some((mut child, _)) = self.main.take() {
+            collect(&mut child, END_DEADLINE).await;
+        }
         if let Some((mut child, id)) = self.init.take() {
-            id.signal(Signal::SIGKILL);
             let _ = tokio::time::timeout(END_DEADLINE, child.wait()).await;
             id.gone(&what, END_DEADLINE).await?;
         }
-        if let Some((mut child, id)) = self.main.take() {
-            id.signal(Signal::SIGKILL);
-            // nsenter stops when what it started is stopped, and would not notice its end.
-            let _ = child.start_kill();
-            let _ = tokio::time::timeout(END_DEADLINE, child.wait()).await;
-        }
         Ok(())
+    }
+}
+
+/// nsenter stops when what it started is stopped, and would not notice its end.
+fn wake(nsenter: &Child) {
+    if let Some(id) = nsenter.id().and_then(|pid| ProcessId::of(pid as i32)) {
+        id.signal(Signal::SIGCONT);
+    }
+}
+
+/// Waits for the nsenter of a process that has been ended. It is woken again and again: it may be just about to stop.
+async fn collect(nsenter: &mut Child, deadline: Duration) {
+    let begin = Instant::now();
+    while begin.elapsed() < deadline && tokio::time::timeout(Duration::from_millis(10), nsenter.wait()).await.is_err() {
+        wake(nsenter);
     }
 }
 

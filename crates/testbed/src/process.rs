@@ -94,11 +94,6 @@ pub(crate) fn parent_of(child: ProcessId) -> Option<ProcessId> {
     stat(child.pid).and_then(|s| ProcessId::of(s.parent))
 }
 
-/// Whether a process is stopped by a signal.
-pub(crate) fn stopped(pid: u32) -> bool {
-    stat(pid as i32).is_some_and(|s| s.state == 'T')
-}
-
 fn same_file(link: &str, wanted: (u64, u64)) -> bool {
     use std::os::unix::fs::MetadataExt;
     std::fs::metadata(link).is_ok_and(|m| (m.dev(), m.ino()) == wanted)

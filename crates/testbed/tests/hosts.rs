@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{Flock, FlockArg};
 use tricorn_testbed::{
-    Cluster, ClusterConfig, Delay, ENDED, Error, Ground, HostRecord, Hosts, Mode, Network, Role, Silent, StateFile, clean, delay,
+    Cluster, ClusterConfig, Delay, Desired, ENDED, Error, Ground, HostRecord, Hosts, Mode, Network, Role, Silent, StateFile, clean, delay,
     exec_command, is_root,
 };
 
@@ -112,6 +112,28 @@ async fn hosts_are_cut_paused_killed_and_cleared_away() {
 fn sleeper(network: &Network, name: &str, last: u8) -> HostRecord {
     let argv = ["sleep", "600"].map(String::from).into();
     HostRecord::new(name, Role::Server, network.address(last), network.netns(name), argv, Vec::new())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_paused_host_is_taken_away() {
+    need_root!();
+    let dir = tempfile::tempdir().unwrap();
+    let ground = Ground { mode: Mode::Namespaces, subnet: [172, 28, 9, 0].into(), restart: false };
+    let hosts = Hosts::lay(dir.path(), ground, |network: &Network| vec![sleeper(network, "n1", 11)]).await.unwrap();
+    let file = hosts.file();
+    for _ in 0..3 {
+        tricorn_testbed::start(file, "n1").await.unwrap();
+        let init = file.read().unwrap().hosts[0].init.unwrap();
+        tricorn_testbed::pause(file, "n1").unwrap();
+        // As `kill` does, when the supervisor is quicker than its signals.
+        let off = file.update(|state| {
+            state.hosts[0].desired = Desired::Off;
+            Ok(())
+        });
+        off.unwrap();
+        init.gone("the host goes", Duration::from_secs(20)).await.unwrap();
+    }
+    hosts.down().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
