@@ -57,6 +57,11 @@ pub enum Error {
 /// The result of a kubelet operation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
+/// Whether a call of the runtime has failed, for one that has nothing to do if its object is gone.
+pub(crate) fn unless_gone<T>(done: Result<T>) -> Result<()> {
+    done.map(drop).or_else(|error| if error.is_runtime_not_found() { Ok(()) } else { Err(error) })
+}
+
 impl Error {
     /// Wraps an operating-system error with its operation and path.
     pub fn io(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {

@@ -13,11 +13,11 @@ use futures::TryStreamExt;
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status, Streaming, transport::Channel};
 
-use super::store::{connect, in_namespace};
 use crate::context::Context;
 use crate::cri::call;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, unless_gone};
 use crate::runtime::SNAPSHOTTER;
+use crate::runtime::api::{connect, in_namespace};
 
 /// The label of a layer whose files are on the disk.
 const SYNCED: &str = "tricorn.dev/synced";
@@ -111,11 +111,6 @@ async fn list(client: &mut SnapshotsClient<Channel>) -> Result<Vec<Info>> {
 /// All messages of an answer that is a stream.
 async fn whole<T>(answer: impl Future<Output = Result<Response<Streaming<T>>, Status>>) -> Result<Response<Vec<T>>, Status> {
     answer.await?.into_inner().try_collect().await.map(Response::new)
-}
-
-/// containerd collects its garbage at any time.
-fn unless_gone<T>(done: Result<T>) -> Result<()> {
-    done.map(drop).or_else(|error| if error.is_runtime_not_found() { Ok(()) } else { Err(error) })
 }
 
 /// Snapshots of other kinds are what containers have written, which no later container gets.

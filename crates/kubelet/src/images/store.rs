@@ -6,16 +6,15 @@ use std::io::{Cursor, Read, Seek, SeekFrom};
 use std::path::Path;
 
 use containerd_client::services::v1 as api;
-use containerd_client::tonic::{Code, Request, metadata::MetadataValue, transport::Channel};
+use containerd_client::tonic::{Code, Request, transport::Channel};
 use containerd_client::types::Descriptor;
 use serde_json::json;
 
 use super::archive::{self, Archive, Blob};
 use super::pause;
 use crate::error::{Error, Result};
+use crate::runtime::api::{connect, in_namespace};
 
-/// containerd's namespace for everything that CRI sees.
-const NAMESPACE: &str = "k8s.io";
 const CHUNK_BYTES: usize = 1 << 20;
 const LEASE_SECONDS: u64 = 3600;
 
@@ -54,19 +53,6 @@ pub async fn import_pause(socket: &Path) -> Result<()> {
 fn tempfile_unlinked() -> std::io::Result<std::fs::File> {
     use std::os::unix::fs::OpenOptionsExt;
     std::fs::OpenOptions::new().read(true).write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(std::env::temp_dir())
-}
-
-/// A connection to containerd's own API, which has what CRI has not.
-pub(super) async fn connect(socket: &Path) -> Result<Channel> {
-    let connected = containerd_client::connect(socket).await;
-    connected.map_err(|error| Error::Invalid(format!("connect to containerd at {}: {error}", socket.display())))
-}
-
-/// A request about what CRI sees.
-pub(super) fn in_namespace<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("containerd-namespace", MetadataValue::from_static(NAMESPACE));
-    request
 }
 
 async fn import_plain<R: Read + Seek + Send>(socket: &Path, source: &str, reader: R) -> Result<Vec<String>> {

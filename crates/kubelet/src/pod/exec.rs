@@ -17,7 +17,7 @@ use super::spec::{self, Member, Role};
 use super::{labels, resources};
 use crate::cgroup;
 use crate::context::Context;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, unless_gone};
 use crate::probe::action::Action as HookAction;
 use crate::recorder::pod_reference;
 use crate::volumes::payload::Objects;
@@ -407,10 +407,7 @@ pub async fn kill(context: &Context, pod: &Pod, member: Option<&Member>, id: &st
     }
     // However long the hook took, the container's own signal gets a moment.
     let left = grace.saturating_sub(started.elapsed()).max(Duration::from_secs(2));
-    match context.cri.stop_container(id, left).await {
-        Err(error) if !error.is_runtime_not_found() => Err(error),
-        _ => Ok(()),
-    }
+    unless_gone(context.cri.stop_container(id, left).await)
 }
 
 /// Does what takes as long as a pod has left files, on a thread that may wait.

@@ -1,7 +1,7 @@
 //! Wakes pod workers when a container starts or ends: containerd's event stream, with a slow poll behind it in case
 //! the stream is away.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use containerd_client::services::v1::SubscribeRequest;
@@ -10,6 +10,8 @@ use containerd_client::tonic::Request;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+
+use super::api::{NAMESPACE, connect};
 
 const RECONNECT: Duration = Duration::from_secs(1);
 
@@ -54,9 +56,9 @@ pub async fn follow(socket: PathBuf, events: mpsc::Sender<RuntimeEvent>, stop: C
     }
 }
 
-async fn stream(socket: &PathBuf, events: &mpsc::Sender<RuntimeEvent>) -> Result<(), String> {
-    let channel = containerd_client::connect(socket).await.map_err(|error| error.to_string())?;
-    let request = SubscribeRequest { filters: vec![r#"namespace==k8s.io,topic~="^/tasks/""#.into()] };
+async fn stream(socket: &Path, events: &mpsc::Sender<RuntimeEvent>) -> Result<(), String> {
+    let channel = connect(socket).await.map_err(|error| error.to_string())?;
+    let request = SubscribeRequest { filters: vec![format!(r#"namespace=={NAMESPACE},topic~="^/tasks/""#)] };
     let mut stream =
         EventsClient::new(channel).subscribe(Request::new(request)).await.map_err(|status| status.message().to_owned())?.into_inner();
     while let Some(envelope) = stream.message().await.map_err(|status| status.message().to_owned())? {
