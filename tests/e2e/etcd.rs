@@ -70,11 +70,7 @@ async fn etcdctl_drives_three_members() {
     let leader = group.leader().await;
     group.kill(leader).await;
     let other = (leader + 1) % 3;
-    until("the others elect a leader", SOON, async || {
-        let ran = group.etcdctl(other, &["put", "/after", "the kill"]).await;
-        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
-    })
-    .await;
+    until("the others elect a leader", SOON, async || group.etcdctl(other, &["put", "/after", "the kill"]).await.result()).await;
     group.start_again(leader);
     group.healthy(leader).await;
     assert_eq!(group.etcdctl(leader, &["get", "/after", "--print-value-only"]).await.ok(), "the kill\n");
@@ -426,11 +422,7 @@ async fn who_cannot_read_its_data_says_so_and_ends_in_good_order() {
     // Large enough to lie in a file of their own, which is read when a put asks what they were: before the member serves again.
     let mut bytes = rand::rngs::StdRng::seed_from_u64(1);
     let mut values = || Alphanumeric.sample_string(&mut bytes, 100_000);
-    until("it takes writes", SOON, async || {
-        let ran = etcdctl(&["put", "/large", "1"]).await;
-        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
-    })
-    .await;
+    until("it takes writes", SOON, async || etcdctl(&["put", "/large", "1"]).await.result()).await;
     for round in 0..2 {
         for n in 0..15 {
             etcdctl(&["put", "--prev-kv", &format!("/large/{n}"), &values()]).await.ok();

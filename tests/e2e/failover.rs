@@ -296,8 +296,7 @@ async fn a_leader_whose_disk_hangs_makes_way_and_sends_its_clients_elsewhere() {
     let mut tries = 0;
     until("a write is acknowledged", SOON, async || {
         tries += 1;
-        let ran = at(other, &format!("create configmap try-{tries}")).await;
-        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
+        at(other, &format!("create configmap try-{tries}")).await.result()
     })
     .await;
     assert_eq!(host().await.state, "stalled");
@@ -341,11 +340,7 @@ async fn a_leader_whose_files_rot_is_mended_and_nobody_has_to_do_anything() {
     until("its state is replaced", SOON, async || if state.exists() { Err("it is still there") } else { Ok(()) }).await;
     lab.caught_up().await;
     let acknowledged = writer.end().await;
-    let listed = until("it serves", SOON, async || {
-        let ran = kubectl_at(&lab, &leader, &leader, "get configmaps -o name").await;
-        if ran.code == Some(0) { Ok(ran.out) } else { Err(ran.err) }
-    })
-    .await;
+    let listed = until("it serves", SOON, async || kubectl_at(&lab, &leader, &leader, "get configmaps -o name").await.result()).await;
     let listed: BTreeSet<&str> = listed.lines().filter_map(|line| line.strip_prefix("configmap/")).collect();
     assert!(!acknowledged.is_empty() && acknowledged.iter().all(|name| listed.contains(name.as_str())));
     drop(guard);

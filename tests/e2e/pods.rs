@@ -61,8 +61,7 @@ async fn a_worker_runs_its_pods_again_after_a_power_cut() {
     lab.apply(OWNER).await.ok();
     let runs = async || {
         until("the pod runs", SOON, async || {
-            let ran = lab.kubectl("exec deployment/owner --pod-running-timeout=1s -- grep -q root /etc/passwd").await;
-            if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
+            lab.kubectl("exec deployment/owner --pod-running-timeout=1s -- grep -q root /etc/passwd").await.result()
         })
         .await;
     };
@@ -80,8 +79,7 @@ async fn a_worker_runs_its_pods_again_after_a_power_cut() {
     // An agent that finds its containers running leaves them their layers, and syncs those: they are not made again.
     run("kill", &["-KILL", &lab.process_of("w1").await.to_string()], &[]).await.ok();
     until("a layer is said to be synced", SOON, async || {
-        let ran = lab.on("w1", &format!("grep -r tricorn.dev/synced {}/io.containerd.metadata.v1.bolt", root.display())).await;
-        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
+        lab.on("w1", &format!("grep -r tricorn.dev/synced {}/io.containerd.metadata.v1.bolt", root.display())).await.result()
     })
     .await;
     runs().await;
@@ -332,11 +330,7 @@ async fn accounts(lab: &Lab) {
     let refused = "User \"system:serviceaccount:default:default\" cannot list resource \"pods\"";
     with_token(lab, &token, "get pods").await.fails(1, &["Forbidden", refused]);
     lab.kubectl("create rolebinding viewers --clusterrole=view --serviceaccount=default:default").await.ok();
-    until("the binding is heeded", SOON, async || {
-        let ran = with_token(lab, &token, "get pods -o name").await;
-        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
-    })
-    .await;
+    until("the binding is heeded", SOON, async || with_token(lab, &token, "get pods -o name").await.result()).await;
     with_token(lab, &token, "get secrets").await.fails(1, &["Forbidden", "secrets"]);
     with_token(lab, &token, "get pods -n kube-system").await.fails(1, &["Forbidden"]);
     with_token(lab, &token, "create configmap x").await.fails(1, &["forbidden"]);
@@ -401,11 +395,7 @@ async fn certificates(lab: &Lab) {
     std::fs::remove_file(dir.join("s1/token/agent")).unwrap();
     let told = async || lab.kubectl("get pod many -o jsonpath={.status.podIPs}{.status.containerStatuses[*].containerID}").await.ok();
     let runs = async |earlier: &str| {
-        until("the worker serves its pods", SOON, async || {
-            let ran = lab.kubectl("exec many -c one -- true").await;
-            if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
-        })
-        .await;
+        until("the worker serves its pods", SOON, async || lab.kubectl("exec many -c one -- true").await.result()).await;
         // Its host was off meanwhile: the pod has another address, and containers of this start. The API may hear of them after they run.
         let is_new = |status: &Value| status["containerID"].as_str().is_some_and(|id| !earlier.contains(id));
         until_object(lab, "pod many", |pod| pod["status"]["containerStatuses"].as_array().is_some_and(|all| all.iter().all(is_new))).await;

@@ -297,8 +297,7 @@ async fn a_server_that_is_asked_to_end_ends_well() {
     for round in 0..6 {
         let mut server = spawn(&arguments, &dir.path().join("log"));
         until("the server is ready", UP, async || {
-            let ran = run("kubectl", &["get", "--raw", "/readyz"], &[("KUBECONFIG", &kubeconfig)]).await;
-            if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
+            run("kubectl", &["get", "--raw", "/readyz"], &[("KUBECONFIG", &kubeconfig)]).await.result()
         })
         .await;
         run("kill", &["-TERM", &server.id().unwrap().to_string()], &[]).await.ok();

@@ -34,6 +34,14 @@ impl Ran {
         self.out
     }
 
+    /// Its output if it succeeded, and what it complained of if not: for [`until`](crate::until).
+    ///
+    /// # Errors
+    /// When it did not succeed.
+    pub fn result(self) -> Result<String, String> {
+        if self.code == Some(0) { Ok(self.out) } else { Err(self.err) }
+    }
+
     /// What it complained of, if it failed with `code` and in words that hold all of `words`.
     ///
     /// # Panics

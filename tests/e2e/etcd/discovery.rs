@@ -99,11 +99,7 @@ async fn members_meet_at_an_etcd() {
         let line = format!("--endpoints={service} {line}");
         run("etcdctl", &line.split(' ').collect::<Vec<_>>(), &[("ETCDCTL_API", Path::new("3"))]).await
     };
-    until("the size is written", SOON, async || {
-        let ran = etcdctl("put /_etcd/registry/blue/_config/size 3").await;
-        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
-    })
-    .await;
+    until("the size is written", SOON, async || etcdctl("put /_etcd/registry/blue/_config/size 3").await.result()).await;
 
     // Who starts twice counts once.
     group.start_again(0);

@@ -47,11 +47,7 @@ async fn a_lost_member_is_replaced_by_another_which_then_moves() {
         if ran.out == "/before\nx\n" { Ok(()) } else { Err(format!("{}{}", ran.err, log())) }
     };
     let mut fresh = start(&peer);
-    until("it has caught up, and is let vote", SOON, async || {
-        let ran = group.etcdctl(1, &["member", "promote", id]).await;
-        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
-    })
-    .await;
+    until("it has caught up, and is let vote", SOON, async || group.etcdctl(1, &["member", "promote", id]).await.result()).await;
     until("it serves what was there before it", SOON, async || has_all().await).await;
 
     fresh.kill().await.unwrap();
@@ -66,11 +62,7 @@ async fn a_lost_member_is_replaced_by_another_which_then_moves() {
     .await;
     // Its vote counts: without it there is no quorum now.
     group.kill(0).await;
-    until("two of three go on", SOON, async || {
-        let ran = group.etcdctl(1, &["put", "/after", "x"]).await;
-        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
-    })
-    .await;
+    until("two of three go on", SOON, async || group.etcdctl(1, &["put", "/after", "x"]).await.result()).await;
 }
 
 #[tokio::test]

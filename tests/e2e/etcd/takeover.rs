@@ -8,11 +8,7 @@ use tricorn_e2e::{Members, free_urls, run, until, within};
 use super::SOON;
 
 async fn put(group: &Members, member: usize, key: &str) {
-    until("a key is written", SOON, async || {
-        let ran = group.etcdctl(member, &["put", key, "x"]).await;
-        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
-    })
-    .await;
+    until("a key is written", SOON, async || group.etcdctl(member, &["put", key, "x"]).await.result()).await;
 }
 
 /// What clients see at a member: the cluster's id, the members with their ids and addresses, and all keys with their revisions.
@@ -41,8 +37,7 @@ async fn is_as(group: &Members, before: &Seen) {
 async fn add_a_learner(group: &Members) {
     let [nowhere, refused] = free_urls();
     until("a learner is added", SOON, async || {
-        let ran = group.etcdctl(0, &["member", "add", "late", "--learner", "--peer-urls", &nowhere]).await;
-        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
+        group.etcdctl(0, &["member", "add", "late", "--learner", "--peer-urls", &nowhere]).await.result()
     })
     .await;
     group.etcdctl(0, &["member", "add", "later", "--learner", "--peer-urls", &refused]).await.fails(1, &["too many learner"]);

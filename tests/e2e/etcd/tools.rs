@@ -41,11 +41,7 @@ async fn a_member_is_replaced_by_name_and_a_refusal_says_why() {
     let variables = told.lines().map(|line| line.strip_prefix("ETCD_").unwrap().split_once('=').unwrap());
     let arguments: Vec<String> = line.split(' ').map(str::to_owned).chain(variables.map(flag)).collect();
     let _fresh = spawn(&arguments, &group.scratch("m3.log"));
-    until("it has caught up, and is let vote", SOON, async || {
-        let ran = tricorn(&format!("member promote m3 {at}")).await;
-        if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
-    })
-    .await;
+    until("it has caught up, and is let vote", SOON, async || tricorn(&format!("member promote m3 {at}")).await.result()).await;
 
     let both = format!("{peer},http://127.0.0.1:1");
     tricorn(&format!("member update m3 --peer-urls {both} {at}")).await.ok();
