@@ -193,13 +193,17 @@ impl Store {
         self.node().propose(&self.command(Op::Bump(peer::BumpRevision { by }), None).await?).await.map(drop)
     }
 
-    /// The members of the group; with `linearizable`, none older than the call.
+    /// The members of the group. With `linearizable`, as they were committed at some moment of the call; without, as this member's log has
+    /// them, with a change that may still be taken back.
     pub async fn members(&self, linearizable: bool) -> Result<Vec<MemberInfo>> {
         self.require_user().await?;
-        if linearizable {
-            self.node().read_barrier().await?;
+        if !linearizable {
+            return Ok(list(&self.node().membership()));
         }
-        Ok(list(&self.node().raft.server_metrics().borrow_watched().membership_config))
+        self.node().read_barrier().await?;
+        let state = self.node().state.clone();
+        let read = move || state.noticed(state.position().map_err(|error| Error::disk("read who is in the group", &error)));
+        Ok(list(&host::blocking(read).await.map_err(|_| Error::Stopped)??.members))
     }
 
     /// Adds a member as a learner. Unless it is to stay one, it votes as soon as it has caught up. Its id is returned; start it

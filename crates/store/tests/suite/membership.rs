@@ -260,6 +260,28 @@ async fn a_removal_that_nobody_waits_for_any_more_is_finished() {
     group.shutdown().await;
 }
 
+/// Heartbeats do not wait for disks, so reads pass. The next leader might never hear of that member.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_linearizable_list_has_no_member_that_is_not_committed() {
+    let group = Group::of(2, false, calm()).await;
+    let leader = group.leader().await;
+    let (store, hands) = (group.store(leader), &group.seats[1 - leader].hands);
+    within(futures::future::join(store.settled(), group.store(1 - leader).settled())).await;
+    let listed = async |linearizable| within(store.members(linearizable)).await.unwrap().len();
+    hands.log.stick_at("newcomer");
+    let add = store.member_add("newcomer".into(), vec!["https://127.0.0.1:9".into()], Vec::new(), true);
+    let meanwhile = async {
+        until("it is in the leader's log", async || listed(false).await == 3).await;
+        let committed = listed(true).await;
+        hands.let_go();
+        committed
+    };
+    let (added, committed) = within(futures::future::join(add, meanwhile)).await;
+    added.unwrap();
+    assert_eq!((committed, listed(true).await), (2, 3));
+    group.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_stays_one_though_it_has_caught_up() {
     let mut group = Group::of(1, false, calm()).await;
