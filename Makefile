@@ -54,7 +54,7 @@ bench: setup-run setup-test dist ## Measure, side by side with Debian's etcd and
 sim: setup-build ## Play SEEDS seeds (1000) of the store under simulation, from SEED (1) on
 	$(CARGO) run --release --package tricorn-sim -- --seeds $(or $(SEEDS),1000) --seed $(or $(SEED),1)
 
-jepsen: setup-run build ## Workloads, faults and checkers against real members, for MINUTES (root); runs are kept in jepsen-store
+jepsen: setup-run setup-test build ## Workloads, faults and checkers against real members, for MINUTES (root); runs are kept in jepsen-store
 	$(CARGO) run --release --package tricorn-jepsen -- soak --binary $(abspath $(TRICORN)) --minutes $(MINUTES)
 
 fuzz: setup-build ## Give every reader of bytes from outside what nobody meant, for SECONDS_EACH (60)

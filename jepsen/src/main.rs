@@ -132,7 +132,7 @@ impl Common {
             other => bail!("no target is called {other}: there are tricorn and etcd"),
         };
         let upgrade_to = self.upgrade_to.clone();
-        Ok(GroupOptions { program, members: self.members, subnet: self.subnet, flags: Vec::new(), upgrade_to })
+        Ok(GroupOptions { program, members: self.members, subnet: self.subnet, flags: Vec::new(), upgrade_to, own_disks: false })
     }
 
     fn plan(&self, workload: Arc<dyn Workload>, faults: Vec<Arc<dyn Fault>>, seconds: u64, seed: u64) -> Result<Plan> {

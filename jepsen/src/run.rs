@@ -74,11 +74,11 @@ pub async fn run(plan: Plan, folder: &Path) -> Result<Outcome> {
     let started = SystemTime::now();
     std::fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
     let hosts = folder.join("hosts");
-    let group = start(&plan, &hosts).await?;
-    let recorder = Recorder::default();
-    let ours = !group.hosts().is_empty();
+    let ours = plan.group.program.endpoints.is_empty();
     let fits = |fault: &&Arc<dyn Fault>| ours && nemesis::suits(fault.as_ref(), &plan.group, plan.workload.as_ref());
     let faults: Vec<Arc<dyn Fault>> = plan.faults.iter().filter(fits).cloned().collect();
+    let group = start(&plan, &faults, &hosts).await?;
+    let recorder = Recorder::default();
     let worked = work(&plan, &group, &faults, &recorder).await;
     let history = recorder.history();
     let worked = match worked {
@@ -115,8 +115,8 @@ pub async fn run(plan: Plan, folder: &Path) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// Starts what the workload works on.
-async fn start(plan: &Plan, hosts: &Path) -> Result<Arc<dyn System>> {
+/// Starts what the workload works on, with what the faults need.
+async fn start(plan: &Plan, faults: &[Arc<dyn Fault>], hosts: &Path) -> Result<Arc<dyn System>> {
     let mut group = plan.group.clone();
     if !group.program.endpoints.is_empty() {
         let flags = plan.workload.flags();
@@ -125,7 +125,8 @@ async fn start(plan: &Plan, hosts: &Path) -> Result<Arc<dyn System>> {
         }
         return Ok(Arc::new(Endpoints::reach(hosts, &group.program.endpoints).await?));
     }
-    if group.upgrade_to.is_none() && plan.faults.iter().any(|fault| fault.name() == nemesis::UPGRADE) {
+    group.own_disks |= faults.iter().any(|fault| fault.needs_own_disks());
+    if group.upgrade_to.is_none() && faults.iter().any(|fault| fault.name() == nemesis::UPGRADE) {
         std::fs::create_dir_all(hosts).with_context(|| format!("make {}", hosts.display()))?;
         group.upgrade_to = Some(nemesis::copy_of_build(&group.program, hosts)?);
     }

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use etcd_client::{Client, Error, GetOptions, PutOptions};
 use tokio::task::JoinSet;
-use tricorn_e2e::{Leaves, Members, alone, free_urls, spawn, until};
+use tricorn_e2e::{Members, alone, free_urls, spawn, until};
+use tricorn_testbed::Leaves;
 
 const ROUNDS: usize = 200;
 const WRITERS: usize = 8;

@@ -8,9 +8,10 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::api::{Api, EvictParams, Patch, PatchParams, WatchEvent, WatchParams};
 use serde_json::{Value, json};
-use tricorn_e2e::{Lab, Leaves, Ran, run, until, within};
+use tricorn_e2e::{Lab, Ran, run, until, within};
 use tricorn_pki::files::{kept_key, read_identity, write_public};
 use tricorn_pki::{Authority, Profile, certificate_info};
+use tricorn_testbed::Leaves;
 
 const SOON: Duration = Duration::from_secs(60);
 const MANIFEST: &str = include_str!("../manifests/pods.yaml");

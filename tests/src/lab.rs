@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use tokio::sync::RwLockWriteGuard;
-use tricorn_testbed::{Cluster, ClusterConfig, Silent, StateFile, Status, exec_command, is_root, status};
+use tricorn_testbed::{Cluster, ClusterConfig, Leaves, Silent, StateFile, Status, cut_power, exec_command, is_root, status};
 
 use crate::command::{Ran, binary, run, run_within};
-use crate::disk::{self, Leaves};
+use crate::disk::can_mount;
 use crate::turn::alone;
 use crate::wait::until;
 
@@ -16,9 +16,6 @@ use crate::wait::until;
 const SOON: Duration = Duration::from_secs(60);
 /// How much of each log is shown of a test that fails.
 const LOG_LINES: usize = 60;
-
-/// Where `w1` has its pods and images, in the cluster's directory.
-const NODE: &str = "w1/agent";
 
 /// A cluster of its own, gone when dropped.
 pub struct Lab {
@@ -61,23 +58,16 @@ impl Lab {
     /// # Panics
     /// As [`Lab::start`].
     pub async fn on_own_disk() -> Option<Self> {
-        let change = |config: &mut ClusterConfig| {
-            (config.servers, config.workers, config.binary) = (1, 1, config.data_dir.with_file_name("tricorn"));
-            config.restart = true;
-            disk::write_mounting_agent(&config.binary, &config.data_dir.join(NODE));
-        };
-        if disk::can_mount().await { Self::start(change).await } else { None }
+        let change = |config: &mut ClusterConfig| (config.servers, config.workers, config.own_disks, config.restart) = (1, 1, true, true);
+        if can_mount() { Self::start(change).await } else { None }
     }
 
     /// Takes the worker away, and with it what its [own disk](Lab::on_own_disk) has not been told to keep.
     ///
     /// # Panics
-    /// When it does not run.
+    /// When that cannot be done.
     pub async fn cut_power(&self, leaves: Leaves) {
-        let agent = self.process_of("w1").await;
-        tricorn_testbed::pause(self.file(), "w1").unwrap();
-        disk::cut(agent, &self.cluster.dir().join(NODE), leaves);
-        tricorn_testbed::kill(self.file(), "w1").await.unwrap();
+        cut_power(self.file(), &["w1".into()], leaves).await.unwrap();
     }
 
     /// The cluster's state, for the testbed's functions.

@@ -19,7 +19,6 @@ mod upstream;
 mod wait;
 
 pub use command::{Ran, binary, run, run_within};
-pub use disk::Leaves;
 pub use javascript::javascript;
 pub use lab::Lab;
 pub use lone::LoneServer;

@@ -8,9 +8,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::sync::RwLockReadGuard;
+use tricorn_testbed::{Disk, Leaves};
 
 use crate::command::{Ran, binary, run};
-use crate::disk::{self, Leaves};
+use crate::disk::can_mount;
 use crate::ports::{free_ports, free_urls};
 use crate::turn::together;
 use crate::wait::until;
@@ -59,7 +60,7 @@ impl Members {
     /// # Panics
     /// As [`Members::start`].
     pub async fn on_own_disks(flags: &str) -> Option<Self> {
-        if disk::can_mount().await { Some(Self::of(spawn_on_own_disk, "http", flags).await) } else { None }
+        if can_mount() { Some(Self::of(spawn_on_own_disk, "http", flags).await) } else { None }
     }
 
     async fn of(spawn: Spawn, scheme: &str, flags: &str) -> Self {
@@ -122,7 +123,7 @@ impl Members {
         // Not killed yet: a disk that goes with its process is written out first.
         run("sh", &["-c", &processes.iter().fold("kill -STOP".to_owned(), |line, process| format!("{line} {process}"))], &[]).await.ok();
         for (member, process) in processes.into_iter().enumerate() {
-            disk::cut(process, data_dir(&self.members[member].0), leaves);
+            disk(&self.members[member].0).cut(process.cast_signed(), leaves).unwrap();
             self.kill(member).await;
         }
     }
@@ -223,13 +224,13 @@ fn spawn_etcd(arguments: &[String], log: &Path) -> Child {
 }
 
 fn spawn_on_own_disk(arguments: &[String], log: &Path) -> Child {
-    let mut command = disk::mounting(data_dir(arguments));
+    let mut command = disk(arguments).command();
     command.arg(binary());
     logged(command, arguments, log)
 }
 
-fn data_dir(arguments: &[String]) -> &Path {
-    Path::new(arguments.iter().find_map(|argument| argument.strip_prefix("--data-dir=")).unwrap())
+fn disk(arguments: &[String]) -> Disk {
+    Disk::at(arguments.iter().find_map(|argument| argument.strip_prefix("--data-dir=")).unwrap())
 }
 
 fn logged(mut command: Command, arguments: &[String], log: &Path) -> Child {

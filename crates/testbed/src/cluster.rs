@@ -51,6 +51,8 @@ pub struct ClusterConfig {
     pub env: Vec<(String, String)>,
     /// Variables for single hosts, by their names.
     pub host_env: BTreeMap<String, Vec<(String, String)>>,
+    /// Whether each host has a [disk of its own](HostRecord::disk) for its folder.
+    pub own_disks: bool,
     /// Whether a server or agent that ends on its own is started again.
     pub restart: bool,
     /// How long each step of starting may take.
@@ -73,6 +75,7 @@ impl ClusterConfig {
             agent_args: Vec::new(),
             env: Vec::new(),
             host_env: BTreeMap::new(),
+            own_disks: false,
             restart: false,
             deadline: Duration::from_secs(120),
         }
@@ -238,7 +241,8 @@ impl Cluster {
             if let (true, Some(status)) = (condition.needs_host(), &host.last_exit) {
                 return Err(host::ended(name, status, &launch::log_file(self.dir(), host)));
             }
-            let Err(problem) = self.holds(condition, &state, host).await else { return Ok(()) };
+            self.show(host)?;
+            let Err(problem) = self.holds(condition, &state, host).await else { return self.show(host) };
             if begin.elapsed() > self.config.deadline {
                 let what = match condition {
                     Condition::Serving => format!("{name} to be ready"),
@@ -250,6 +254,16 @@ impl Cluster {
             }
             tokio::time::sleep(POLL).await;
         }
+    }
+
+    /// Copies what others read of a server's files from its own disk, which only its host has mounted, to where they look.
+    fn show(&self, host: &HostRecord) -> Result<()> {
+        let (Some(disk), Some(init)) = (&host.disk, host.init) else { return Ok(()) };
+        for name in launch::SHOWN {
+            let Ok(bytes) = std::fs::read(disk.seen_by(init.pid).join(name)) else { continue };
+            write_private(&self.dir().join(&host.name).join(name), &bytes)?;
+        }
+        Ok(())
     }
 
     /// Whether `condition` holds; if not, what there is instead.
@@ -283,7 +297,6 @@ impl Cluster {
         let text = std::fs::read_to_string(&path).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
         write_private(&self.kubeconfig(), with_server(&text, &format!("https://{}", self.api())).as_bytes())?;
         let pki = dir.join("pki");
-        std::fs::create_dir_all(&pki).map_err(|e| Error::io(format!("make {}", pki.display()), e))?;
         for name in ["ca.crt", "etcd-client.crt", "etcd-client.key"] {
             let from = dir.join("s1").join("pki").join(name);
             let bytes = std::fs::read(&from).map_err(|e| Error::io(format!("read {}", from.display()), e))?;
@@ -350,6 +363,7 @@ fn write_private(path: &Path, bytes: &[u8]) -> Result<()> {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
     let io = |e| Error::io(format!("write {}", path.display()), e);
+    path.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(io)?;
     let fresh = path.with_extension("new");
     let mut options = std::fs::OpenOptions::new();
     let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&fresh).map_err(io)?;

@@ -3,8 +3,8 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, Command};
 
 use crate::error::{Error, Result};
 
@@ -40,6 +40,27 @@ pub(crate) async fn run_with(what: &str, argv: &[&str], input: Option<&str>) -> 
 /// Runs `argv` for the operation `what`; its standard output.
 pub(crate) async fn run(what: &str, argv: &[&str]) -> Result<String> {
     run_with(what, argv, None).await
+}
+
+/// The end of a script that is there to be [held](hold): it reaps orphans until its standard input ends, which it does when its holder dies.
+pub(crate) const HOLD: &str = "echo ready; exec env --ignore-signal=CHLD cat >/dev/null";
+
+/// Starts a command that comes to [`HOLD`], and waits until it has. It ends when it is dropped.
+pub(crate) async fn hold(what: &str, command: &mut Command, deadline: Duration) -> Result<Child> {
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).kill_on_drop(true);
+    let mut child = command.spawn().map_err(|e| Error::io(what, e))?;
+    let mut line = String::new();
+    if let Some(mut out) = child.stdout.take().map(BufReader::new) {
+        let late = |_| Error::Timeout { what: what.to_owned(), after: deadline, hint_text: String::new() };
+        tokio::time::timeout(deadline, out.read_line(&mut line)).await.map_err(late)?.map_err(|e| Error::io(what, e))?;
+    }
+    if line.trim() == "ready" {
+        return Ok(child);
+    }
+    drop(child.stdin.take());
+    let output = child.wait_with_output().await.map_err(|e| Error::io(what, e))?;
+    let outcome = format!("failed ({}): {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
+    Err(Error::Command { what: what.to_owned(), command: format!("{} … sh", command.as_std().get_program().display()), outcome })
 }
 
 /// Whether `program` is found on PATH or in the administrator's directories.

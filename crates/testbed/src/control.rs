@@ -7,23 +7,48 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use tokio::process::Command;
 
+use crate::disk::Leaves;
 use crate::error::{Error, Result};
 use crate::host;
 use crate::network::{Cut, Network};
+use crate::process::ProcessId;
 use crate::slow::Delay;
 use crate::state::{ClusterState, Desired, HostRecord, Mode, StateFile};
 
 const START_DEADLINE: Duration = Duration::from_secs(30);
+const STILL_DEADLINE: Duration = Duration::from_secs(30);
 
 /// The state of the cluster of `file`.
 pub fn load(file: &StateFile) -> Result<ClusterState> {
     file.read()
 }
 
-/// Takes a host away as a power cut would: every process on it is gone when this returns.
+/// Takes a host away: every process on it is gone when this returns. What they have written, the kernel keeps.
 pub async fn kill(file: &StateFile, name: &str) -> Result<()> {
     let record = switch(file, name, Desired::Off)?;
     host::power_off(&record).await
+}
+
+/// Takes hosts away at the same moment, and with them what their [own disks](HostRecord::disk) have not been told to keep.
+pub async fn cut_power(file: &StateFile, names: &[String], leaves: Leaves) -> Result<()> {
+    let state = file.read()?;
+    let mut hosts = Vec::new();
+    for name in names {
+        let record = state.host(name)?;
+        hosts.push((record, record.disk.as_ref().ok_or_else(|| wrong(record, "it has no disk of its own that could lose its power"))?));
+    }
+    // Not killed yet: a disk that goes with its host is written out first.
+    hosts.iter().for_each(|(record, _)| host::signal_all(record, Signal::SIGSTOP));
+    for (record, disk) in hosts {
+        if let Some(main) = record.main {
+            main.still(&format!("cut the power of {}", record.name), STILL_DEADLINE).await?;
+        }
+        if let Some(init) = record.init.filter(ProcessId::alive) {
+            disk.cut(init.pid, leaves)?;
+        }
+        kill(file, &record.name).await?;
+    }
+    Ok(())
 }
 
 fn switch(file: &StateFile, name: &str, to: Desired) -> Result<HostRecord> {

@@ -10,6 +10,8 @@ use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 
+use crate::command::{HOLD, hold};
+use crate::disk::Disk;
 use crate::error::{Error, Result};
 use crate::process::{self, ProcessId};
 use crate::state::HostRecord;
@@ -25,8 +27,7 @@ pub enum Role {
 }
 
 /// The first process of a host: gives the host its own /proc, an empty /run (as after a boot), places of its own for what
-/// CNI and kubelets keep outside their data directory, and its name; then reaps orphans until its standard input
-/// ends, which it does when whoever holds the host dies.
+/// CNI and kubelets keep outside their data directory, and its name. Then it is [held](HOLD).
 const INIT: &str = r#"set -e
 mount --make-rshared /
 mount -t proc proc /proc
@@ -36,9 +37,7 @@ hostname "$1"
 for place in /var/lib/cni /var/log/pods /var/log/containers; do
   mkdir -p "$2$place" "$place"
   mount --bind "$2$place" "$place"
-done
-echo ready
-exec env --ignore-signal=CHLD cat >/dev/null"#;
+done"#;
 
 /// What a line of a host's log begins with that says how its main process ended.
 pub const ENDED: &str = "testbed: the main process has ended";
@@ -187,36 +186,15 @@ pub(crate) fn log_end(log: &Path, status: &str) {
 }
 
 async fn start_init(record: &HostRecord, private: &Path) -> Result<(Child, ProcessId)> {
-    use tokio::io::{AsyncBufReadExt, BufReader};
     let what = format!("power on {}", record.name);
     let net = format!("--net=/run/netns/{}", record.netns);
     let mut command = Command::new("nsenter");
-    command.args([&net, "unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--", "/bin/sh", "-c", INIT]);
-    command.args(["init", &record.name]).arg(private);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    command.process_group(0).kill_on_drop(true);
-    let mut child = command.spawn().map_err(|e| Error::io(what.clone(), e))?;
-    let mut line = String::new();
-    let out = child.stdout.take().map(BufReader::new);
-    let read = async {
-        match out {
-            Some(mut out) => out.read_line(&mut line).await.map(drop),
-            None => Ok(()),
-        }
-    };
-    let late = |_| Error::Timeout { what: what.clone(), after: BOOT_DEADLINE, hint_text: String::new() };
-    tokio::time::timeout(BOOT_DEADLINE, read).await.map_err(late)?.map_err(|e| Error::io(what.clone(), e))?;
+    command.args([&net, "unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--"]);
+    command.args(record.disk.iter().flat_map(Disk::mounting));
+    command.args(["/bin/sh", "-c", &format!("{INIT}\n{HOLD}"), "init", &record.name]).arg(private);
+    let child = hold(&what, &mut command, BOOT_DEADLINE).await?;
     let init = child.id().and_then(|id| process::child_of(id as i32));
-    match init {
-        Some(init) if line.trim() == "ready" => Ok((child, init)),
-        _ => {
-            drop(child.stdin.take());
-            let output = child.wait_with_output().await.map_err(|e| Error::io(what.clone(), e))?;
-            let said = String::from_utf8_lossy(&output.stderr);
-            let outcome = format!("failed ({}): {}", output.status, said.trim());
-            Err(Error::Command { what, command: "nsenter … unshare … sh".to_owned(), outcome })
-        }
-    }
+    Ok((child, init.ok_or_else(|| Error::io(what, std::io::Error::other("its first process has ended")))?))
 }
 
 /// A command that runs `argv` inside the host whose first process is `init`.

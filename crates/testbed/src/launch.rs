@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crate::cgroup;
 use crate::cluster::ClusterConfig;
+use crate::disk::Disk;
 use crate::host::Role;
 use crate::network::Network;
 use crate::state::{HostRecord, Mode};
@@ -36,7 +37,8 @@ pub(crate) fn plan(config: &ClusterConfig, dir: &Path, id: &str, network: &Netwo
                 Mode::Loopback => String::new(),
             };
             let env = environment(config, dir, id, &name, role, address, number > 1);
-            hosts.push(HostRecord::new(&name, role, address, netns, argv, env));
+            let disk = config.own_disks.then(|| Disk::at(dir.join(&name)));
+            hosts.push(HostRecord { disk, ..HostRecord::new(&name, role, address, netns, argv, env) });
         }
     }
     hosts
@@ -122,6 +124,18 @@ pub(crate) const NOT_INHERITED: [&str; 12] = [
 pub(crate) fn known_server(dir: &Path, server: &str) -> bool {
     dir.join(server).join("server.json").is_file()
 }
+
+/// What others read of a server's files.
+pub(crate) const SHOWN: [&str; 8] = [
+    "server.json",
+    "kubeconfig",
+    "token/server",
+    "token/agent",
+    "pki/ca.crt",
+    "pki/etcd-ca.crt",
+    "pki/etcd-client.crt",
+    "pki/etcd-client.key",
+];
 
 /// Where a server leaves the administrator's kubeconfig.
 pub(crate) fn server_kubeconfig(dir: &Path, server: &str) -> PathBuf {

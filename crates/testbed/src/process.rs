@@ -55,8 +55,18 @@ impl ProcessId {
 
     /// Waits until it is gone.
     pub async fn gone(&self, what: &str, deadline: Duration) -> Result<()> {
+        self.comes_to("ZX", what, deadline).await
+    }
+
+    /// Waits until it is gone, or has heeded SIGSTOP: none of its threads comes back from the kernel then.
+    pub async fn still(&self, what: &str, deadline: Duration) -> Result<()> {
+        self.comes_to("TZX", what, deadline).await
+    }
+
+    /// `states` are those of proc_pid_stat(5).
+    async fn comes_to(&self, states: &str, what: &str, deadline: Duration) -> Result<()> {
         let begin = Instant::now();
-        while self.alive() {
+        while stat(self.pid).is_some_and(|s| s.started == self.started && !states.contains(s.state)) {
             if begin.elapsed() > deadline {
                 let hint_text = format!("process {} is still there", self.pid);
                 return Err(Error::Timeout { what: what.to_owned(), after: deadline, hint_text });

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
+use crate::disk::Disk;
 use crate::error::{Error, Result};
 use crate::host::Role;
 use crate::network::Cut;
@@ -59,6 +60,8 @@ pub struct HostRecord {
     pub argv: Vec<String>,
     /// Variables of its main process (never secrets: those go by file).
     pub env: Vec<(String, String)>,
+    /// A disk of its own, which it mounts when it is powered on; only in namespaces.
+    pub disk: Option<Disk>,
     /// What the supervisor is to make of it.
     pub desired: Desired,
     /// How many times it was asked to power on.
@@ -91,6 +94,7 @@ impl HostRecord {
             netns,
             argv,
             env,
+            disk: None,
             desired: Desired::Off,
             wanted_boot: 0,
             boot: 0,

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{Flock, FlockArg};
 use tricorn_testbed::{
-    Cluster, ClusterConfig, Delay, Desired, ENDED, Error, Ground, HostRecord, Hosts, Mode, Network, Role, Silent, StateFile, clean, delay,
-    exec_command, is_root,
+    Cluster, ClusterConfig, Delay, Desired, Disk, ENDED, Error, Ground, HostRecord, Hosts, Leaves, Mode, Network, Role, Silent, StateFile,
+    clean, cut_power, delay, exec_command, is_root,
 };
 
 /// Behaves as far as the test bed can see like a server that never gets ready, and starts a process that outlives its
@@ -112,6 +112,33 @@ async fn hosts_are_cut_paused_killed_and_cleared_away() {
 fn sleeper(network: &Network, name: &str, last: u8) -> HostRecord {
     let argv = ["sleep", "600"].map(String::from).into();
     HostRecord::new(name, Role::Server, network.address(last), network.netns(name), argv, Vec::new())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_power_cut_takes_what_was_not_synced_and_a_kill_does_not() {
+    if let Some(why) = Disk::unavailable() {
+        return eprintln!("skipped: {why}");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    let disk = Disk::at(&data);
+    let ground = Ground { mode: Mode::Namespaces, subnet: [172, 28, 10, 0].into(), restart: false };
+    let host = |network: &Network| vec![HostRecord { disk: Some(disk.clone()), ..sleeper(network, "n1", 11) }];
+    let hosts = Hosts::lay(dir.path(), ground, host).await.unwrap();
+    let file = hosts.file();
+    for (cut, left) in [(None, Some("new")), (Some(Leaves::Names), Some("")), (Some(Leaves::Nothing), None)] {
+        tricorn_testbed::start(file, "n1").await.unwrap();
+        let script = format!("cd {} && rm -f * && printf old > synced && sync -f . && printf new > written", data.display());
+        assert!(exec_command(file, "n1", &["sh".into(), "-c".into(), script]).unwrap().status().await.unwrap().success());
+        match cut {
+            Some(leaves) => cut_power(file, &["n1".into()], leaves).await.unwrap(),
+            None => tricorn_testbed::kill(file, "n1").await.unwrap(),
+        }
+        let open = disk.open().await.unwrap();
+        let read = |name| std::fs::read_to_string(open.dir.join(name)).ok();
+        assert_eq!((read("synced").as_deref(), read("written").as_deref()), (Some("old"), left), "{cut:?}");
+    }
+    hosts.down().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

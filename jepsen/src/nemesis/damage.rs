@@ -97,6 +97,13 @@ fn damage(path: &Path, length: u64, rng: &mut StdRng) -> Result<String> {
     Ok(format!("flipping a bit at each of {places:?} of {length} bytes"))
 }
 
+/// Damages a file in a data directory; which, and how.
+fn damage_one(data: &Path, rng: &mut StdRng) -> Result<(String, String)> {
+    let kinds: Vec<_> = files(data)?.into_values().collect();
+    let (path, length) = kinds.choose(rng).and_then(|of_kind| of_kind.choose(rng)).context("a file to damage")?;
+    Ok((path.strip_prefix(data)?.display().to_string(), damage(path, *length, rng)?))
+}
+
 /// A snapshot reads all values, and to defragment checks every table: its filter too, and one whose rows are all overwritten.
 async fn reads_all(client: &Client) -> bool {
     client.snapshot_bytes().await.is_ok() && client.ask(&Request::Defragment).await.is_ok()
@@ -161,17 +168,15 @@ impl Fault for Corrupt {
         let _tidied = store.client(&member).ask(&Request::Defragment).await;
         store.kill(std::slice::from_ref(&member)).await?;
         others_have_all(store, &member).await?;
-        let data = store.data(&member);
-        let kinds: Vec<_> = files(&data)?.into_values().collect();
-        let of_kind = kinds.choose(rng).context("a file to damage")?;
-        let (path, length) = of_kind.choose(rng).context("a file to damage")?;
-        let done = damage(path, *length, rng)?;
+        let (file, done) = match group.file().read()?.host(&member)?.disk.clone() {
+            Some(disk) => damage_one(&disk.open().await?.dir, rng)?,
+            None => damage_one(&store.data(&member), rng)?,
+        };
         let logged = std::fs::metadata(group.log(&member)).map_or(0, |log| log.len());
         let (ended, answers) = started(store, &member).await?;
         let log = std::fs::read(group.log(&member)).unwrap_or_default();
         let since = log.get(usize::try_from(logged).unwrap_or(0)..).unwrap_or_default();
         let said = if ended { named(&String::from_utf8_lossy(since)) } else { String::new() };
-        let file = path.strip_prefix(&data).unwrap_or(path).display().to_string();
         let mended =
             if ended && (file.starts_with("state") || file.ends_with(".wal")) { Some(started(store, &member).await?.1) } else { None };
         Ok(serde_json::to_value(Damage { member, file, damage: done, ended, answers, said, mended })?)

@@ -46,6 +46,11 @@ pub trait Fault: Send + Sync {
         None
     }
 
+    /// Whether members must have [disks of their own](GroupOptions::own_disks) for it.
+    fn needs_own_disks(&self) -> bool {
+        false
+    }
+
     /// With what others it may be mixed.
     fn company(&self) -> Company {
         Company::Strikes

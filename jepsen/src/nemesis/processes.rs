@@ -1,4 +1,4 @@
-//! Members that are killed, sleep, or have a wrong clock.
+//! Members that are killed, lose their power, sleep, or have a wrong clock.
 
 use super::{Company, Fault, leader, majority, some};
 use crate::shim::Shim;
@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use tricorn_testbed::{Disk, Leaves};
 
 #[derive(Clone, Copy)]
 enum Who {
@@ -50,6 +51,37 @@ impl Fault for Kill {
         let names = self.0.drawn(group, rng).await;
         group.kill(&names).await?;
         Ok(json!({ "members": names }))
+    }
+
+    async fn end(&self, group: &dyn System) -> Result<()> {
+        restart_ended(group).await
+    }
+}
+
+/// Members are killed, and what they had written and not synced is gone. It takes a majority to lose what was acknowledged too early.
+struct PowerCut {
+    of_all: bool,
+}
+
+#[async_trait]
+impl Fault for PowerCut {
+    fn name(&self) -> &'static str {
+        if self.of_all { "power-cut-all" } else { "power-cut-majority" }
+    }
+
+    fn unfit(&self, _group: &GroupOptions, _serves: Needs) -> Option<String> {
+        Disk::unavailable().map(Into::into)
+    }
+
+    fn needs_own_disks(&self) -> bool {
+        true
+    }
+
+    async fn begin(&self, group: &dyn System, rng: &mut StdRng) -> Result<Value> {
+        let names = if self.of_all { Who::All } else { Who::Majority }.drawn(group, rng).await;
+        let leaves = if rng.random_bool(0.5) { Leaves::Names } else { Leaves::Nothing };
+        tricorn_testbed::cut_power(group.file(), &names, leaves).await?;
+        Ok(json!({ "members": names, "leaves": leaves }))
     }
 
     async fn end(&self, group: &dyn System) -> Result<()> {
@@ -167,6 +199,9 @@ pub(super) fn all() -> Vec<Arc<dyn Fault>> {
     for who in [Who::One, Who::Leader, Who::Majority, Who::All] {
         all.push(Arc::new(Kill(who)));
         all.push(Arc::new(Pause(who)));
+    }
+    for of_all in [false, true] {
+        all.push(Arc::new(PowerCut { of_all }));
     }
     all.push(Arc::new(Clock));
     all

@@ -74,6 +74,7 @@ impl ApiGroup {
         let (builds, servers) = (options.builds()?, options.members);
         let mut config = ClusterConfig::new(&dir, binary);
         (config.servers, config.workers, config.api_port, config.subnet) = (servers, 0, 0, options.subnet);
+        config.own_disks = options.own_disks;
         let names: Vec<String> = (1..=servers).map(|number| format!("s{number}")).collect();
         let mut shims = BTreeMap::new();
         for name in &names {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tricorn_testbed::{Ground, HostRecord, Hosts, Mode, Role, StateFile};
+use tricorn_testbed::{Disk, Ground, HostRecord, Hosts, Mode, Role, StateFile};
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
@@ -62,6 +62,8 @@ pub struct GroupOptions {
     pub flags: Vec<String>,
     /// Another build of the program, to upgrade members to.
     pub upgrade_to: Option<PathBuf>,
+    /// Whether each member has its data on a disk of its own, which can lose its power.
+    pub own_disks: bool,
 }
 
 impl GroupOptions {
@@ -105,7 +107,8 @@ impl Group {
             let record = |(name, address): (&String, &Ipv4Addr)| {
                 let environment = shims.get(name).map(Shim::environment).unwrap_or_default();
                 let argv = argv(&options, &dir, name, &addresses, (&names[..names.len() - 1], "new"));
-                HostRecord::new(name, Role::Server, *address, network.netns(name), argv, environment)
+                let disk = options.own_disks.then(|| Disk::at(data(&dir, name)));
+                HostRecord { disk, ..HostRecord::new(name, Role::Server, *address, network.netns(name), argv, environment) }
             };
             addresses.iter().map(record).collect()
         });

@@ -99,7 +99,7 @@ pub trait System: Send + Sync {
         Ok(())
     }
 
-    /// Takes members away as a power cut of the process would: nothing is told to anybody.
+    /// Takes members away at once: nothing is told to anybody.
     async fn kill(&self, names: &[String]) -> Result<()> {
         for name in names {
             tricorn_testbed::kill(self.file(), name).await?;

@@ -15,7 +15,7 @@ use tricorn_jepsen::report;
 use tricorn_jepsen::run::{Plan, run};
 use tricorn_jepsen::target::{GroupOptions, Program};
 use tricorn_jepsen::workload::{self, Needs, Workload};
-use tricorn_testbed::is_root;
+use tricorn_testbed::{Disk, is_root};
 
 use crate::binary;
 
@@ -42,7 +42,7 @@ async fn keeps_its_word(workload: &Arc<dyn Workload>, subnet: Ipv4Addr) -> Resul
     let mut left = nemesis::all();
     for members in MEMBERS {
         let upgrade_to = std::env::var_os("TRICORN_UPGRADE_TO").map(PathBuf::from);
-        let group = GroupOptions { program: Program::tricorn(&binary()), members, subnet, flags: Vec::new(), upgrade_to };
+        let group = GroupOptions { program: Program::tricorn(&binary()), members, subnet, flags: Vec::new(), upgrade_to, own_disks: false };
         let (faults, more) = left.into_iter().partition::<Vec<_>, _>(|fault| nemesis::suits(fault.as_ref(), &group, workload.as_ref()));
         left = more;
         let names: BTreeSet<String> = faults.iter().map(|fault| fault.name().to_owned()).collect();
@@ -75,6 +75,9 @@ async fn keeps_its_word(workload: &Arc<dyn Workload>, subnet: Ipv4Addr) -> Resul
 async fn every_workload_with_every_fault_that_suits_it() {
     if !is_root() {
         return tell("skipped workloads with faults: hosts in network namespaces need root");
+    }
+    if let Some(why) = Disk::unavailable() {
+        tell(&format!("skipped power cuts: {why}"));
     }
     let (api, store): (Vec<_>, Vec<_>) = workload::all().into_iter().partition(|workload| workload.needs() == Needs::Api);
     let (first, second) = store.split_at(store.len() / 2);
