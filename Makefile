@@ -57,8 +57,9 @@ sim: setup-build ## Play SEEDS seeds (1000) of the store under simulation, from 
 jepsen: setup-run setup-test build ## Workloads, faults and checkers against real members, for MINUTES (root); runs are kept in jepsen-store
 	$(CARGO) run --release --package tricorn-jepsen -- soak --binary $(abspath $(TRICORN)) --minutes $(MINUTES)
 
-fuzz: setup-build ## Give every reader of bytes from outside what nobody meant, for SECONDS_EACH (60)
-	$(CARGO) run --release --package tricorn-fuzz -- --seconds $(or $(SECONDS_EACH),60)
+fuzz: setup-build ## Give READERS of bytes from outside (all) what nobody meant, guided by what it reaches, for SECONDS_EACH (60)
+	@deploy/setup fuzz
+	deploy/fuzz $(TARGET) $(or $(SECONDS_EACH),60) $(READERS)
 
 setup-build:
 	@deploy/setup build

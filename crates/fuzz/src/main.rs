@@ -1,58 +1,69 @@
-//! `cargo run --release -p tricorn-fuzz -- [TARGET...] --seconds 60`: plays random inputs, and keeps the one that is a defect.
+//! Hands one target to libFuzzer, which is guided by what each input reaches. `deploy/fuzz` builds this, and runs it for each of them.
 
+use std::ffi::{CString, c_char, c_int};
 use std::path::PathBuf;
-use std::process::ExitCode;
-use std::time::Duration;
+use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use tricorn_fuzz::{TARGETS, play};
+use tricorn_fuzz::{TARGETS, Target, judge};
 
-/// Gives readers of bytes what nobody meant them to read.
+/// Gives a reader of bytes what nobody meant it to read.
 #[derive(Parser)]
-#[command(after_help = "Examples:\n  tricorn-fuzz --seconds 60\n  tricorn-fuzz snapshot --seed 7 --seconds 3600")]
+#[command(
+    after_help = "Examples:\n  tricorn-fuzz\n  tricorn-fuzz snapshot --corpus found -- -max_total_time=60\n  tricorn-fuzz snapshot -- FILE"
+)]
 struct Args {
-    /// Which readers [default: all]
-    targets: Vec<String>,
-    /// What decides over the inputs
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
-    /// How long each reader is given inputs
-    #[arg(long, default_value_t = 10)]
-    seconds: u64,
-    /// Where the input of a defect is left
-    #[arg(long, default_value = ".")]
-    keep: PathBuf,
+    /// Which reader; without one, all are listed
+    target: Option<String>,
+    /// Where the seeds are put, and the inputs that reach something new
+    #[arg(long)]
+    corpus: Option<PathBuf>,
+    /// For libFuzzer: its flags, or inputs to be played again
+    #[arg(last = true)]
+    rest: Vec<String>,
 }
 
-fn main() -> ExitCode {
-    match run(&Args::parse()) {
-        Ok(0) => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("tricorn-fuzz: {error:#}");
-            ExitCode::from(2)
-        }
+type Callback = extern "C" fn(*const u8, usize) -> c_int;
+
+unsafe extern "C" {
+    /// See <https://llvm.org/docs/LibFuzzer.html#using-libfuzzer-as-a-library>.
+    fn LLVMFuzzerRunDriver(count: *mut c_int, arguments: *mut *const *const c_char, callback: Callback) -> c_int;
+}
+
+static TARGET: OnceLock<&Target> = OnceLock::new();
+
+extern "C" fn one(bytes: *const u8, length: usize) -> c_int {
+    // SAFETY: libFuzzer lends so many bytes for the time of the call.
+    let input = if length == 0 { &[] } else { unsafe { std::slice::from_raw_parts(bytes, length) } };
+    if let Some(Err(defect)) = TARGET.get().map(|target| judge(target, input)) {
+        eprintln!("defect: {defect}");
+        // At this libFuzzer keeps the input.
+        std::process::abort();
     }
+    0
 }
 
-/// The number of readers with a defect.
 #[allow(clippy::print_stdout)]
-fn run(args: &Args) -> Result<usize> {
-    if let Some(unknown) = args.targets.iter().find(|name| TARGETS.iter().all(|target| target.name != **name)) {
-        let known: Vec<&str> = TARGETS.iter().map(|target| target.name).collect();
-        anyhow::bail!("there is no target {unknown}: there are {}", known.join(", "));
-    }
-    let mut defects = 0;
-    for target in TARGETS.iter().filter(|target| args.targets.is_empty() || args.targets.iter().any(|name| name == target.name)) {
-        let outcome = play(target, args.seed, u64::MAX, Duration::from_secs(args.seconds))?;
-        println!("{:<24} {:>10} inputs, {:>8} taken", target.name, outcome.inputs, outcome.taken);
-        if let Some((defect, input)) = outcome.defect {
-            let path = args.keep.join(format!("{}-{}.input", target.name, args.seed));
-            std::fs::write(&path, input).with_context(|| format!("write {}", path.display()))?;
-            println!("  {defect}\n  the input is {}; keep it in crates/fuzz/corpus/{}/", path.display(), target.name);
-            defects += 1;
+fn main() -> Result<()> {
+    let args = Args::parse();
+    let Some(name) = args.target else {
+        TARGETS.iter().for_each(|target| println!("{}", target.name));
+        return Ok(());
+    };
+    let target = TARGETS.iter().find(|target| target.name == name);
+    let target = target.with_context(|| format!("there is no target {name}: tricorn-fuzz alone lists them"))?;
+    TARGET.get_or_init(|| target);
+    if let Some(dir) = &args.corpus {
+        std::fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
+        for (number, seed) in (target.seeds)()?.into_iter().enumerate() {
+            std::fs::write(dir.join(format!("seed-{number}")), seed).with_context(|| format!("write into {}", dir.display()))?;
         }
     }
-    Ok(defects)
+    let corpus = args.corpus.map(|dir| dir.display().to_string());
+    let words = [name].into_iter().chain(corpus).chain(args.rest).map(CString::new).collect::<Result<Vec<_>, _>>()?;
+    let pointers: Vec<_> = words.iter().map(|word| word.as_ptr()).chain([std::ptr::null()]).collect();
+    let (mut count, mut arguments) = (c_int::try_from(words.len())?, pointers.as_ptr());
+    // SAFETY: they are as those of a C program's `main`, and outlive the call.
+    std::process::exit(unsafe { LLVMFuzzerRunDriver(&raw mut count, &raw mut arguments, one) })
 }

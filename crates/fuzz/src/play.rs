@@ -54,24 +54,32 @@ pub fn play(target: &Target, seed: u64, inputs: u64, time: Duration) -> Result<O
 
 /// Whether it was a defect.
 fn one(target: &Target, input: Vec<u8>, outcome: &mut Outcome) -> bool {
-    let begun = Instant::now();
-    let (done, bytes) = measured(|| catch_unwind(AssertUnwindSafe(|| (target.read)(&input))));
     outcome.inputs += 1;
-    let defect = match done {
-        Ok(taken) => {
-            outcome.taken += u64::from(taken);
-            let took = begun.elapsed();
-            let slow = (took > SLOW).then(|| format!("it takes {took:?}"));
-            slow.or_else(|| (bytes > MOST_BYTES).then(|| format!("it takes {} MiB", bytes >> 20)))
-        }
+    match judge(target, &input) {
+        Ok(taken) => outcome.taken += u64::from(taken),
+        Err(defect) => outcome.defect = Some((defect, input)),
+    }
+    outcome.defect.is_some()
+}
+
+/// Whether a target takes an input for good.
+///
+/// # Errors
+/// The defect that the input shows.
+pub fn judge(target: &Target, input: &[u8]) -> Result<bool, String> {
+    let begun = Instant::now();
+    let (done, bytes) = measured(|| catch_unwind(AssertUnwindSafe(|| (target.read)(input))));
+    let took = begun.elapsed();
+    match done {
+        Ok(_) if took > SLOW => Err(format!("it takes {took:?}")),
+        Ok(_) if bytes > MOST_BYTES => Err(format!("it takes {} MiB", bytes >> 20)),
+        Ok(taken) => Ok(taken),
         Err(panic) => {
             let words = panic.downcast_ref::<String>().cloned();
             let words = words.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
-            Some(format!("a panic: {}", words.unwrap_or_default()))
+            Err(format!("a panic: {}", words.unwrap_or_default()))
         }
-    };
-    outcome.defect = defect.map(|defect| (defect, input));
-    outcome.defect.is_some()
+    }
 }
 
 /// Inputs that were defects once.

@@ -15,7 +15,7 @@ use tricorn_proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest, compare, watch_request,
 };
 use tricorn_proto::peer::command::Op;
-use tricorn_proto::peer::{AppendRequest, Command, Entry, LogId, SetQuota, Vote, entry};
+use tricorn_proto::peer::{AppendRequest, Entry, LogId, SetQuota, Vote, entry};
 use tricorn_proto::takeover;
 use tricorn_store::{Disk, MemoryDisk, Purpose, RocksDisk, RocksOptions, SnapshotStream, Storage, Store, StoreConfig};
 
@@ -40,9 +40,9 @@ fn txn(depth: usize) -> TxnRequest {
     TxnRequest { compare: vec![compare], failure: success.clone(), success }
 }
 
-/// Commands of every kind that needs no other before it.
-pub fn commands() -> Result<Vec<Vec<u8>>> {
-    let ops = [
+/// Operations of every kind that needs no other before it.
+pub fn operations() -> Vec<Op> {
+    vec![
         Op::Put(put()),
         Op::DeleteRange(DeleteRangeRequest { key: "a".into(), range_end: "z".into(), prev_kv: true }),
         Op::Txn(txn(2)),
@@ -50,9 +50,7 @@ pub fn commands() -> Result<Vec<Vec<u8>>> {
         Op::LeaseGrant(LeaseGrantRequest { ttl: 60, id: 7 }),
         Op::Alarm(AlarmRequest { action: 1, member_id: 3, alarm: 1 }),
         Op::Quota(SetQuota { bytes: 1 << 30 }),
-    ];
-    let command = |op| Command { time_ms: 1_700_000_000_000, op: Some(op), ..Command::default() };
-    Ok(ops.map(|op| command(op).encode_to_vec()).to_vec())
+    ]
 }
 
 /// Requests of clients, and of a leader.

@@ -9,10 +9,10 @@ use prost::Message;
 use serde_json::Value;
 use tricorn_apiserver::read_object;
 use tricorn_meta::{FieldSelector, LabelSelector, Quantity, Timestamp};
-use tricorn_mvcc::{Change, HistoryLimits, Limits, Machine, Pending, Place, Reader, Span, Table, check_command};
+use tricorn_mvcc::{Change, HistoryLimits, Machine, Reader, Span, Table};
 use tricorn_patch::{FieldSet, Writer, apply, json_patch, merge_patch, reset_fields, strategic_merge, track_update};
 use tricorn_proto::etcdserverpb::{RangeRequest, WatchRequest};
-use tricorn_proto::peer::{AppendRequest, Command};
+use tricorn_proto::peer::AppendRequest;
 use tricorn_proto::takeover::Record;
 use tricorn_registry::Continuation;
 use tricorn_schema::{Node, Resource, catalog, protobuf};
@@ -21,7 +21,7 @@ use tricorn_store::{
     restore_etcd,
 };
 
-use crate::{credentials, custom, door, seeds};
+use crate::{credentials, custom, door, history, kinds, seeds};
 
 /// A reader of bytes.
 pub struct Target {
@@ -41,7 +41,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "etcd-log", seeds: seeds::etcd_logs, read: etcd_log },
     Target { name: "log-file", seeds: seeds::log_files, read: |bytes| inspect_log(seeds::LOG_FILE, bytes).is_ok() },
     Target { name: "log-batches", seeds: seeds::log_files, read: log_batches },
-    Target { name: "command", seeds: seeds::commands, read: command },
+    Target { name: "commands", seeds: history::seeds, read: history::read },
     Target { name: "etcd-requests", seeds: seeds::requests, read: requests },
     Target { name: "etcd-json", seeds: door::jsons, read: door::json },
     Target { name: "grpc-frames", seeds: door::bodies, read: door::frames },
@@ -51,6 +51,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "cbor", seeds: seeds::cbors, read: |bytes| read_object("application/cbor", bytes).is_ok() },
     Target { name: "patch", seeds: seeds::patches, read: patch },
     Target { name: "apply", seeds: seeds::patches, read: applied },
+    Target { name: "kinds", seeds: kinds::seeds, read: kinds::read },
     Target { name: "custom-kind", seeds: custom::seeds, read: custom::read },
     Target { name: "certificate", seeds: credentials::certificates, read: credentials::certificate },
     Target { name: "token", seeds: credentials::tokens, read: credentials::token },
@@ -135,23 +136,6 @@ fn log_batches(bytes: &[u8]) -> bool {
         at = (at + head.len() + operations.len()).next_multiple_of(8);
     }
     inspect_log(seeds::LOG_FILE, &bytes).is_ok()
-}
-
-/// What a follower applies: the log's command, on a state that is empty but for what it writes itself.
-fn command(bytes: &[u8]) -> bool {
-    let Ok(command) = Command::decode(Bytes::copy_from_slice(bytes)) else { return false };
-    if check_command(&command, Limits::default()).is_err() {
-        return false;
-    }
-    let Ok(engine) = MemoryDisk::default().open("state", Purpose::State) else { return false };
-    let Ok(view) = engine.view() else { return false };
-    let Ok(mut machine) = Machine::load(view.as_ref()) else { return false };
-    let mut taken = true;
-    for index in 1..=2 {
-        let mut pending = Pending::new(view.as_ref());
-        taken &= machine.apply(&mut pending, &command, Place { term: 1, index }).answer.is_ok();
-    }
-    taken
 }
 
 /// What a client asks for: read, and answered from an empty state.
