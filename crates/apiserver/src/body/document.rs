@@ -318,6 +318,15 @@ mod tests {
     }
 
     #[test]
+    fn a_number_keeps_its_last_digit() {
+        for number in [4.3276706790505336e-7, 8.051501111211112e86] {
+            let text = format!("[{number:e}]");
+            assert_eq!(Document::json(text.as_bytes()).unwrap().value, json!([number]));
+            assert_eq!(Document::yaml(text.as_bytes()).unwrap().value, json!([number]));
+        }
+    }
+
+    #[test]
     fn bare_words_are_read_as_in_yaml_1_1() {
         let text = "a: [yes, Off, &mode 0644, *mode]\nb: ['yes', \"0644\", !!str no, nope, 0644x]\nc: |-\n  no\n";
         let read = json!({"a": [true, false, 420, 420], "b": ["yes", "0644", "no", "nope", "0644x"], "c": "no"});
