@@ -1,5 +1,6 @@
 //! Who reads bytes from outside.
 
+use std::fmt::Display;
 use std::io::{Seek, SeekFrom, Write};
 use std::sync::{Arc, LazyLock};
 
@@ -46,9 +47,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "etcd-json", seeds: door::jsons, read: door::json },
     Target { name: "grpc-frames", seeds: door::bodies, read: door::frames },
     Target { name: "kubernetes-protobuf", seeds: seeds::protobufs, read: |bytes| protobuf::decode(bytes).is_ok() },
-    Target { name: "json", seeds: seeds::jsons, read: |bytes| read_object("application/json", bytes).is_ok() },
-    Target { name: "yaml", seeds: seeds::yamls, read: |bytes| read_object("application/yaml", bytes).is_ok() },
-    Target { name: "cbor", seeds: seeds::cbors, read: |bytes| read_object("application/cbor", bytes).is_ok() },
+    Target { name: "json", seeds: seeds::jsons, read: |bytes| document("application/json", bytes) },
+    Target { name: "yaml", seeds: seeds::yamls, read: |bytes| document("application/yaml", bytes) },
+    Target { name: "cbor", seeds: seeds::cbors, read: |bytes| document("application/cbor", bytes) },
     Target { name: "patch", seeds: seeds::patches, read: patch },
     Target { name: "apply", seeds: seeds::patches, read: applied },
     Target { name: "kinds", seeds: kinds::seeds, read: kinds::read },
@@ -149,6 +150,15 @@ fn requests(bytes: &[u8]) -> bool {
     tricorn_mvcc::check_range(&range).is_ok() && Reader::open(view.as_ref()).and_then(|reader| reader.range(&range)).is_ok()
 }
 
+/// The body of a request. What is stored of it is JSON, and must say the same.
+fn document(content_type: &str, bytes: &[u8]) -> bool {
+    let Ok(value) = read_object(content_type, bytes) else { return false };
+    if tricorn_meta::json::unreadable(&value).is_none() {
+        assert_eq!(serde_json::from_str::<Value>(&value.to_string()).ok(), Some(value));
+    }
+    true
+}
+
 fn pods() -> Option<Node<'static>> {
     catalog().resource("", "v1", "pods").and_then(Resource::schema)
 }
@@ -192,15 +202,19 @@ fn writer() -> Writer<'static> {
 /// Selectors, quantities and times, as they stand in queries and objects.
 fn words(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
-    let label = LabelSelector::parse(text).is_ok();
-    let field = FieldSelector::parse(text).is_ok();
-    let quantity = text.parse::<Quantity>();
-    // What was taken is written so that it is taken again, with the same meaning.
-    if let Ok(quantity) = &quantity {
-        let again = quantity.to_string().parse::<Quantity>();
-        assert!(again.is_ok_and(|again| again == *quantity), "{text:?} is written as {quantity}");
-    }
-    let time = Timestamp::parse(text).map(Timestamp::rfc3339);
-    let token = Continuation::decode(text).is_ok();
-    label || field || token || quantity.is_ok() || time.is_some()
+    let taken = [
+        is_read_again(text, LabelSelector::parse),
+        is_read_again(text, FieldSelector::parse),
+        is_read_again(text, str::parse::<Quantity>),
+        Timestamp::parse(text).map(Timestamp::rfc3339).is_some_and(|plain| is_read_again(&plain, |text| Timestamp::parse(text).ok_or(()))),
+        Continuation::decode(text).is_ok(),
+    ];
+    taken.contains(&true)
+}
+
+/// Whether a text is taken. If so, it is written so that it is taken again, with the same meaning.
+fn is_read_again<T: Display + PartialEq, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> bool {
+    let Ok(read) = parse(text) else { return false };
+    assert!(parse(&read.to_string()).is_ok_and(|again| again == read), "{text:?} is written as {read}");
+    true
 }
