@@ -39,7 +39,7 @@ test: setup-build setup-run setup-test ## Install what the tests need and run al
 
 lint: setup-build ## Check formatting, clippy, licences and the house's layers; writes nothing
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --locked --release --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --locked --release --workspace --all-targets --features tricorn-fuzz/guided -- -D warnings
 	$(CARGO) xtask house
 	$(CARGO) xtask schema-tables --check protobuf
 	deploy/cargo-deny --log-level error check bans licenses sources
