@@ -48,10 +48,12 @@ pub fn seeds() -> Result<Vec<Vec<u8>>> {
 /// Applies those that a proposer would let into the log; whether any was not refused.
 pub fn read(bytes: &[u8]) -> bool {
     let Ok(Commands { commands }) = Commands::decode(Bytes::copy_from_slice(bytes)) else { return false };
-    let is_proposed = |command: &Command| {
-        // No client can bring about these; and an operator may take revisions to their end.
-        let is_nobodys = matches!(command.op, None | Some(Op::Auth(AuthCommand { op: None }) | Op::Group(_) | Op::Bump(_)));
-        !is_nobodys && check_command(command, Limits::default()).is_ok()
+    let is_proposed = |command: &Command| match &command.op {
+        // No client can bring about these.
+        None | Some(Op::Auth(AuthCommand { op: None }) | Op::Group(_)) => false,
+        // An operator may take revisions to their end; all of a history together must not.
+        Some(Op::Bump(bump)) => bump.by < i64::MAX / (2 * MOST as i64),
+        Some(_) => check_command(command, Limits::default()).is_ok(),
     };
     let taken = apply(commands.into_iter().filter_map(|command| Command::decode(command).ok()).filter(is_proposed).take(MOST));
     assert!(taken.is_ok(), "{taken:?}");
@@ -88,13 +90,12 @@ fn compare(machine: &Machine, applied: &Applied, view: &dyn View) -> Result<()> 
     }
     let everything = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
     let mut leased: Vec<_> = reader.range(&everything)?.kvs.into_iter().filter(|kv| kv.lease != 0).map(|kv| (kv.lease, kv.key)).collect();
+    let mut held = Vec::new();
     for lease in reader.leases()? {
-        for key in reader.lease_keys(lease.id)? {
-            let before = leased.len();
-            leased.retain(|one| *one != (lease.id, key.clone()));
-            assert_eq!(leased.len() + 1, before, "a lease has only its own keys");
-        }
+        held.extend(reader.lease_keys(lease.id)?.into_iter().map(|key| (lease.id, key)));
     }
-    assert_eq!(leased, [], "every key that has a lease ends with it");
+    leased.sort();
+    held.sort();
+    assert_eq!(leased, held, "every key that has a lease ends with it, and no other");
     Ok(())
 }
