@@ -43,7 +43,12 @@ impl ProcessId {
 
     /// Whether it still runs (a zombie does not).
     pub fn alive(&self) -> bool {
-        stat(self.pid).is_some_and(|s| s.started == self.started && !matches!(s.state, 'Z' | 'X'))
+        !self.is_gone_or_in("ZX")
+    }
+
+    /// `states` are those of proc_pid_stat(5).
+    fn is_gone_or_in(&self, states: &str) -> bool {
+        stat(self.pid).is_none_or(|s| s.started != self.started || states.contains(s.state))
     }
 
     /// Sends `signal`; a process that is gone is no error.
@@ -63,10 +68,9 @@ impl ProcessId {
         self.comes_to("TZX", what, deadline).await
     }
 
-    /// `states` are those of proc_pid_stat(5).
     async fn comes_to(&self, states: &str, what: &str, deadline: Duration) -> Result<()> {
         let begin = Instant::now();
-        while stat(self.pid).is_some_and(|s| s.started == self.started && !states.contains(s.state)) {
+        while !self.is_gone_or_in(states) {
             if begin.elapsed() > deadline {
                 let hint_text = format!("process {} is still there", self.pid);
                 return Err(Error::Timeout { what: what.to_owned(), after: deadline, hint_text });
