@@ -10,10 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error as ThisError;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tricorn_proto::peer::{
     Answer, AppendReply, AppendRequest, ChangeReply, ChangeRequest, ForwardRequest, GroupReply, HashKvReply, HashKvRequest, LeaseReply,
     ReadIndexReply, ReadIndexRequest, SnapshotChunk, SnapshotReply, StateRequest, TransferReply, TransferRequest, VoteReply, VoteRequest,
 };
+
+/// For how long the links to a member that has left are kept. Raft speaks to a new one a moment before it lists it, and to an old one after.
+const GRACE: Duration = Duration::from_secs(30);
 
 /// A message that got no answer.
 #[derive(Debug, Clone, ThisError)]
@@ -62,6 +66,8 @@ pub trait Transport: Send + Sync + 'static {
     fn link(&self, member: Option<u64>, urls: &[String], lane: Lane) -> Arc<dyn Link>;
     /// Lets the member at `urls` reach this one for the next seconds, also if it cannot call it.
     fn stay_within_reach(&self, _member: u64, _urls: &[String]) {}
+    /// Lets go of what is kept for a member beside its links.
+    fn forget(&self, _member: u64) {}
 }
 
 /// One connection to one member.
@@ -100,6 +106,8 @@ struct Known {
     former: Vec<String>,
     /// Times that it has answered there only.
     misses: u32,
+    /// Since when it has not been needed.
+    gone: Option<Instant>,
     lanes: HashMap<Lane, Arc<dyn Link>>,
 }
 
@@ -127,6 +135,7 @@ impl Links {
     pub fn learn(&self, id: u64, urls: &[String]) {
         let mut known = self.known.lock();
         let there = known.entry(id).or_default();
+        there.gone = None;
         if there.urls != urls {
             let mut former = std::mem::take(if there.former.is_empty() { &mut there.urls } else { &mut there.former });
             former.retain(|url| !urls.contains(url));
@@ -134,7 +143,19 @@ impl Links {
         }
     }
 
-    /// The members whose addresses this one has ever learnt.
+    /// Forgets the members that have not been needed for a while, and closes their connections.
+    pub fn keep(&self, is_needed: impl Fn(u64) -> bool) {
+        self.known.lock().retain(|id, there| {
+            there.gone = (!is_needed(*id)).then(|| there.gone.unwrap_or_else(Instant::now));
+            let stays = there.gone.is_none_or(|since| since.elapsed() < GRACE);
+            if !stays {
+                self.transport.forget(*id);
+            }
+            stays
+        });
+    }
+
+    /// The members whose addresses this one knows.
     pub fn members(&self) -> BTreeSet<u64> {
         self.known.lock().keys().copied().collect()
     }
@@ -186,8 +207,45 @@ impl Links {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::grpc::GrpcTransport;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_goes_when_its_member_has_not_been_needed_for_a_while() {
+        let links = Links::new(Arc::new(GrpcTransport::new(None, None)));
+        let learn = |id| links.learn(id, &["http://there:2380".to_owned()]);
+        let made = [1, 2, 3, 4].map(|id| {
+            learn(id);
+            Arc::downgrade(&links.get(id, Lane::Log).unwrap())
+        });
+        links.keep(|id| id == 1);
+        tokio::time::advance(GRACE / 2).await;
+        links.keep(|id| id <= 2);
+        learn(3);
+        tokio::time::advance(GRACE / 2).await;
+        links.keep(|id| id == 1);
+        assert_eq!(made.map(|link| link.upgrade().is_some()), [true, true, true, false]);
+    }
+
+    #[tokio::test]
+    async fn a_running_member_forgets_who_is_not_in_its_group() {
+        let group = crate::fixtures::group(crate::CorruptionChecks::default()).await;
+        let (links, ids) = (&group[0].0.node().links, BTreeSet::from_iter(group.iter().map(|(store, ..)| store.member_id())));
+        group[0].0.settled().await;
+        links.learn(7, &["http://there:2380".to_owned()]);
+        let forgotten = async {
+            while links.members().contains(&7) {
+                links.known.lock().values_mut().for_each(|there| there.gone = Some(Instant::now() - GRACE));
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), forgotten).await.unwrap();
+        assert_eq!(links.members(), ids);
+        for (store, ..) in group {
+            store.shutdown().await.unwrap();
+        }
+    }
 
     #[tokio::test]
     async fn a_member_is_looked_for_where_it_has_last_answered_until_it_answers_where_it_should_be() {

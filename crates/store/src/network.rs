@@ -64,6 +64,7 @@ impl Networks {
     fn network(&mut self, target: u64, member: &Member, lane: Lane) -> Network {
         self.links.learn(target, &member.peer_urls);
         self.made += 1;
+        self.senders.retain(|_, newest| newest.sender_count() > 1);
         let place = Place { number: self.made, newest: self.senders.entry(target).or_default().clone() };
         let (links, counters, stop) = (self.links.clone(), self.counters.clone(), self.stop.clone());
         Network { links, counters, lease: self.lease, target, lane, stop, place, pulse: None, rest: Duration::ZERO }

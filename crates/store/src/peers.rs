@@ -145,6 +145,9 @@ pub(crate) async fn drive(node: Arc<Node>) {
             }
         }
         let (others, voters) = (node.others(), Vec::from_iter(node.raft.voter_ids()));
+        // A leader that is leaving leads until that is committed.
+        let leader = node.standing.borrow().current_leader;
+        node.links.keep(|id| others.contains(&id) || [Some(node.id), leader].contains(&Some(id)));
         let mut known = node.links.peers.known.lock();
         known.peers.retain(|id, _| others.contains(id));
         known.find_quorum(node.id, &voters);

@@ -100,6 +100,10 @@ impl Transport for GrpcTransport {
         let dialer = self.dialer.clone();
         self.spares.offer(member, urls, move |url| dialer.clone().connect(url));
     }
+
+    fn forget(&self, member: u64) {
+        self.spares.forget(member);
+    }
 }
 
 impl GrpcTransport {

@@ -116,6 +116,11 @@ impl Spares {
         self.parked.lock().entry(member).or_default();
     }
 
+    /// Closes the one of `member`, and keeps no other.
+    pub(super) fn forget(&self, member: u64) {
+        self.parked.lock().remove(&member);
+    }
+
     /// Whether there is one of `member` that seems to be good.
     pub(super) fn has(&self, member: u64) -> bool {
         let mut parked = self.parked.lock();
@@ -171,6 +176,14 @@ mod tests {
             tokio::time::sleep(LIFE / 10).await;
             assert!(here.take(from).is_err());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn that_of_a_member_that_is_forgotten_is_closed() {
+        let ((here, _), (near, mut far)) = (member(7, 1), tokio::io::duplex(64));
+        here.parked.lock().insert(2, Some((peeked(Box::new(near)), Instant::now())));
+        here.forget(2);
+        assert!(far.write_all(b"?").await.is_err() && here.parked.lock().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
