@@ -222,7 +222,8 @@ impl Log {
         if start < below {
             let engine = self.engine.clone();
             let mut read = host::blocking_io(move || read_rows(engine.as_ref(), start, below, limit)).await?;
-            let whole = read.last().is_some_and(|entry| entry.log_id.index + 1 == below);
+            // None has been read where all of those are purged.
+            let whole = read.last().is_none_or(|entry| entry.log_id.index + 1 == below);
             if whole {
                 read.append(&mut found);
             }

@@ -1,10 +1,11 @@
-//! What a start makes of the log's files.
+//! What a start makes of the log's files, and what is kept of them at hand.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::engine::{Disk, Purpose, RocksDisk, RocksOptions};
+use crate::engine::{Disk, MemoryDisk, Purpose, RocksDisk, RocksOptions};
 use crate::types::{Proposal, log_id};
 use openraft::storage::RaftLogStorageExt;
+use proptest::prelude::*;
 use std::path::Path;
 
 /// A log that is purged up to entry 9 and has these entries, each of a third of what is kept at hand.
@@ -105,4 +106,88 @@ async fn entries_wait_for_room_while_the_disk_takes_none() {
     drop(unwritten.recv().await);
     second.await.unwrap();
     worker.finish().await;
+}
+
+#[derive(Debug, Clone)]
+enum Step {
+    /// Entries of so many bytes each.
+    Append(Vec<usize>),
+    /// So many of the last entries go, and those that follow are of a later term.
+    Truncate(u64),
+    /// So many of the first; with more than there are, as after a snapshot, the log goes on behind them.
+    Purge(u64),
+    Reopen,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        4 => prop::collection::vec(prop::sample::select(vec![0, 10, READ_BYTES / 3, READ_BYTES + 1]), 1..8).prop_map(Step::Append),
+        2 => (0..12_u64).prop_map(Step::Truncate),
+        2 => (1..12_u64).prop_map(Step::Purge),
+        1 => Just(Step::Reopen),
+    ]
+}
+
+/// Holds a log to a list of its entries.
+async fn play(steps: Vec<Step>) {
+    let engine = MemoryDisk::default().open(ENGINE, Purpose::Log).unwrap();
+    let open = async || Log::open(engine.clone(), Arc::default(), Failure::default()).await.unwrap();
+    let (mut all, mut purged, mut term) = (Vec::<LogId>::new(), log_id(1, 9), 1);
+    seed(engine.as_ref(), purged, 1).unwrap();
+    let (mut log, mut worker) = open().await;
+    let ids = |entries: Vec<EntryOf>| Vec::from_iter(entries.iter().map(|entry| entry.log_id));
+    for step in steps {
+        let end = all.last().unwrap_or(&purged).index;
+        match step {
+            Step::Append(sizes) => {
+                let payload = |bytes| openraft::EntryPayload::Normal(Proposal { bytes: vec![7; bytes].into(), commands: 0 });
+                let entry = |(index, bytes)| EntryOf { log_id: log_id(term, index), payload: payload(bytes) };
+                let entries = Vec::from_iter((end + 1..).zip(sizes).map(entry));
+                all.extend(ids(entries.clone()));
+                log.blocking_append(entries).await.unwrap();
+                assert_eq!(log.persisted_index(), log.last_index());
+                assert!(log.inner.lock().bytes <= CACHE_BYTES);
+            }
+            Step::Truncate(count) => {
+                all.retain(|id| id.index + count <= end);
+                log.truncate_after(Some(*all.last().unwrap_or(&purged))).await.unwrap();
+                term += 1;
+            }
+            Step::Purge(count) => {
+                let upto = purged.index + count;
+                purged = all.iter().copied().find(|id| id.index == upto).unwrap_or(log_id(term, upto));
+                all.retain(|id| id.index > upto);
+                log.purge(purged).await.unwrap();
+                log.reclaim().await.unwrap();
+            }
+            Step::Reopen => {
+                worker.finish().await;
+                (log, worker) = open().await;
+            }
+        }
+        let (state, last) = (log.get_log_state().await.unwrap(), *all.last().unwrap_or(&purged));
+        assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(purged), Some(last)));
+        assert!(log.persisted_index() <= last.index);
+        assert_eq!(ids(log.try_get_log_entries(..).await.unwrap()), all);
+        assert_eq!(ids(read_rows(engine.as_ref(), 0, u64::MAX, usize::MAX).unwrap()), all);
+        assert!(log.limited_get_log_entries(purged.index, u64::MAX).await.unwrap().is_empty());
+        for (place, id) in all.iter().enumerate().step_by(3) {
+            let some = log.limited_get_log_entries(id.index, last.index + 1).await.unwrap();
+            assert!(some.len() == 1 || (1..=READ_BYTES).contains(&some.iter().map(weight).sum()), "from {id}");
+            assert!(all[place..].starts_with(&ids(some)), "from {id}");
+        }
+        let inner = log.inner.lock();
+        assert_eq!(inner.bytes, inner.recent.iter().map(weight).sum::<usize>());
+        assert_eq!(inner.first + inner.recent.len() as u64, last.index + 1);
+    }
+    worker.finish().await;
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
+
+    #[test]
+    fn memory_and_disk_together_have_each_entry_once(steps in prop::collection::vec(step(), 1..14)) {
+        tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(play(steps));
+    }
 }
