@@ -65,7 +65,9 @@ async fn a_learner_answers_what_may_be_old_until_it_votes() {
     let (old, new) = (url(&first), url(&second));
     let voter = start("a", first, Bootstrap::Alone).await;
     let mut voters = voter.clients().await;
-    let id = voters.cluster.member_add(add(&new, true)).await.unwrap().into_inner().member.unwrap().id;
+    let added = voters.cluster.member_add(add(&new, true)).await.unwrap().into_inner();
+    let id = added.member.unwrap().id;
+    assert!(added.members.len() == 2 && added.members.iter().all(|one| one.is_learner == (one.id == id)), "{:?}", added.members);
     let refused = refusal(voters.cluster.member_add(add(&new, true)).await);
     assert_eq!(refused, "etcdserver: Peer URLs already exists");
     let refused = refusal(voters.cluster.member_add(add("http://127.0.0.1:9", true)).await);
@@ -102,8 +104,12 @@ async fn a_learner_answers_what_may_be_old_until_it_votes() {
     assert_eq!(refusal(voters.maintenance.move_leader(MoveLeaderRequest { target_id: id }).await), "etcdserver: bad leader transferee");
     let last = voters.cluster.member_remove(MemberRemoveRequest { id: voter.store.member_id() }).await.unwrap_err();
     assert_eq!((last.code(), last.message()), (Code::Unknown, "etcdserver: re-configuration failed due to not enough started members"));
-    let nowhere = voters.cluster.member_add(add("127.0.0.1:9", false)).await.unwrap_err();
-    assert_eq!((nowhere.code(), nowhere.message()), (Code::InvalidArgument, "etcdserver: given member URLs are invalid"));
+    for nowhere in [
+        voters.cluster.member_add(add("127.0.0.1:9", false)).await.unwrap_err(),
+        voters.cluster.member_update(MemberUpdateRequest { id, peer_ur_ls: Vec::new() }).await.unwrap_err(),
+    ] {
+        assert_eq!((nowhere.code(), nowhere.message()), (Code::InvalidArgument, "etcdserver: given member URLs are invalid"));
+    }
 
     until(async || voters.cluster.member_promote(MemberPromoteRequest { id }).await.is_ok()).await;
     assert_eq!(refusal(voters.cluster.member_promote(MemberPromoteRequest { id }).await), "etcdserver: can only promote a learner member");

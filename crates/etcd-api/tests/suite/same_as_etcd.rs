@@ -365,6 +365,9 @@ async fn watches(c: &mut Clients, t: &mut Transcript) {
     t.note("too early", c.kv.put(put("f", "1")).await);
     t.note("in time", c.kv.put(put("f", "2")).await);
     w.events(t, "future event", 1).await;
+    w.create(t, "no key", create("", "")).await;
+    t.note("the least key", c.kv.put(put("\0", "1")).await);
+    w.events(t, "its event", 1).await;
 }
 
 async fn fragments(c: &mut Clients, t: &mut Transcript) {

@@ -171,6 +171,24 @@ fn after_a_sync_that_has_failed_nothing_is_vouched_for() {
     assert!(wal.flush().is_err() && wal.write(vec![entry(2, 10)], false).is_err());
 }
 
+/// The next file may begin as it should on the disk, or not at all.
+#[test]
+fn nor_after_a_turn_to_the_next_file_that_has_failed_half_way() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = open(dir.path()).unwrap();
+    wal.write(vec![entry(1, 10)], true).unwrap();
+    {
+        let supply = &mut wal.writer.lock().supply;
+        let next = supply.take(FIRST + 1, 0).unwrap();
+        let file = Arc::new(File::options().write(true).open("/dev/null").unwrap());
+        *supply = Supply::new(dir.path(), Some(Ready { file, ..next }), Arc::new(Trash::new()));
+    }
+    wal.reclaim().unwrap_err();
+    wal.write(vec![entry(2, 10)], false).unwrap_err();
+    drop(wal);
+    assert_eq!(rows(&open(dir.path()).unwrap(), Table::LOG).len(), 1);
+}
+
 #[test]
 fn a_start_writes_again_what_no_later_batch_knows_to_be_on_the_disk() {
     let dir = tempfile::tempdir().unwrap();
