@@ -32,6 +32,9 @@ const TROUBLE_PAUSE: Duration = Duration::from_secs(1);
 /// A cache that is forgotten is fed for so long: its watches tell of the last deletions, and requests that are under way end.
 const LINGER: Duration = Duration::from_secs(5);
 
+/// A change stays in the ring for so long, or twice as long, unless others push it out sooner. Who asks for it later is served by the store.
+const RING_TIME: Duration = Duration::from_secs(120);
+
 /// No further revision is taken together with so many events. The ring always has room for them, and for as many more.
 const TOGETHER: usize = RING_FLOOR / 2;
 
@@ -43,7 +46,17 @@ pub(crate) async fn run(store: Store, encryption: Encryption, cache: Arc<Cache>)
     };
     tokio::select! {
         () = feed(&store, &encryption, &cache) => {}
+        () = age(&cache) => {}
         () = forgotten => cache.end_watches(),
+    }
+}
+
+/// Lets old changes go. Else each resource that was ever busy would keep megabytes of objects that are long gone.
+async fn age(cache: &Cache) {
+    loop {
+        let end = cache.state.read().end();
+        tokio::time::sleep(RING_TIME).await;
+        let _freed_without_the_lock = cache.state.write().take_before(end);
     }
 }
 
@@ -194,6 +207,35 @@ impl Reader<'_> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn old_changes_go_but_for_the_last_few() {
+        let cache = Cache::new(StoredResource::builtin("", "configmaps", true));
+        let write = |revisions: std::ops::RangeInclusive<i64>| {
+            let object = |revision| Arc::new(Object::decode("a".into(), br#"{"metadata":{}}"#, revision).unwrap());
+            cache.change(|state| revisions.for_each(|revision| state.put(object(revision))));
+        };
+        let gone_after = async |time| {
+            tokio::time::sleep(time).await;
+            cache.state.read().complete_since()
+        };
+        let play = async {
+            gone_after(RING_TIME / 2).await;
+            write(1..=300);
+            assert_eq!(gone_after(RING_TIME).await, 0);
+            write(301..=500);
+            assert_eq!(gone_after(RING_TIME).await, 300);
+            for _ in 0..2 {
+                assert_eq!(gone_after(RING_TIME).await, 500 - RING_FLOOR as i64);
+            }
+        };
+        tokio::select! {
+            () = age(&cache) => panic!("it has ended"),
+            () = play => {}
+        }
+        let state = cache.state.read();
+        assert_eq!(state.all_from(state.position_after(490).unwrap()).unwrap().next().unwrap().revision, 491);
+    }
 
     #[tokio::test]
     async fn revisions_that_are_taken_together_keep_their_numbers_and_none_is_lost_behind_them() {

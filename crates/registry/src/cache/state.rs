@@ -94,13 +94,24 @@ impl State {
         self.ring.push_back(Entry { change, bytes });
         self.measure_again();
         while self.ring.len() > RING_CHANGES || (self.ring_bytes > RING_BYTES && self.ring.len() > RING_FLOOR) {
-            if let Some(oldest) = self.ring.pop_front() {
-                self.ring_bytes -= oldest.bytes;
-                self.complete_since = self.complete_since.max(oldest.change.revision);
-                self.first += 1;
-                self.measured = self.measured.saturating_sub(1);
-            }
+            self.take_oldest();
         }
+    }
+
+    fn take_oldest(&mut self) -> Option<Arc<Change>> {
+        let oldest = self.ring.pop_front()?;
+        self.ring_bytes -= oldest.bytes;
+        self.complete_since = self.complete_since.max(oldest.change.revision);
+        self.first += 1;
+        self.measured = self.measured.saturating_sub(1);
+        Some(oldest.change)
+    }
+
+    /// Takes the changes before `position` out of the ring, down to its floor. To free them takes milliseconds, for which no reader should wait.
+    #[must_use]
+    pub(super) fn take_before(&mut self, position: Position) -> Vec<Arc<Change>> {
+        let until = position.min(self.end().saturating_sub(RING_FLOOR as u64));
+        (self.first..until).filter_map(|_| self.take_oldest()).collect()
     }
 
     /// Changes grow while they are in the ring, as watchers ask for encodings: most of them soon, so a change is measured again when it has
