@@ -23,14 +23,14 @@ use crate::objects::Objects;
 const WRITERS: usize = 16;
 /// Events that may wait for a writer; more are dropped, since an event is never worth a stalled controller.
 const QUEUE_EVENTS: usize = 256;
-/// Distinct events that a writer remembers for counting repetitions; the oldest half is forgotten at the limit.
+/// Distinct events that a writer remembers for counting repetitions, and objects for their budgets; the older half is forgotten at the limit.
 const REMEMBERED_EVENTS: usize = 4096 / WRITERS;
 /// Events in a burst that one object may cause.
 const BURST_EVENTS: f64 = 25.0;
 /// Seconds until an object that has used up its burst may cause another event.
 const REFILL_SECONDS: f64 = 300.0;
 /// Repetitions after this many seconds start a new event object.
-const AGGREGATION_SECONDS: u64 = 600;
+const AGGREGATION_SECONDS: u64 = 3600;
 /// Longest message that the API accepts, in bytes.
 const MESSAGE_BYTES: usize = 1024;
 
@@ -163,9 +163,7 @@ impl Writer {
 
     /// Takes one event from the budget of the object and component; false if it is used up.
     fn may_speak(&mut self, draft: &Draft, now: Instant) -> bool {
-        if self.budgets.len() >= REMEMBERED_EVENTS {
-            self.budgets.retain(|_, (_, last)| now.duration_since(*last) < Duration::from_secs(AGGREGATION_SECONDS));
-        }
+        make_room(&mut self.budgets, |(_, last)| *last);
         let object = draft.about.uid.clone().unwrap_or_else(|| draft.about.name.clone().unwrap_or_default());
         let component = draft.source.component.clone().unwrap_or_default();
         let (tokens, last) = self.budgets.entry((component, object)).or_insert((BURST_EVENTS, now));
@@ -178,23 +176,12 @@ impl Writer {
         true
     }
 
-    fn make_room(&mut self, now: Instant) {
-        if self.known.len() < REMEMBERED_EVENTS {
-            return;
-        }
-        let age = |known: &Known| now.duration_since(known.last);
-        let mut ages: Vec<_> = self.known.values().map(age).collect();
-        ages.sort_unstable();
-        let keep = ages[ages.len() / 2];
-        self.known.retain(|_, known| now.duration_since(known.last) < keep);
-    }
-
     async fn write(&mut self, draft: Draft) {
         let now = Instant::now();
         if !self.may_speak(&draft, now) {
             return;
         }
-        self.make_room(now);
+        make_room(&mut self.known, |known| known.last);
         let sameness = Sameness {
             uid: draft.about.uid.clone().unwrap_or_default(),
             name: draft.about.name.clone().unwrap_or_default(),
@@ -204,7 +191,7 @@ impl Writer {
             message: draft.message.clone(),
             component: draft.source.component.clone().unwrap_or_default(),
         };
-        let recent = |known: &&mut Known| now.duration_since(known.first) < Duration::from_secs(AGGREGATION_SECONDS * 6);
+        let recent = |known: &&mut Known| now.duration_since(known.first) < Duration::from_secs(AGGREGATION_SECONDS);
         if let Some(known) = self.known.get_mut(&sameness).filter(recent) {
             known.count += 1;
             known.last = now;
@@ -227,6 +214,15 @@ impl Writer {
             }
             Err(error) => debug!(%error, "event not written"),
         }
+    }
+}
+
+/// Forgets the half of what is remembered that was `last` used longest ago, once it is as much as may be.
+fn make_room<K, V>(remembered: &mut HashMap<K, V>, last: impl Fn(&V) -> Instant) {
+    if remembered.len() >= REMEMBERED_EVENTS {
+        let mut times: Vec<_> = remembered.values().map(&last).collect();
+        let middle = *times.select_nth_unstable(remembered.len() / 2).1;
+        remembered.retain(|_, one| last(one) > middle);
     }
 }
 
@@ -256,16 +252,33 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
 
-    #[test]
-    fn an_event_of_a_cluster_scoped_object_goes_to_default() {
-        let draft = Draft {
-            about: ObjectReference { name: Some("w1".into()), kind: Some("Node".into()), ..Default::default() },
+    fn about(node: &str) -> Draft {
+        Draft {
+            about: ObjectReference { name: Some(node.into()), kind: Some("Node".into()), ..Default::default() },
             kind: EventKind::Normal,
             reason: "NodeReady".into(),
             message: "Node w1 status is now: NodeReady".into(),
             source: EventSource { component: Some("kubelet".into()), host: Some("w1".into()) },
-        };
-        let event = new_event(&draft, Timestamp::from_second(1).unwrap());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_chatty_object_stays_silent_however_many_others_come_and_go() {
+        let nobody = tower::service_fn(|_| std::future::pending::<Result<http::Response<kube::client::Body>, std::io::Error>>());
+        let objects = Objects::new(kube::Client::new(nobody, "default"), "test");
+        let (mut writer, begun, mut said) = (Writer { objects, known: HashMap::new(), budgets: HashMap::new() }, Instant::now(), 0.0);
+        for turn in 0..2000 {
+            let now = begun + Duration::from_millis(turn);
+            assert!(writer.may_speak(&about(&turn.to_string()), now));
+            said += f64::from(writer.may_speak(&about("chatty"), now));
+            assert!(writer.budgets.len() <= REMEMBERED_EVENTS);
+        }
+        assert_eq!(said, BURST_EVENTS);
+    }
+
+    #[test]
+    fn an_event_of_a_cluster_scoped_object_goes_to_default() {
+        let event = new_event(&about("w1"), Timestamp::from_second(1).unwrap());
         assert_eq!(event.metadata.namespace.as_deref(), Some("default"));
         assert_eq!(event.metadata.name.as_deref(), Some("w1.3b9aca00"));
         assert_eq!(event.type_.as_deref(), Some("Normal"));

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 const QUEUE_LIMIT: usize = 1024;
-/// Known events, so that a repeat is found. Past this the oldest are forgotten.
+/// Known events, so that a repeat is found. At this many all are forgotten.
 const KNOWN_LIMIT: usize = 4096;
 /// The longest message an Event takes.
 const MESSAGE_LIMIT_BYTES: usize = 1024;
