@@ -162,3 +162,18 @@ pub(crate) async fn read_again(state: Arc<State>, feed: Arc<Feed>, revision: i64
     };
     bare.whole(read).await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hub::Hub;
+
+    #[test]
+    fn what_was_read_before_a_snapshot_is_not_shared_after_it() {
+        let hub = Hub::new(5, Arc::default());
+        let before = hub.past.shelf();
+        assert!(Arc::ptr_eq(&before, &hub.past.shelf()));
+        hub.replaced(9);
+        assert!(!Arc::ptr_eq(&before, &hub.past.shelf()));
+    }
+}

@@ -341,3 +341,27 @@ impl Link for GrpcLink {
         self.within(within, self.client()?.group(peer::GroupRequest {})).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Error;
+
+    #[tokio::test]
+    async fn an_address_that_has_answered_is_left_at_a_refusal_or_a_second_failure() {
+        let (turn, proven) = (AtomicUsize::new(0), AtomicUsize::new(usize::MAX));
+        let link = GrpcLink { clients: Vec::new(), spare: None, turn, proven, forwards: Line::default(), read_indices: Line::default() };
+        let (answers, breaks, refuses) = (Code::Ok, Code::Unavailable, Code::FailedPrecondition);
+        for (code, turn) in [(answers, 0), (breaks, 0), (answers, 0), (breaks, 0), (breaks, 1), (breaks, 2), (answers, 2), (refuses, 3)] {
+            let call = async { if code == answers { Ok(tonic::Response::new(())) } else { Err(Status::new(code, "")) } };
+            assert_eq!((link.settle(call).await.is_ok(), link.turn.load(Ordering::Relaxed)), (code == answers, turn), "{code:?}");
+        }
+    }
+
+    #[test]
+    fn a_forwarded_write_has_timed_out_only_if_its_time_is_up() {
+        assert!(matches!(LinkError::late(Duration::ZERO).for_write(), Error::Timeout));
+        assert!(matches!(failed(&Status::deadline_exceeded("")).for_write(), Error::Timeout));
+        assert!(matches!(failed(&Status::unavailable("")).for_write(), Error::LeaderChanged));
+    }
+}
