@@ -25,7 +25,7 @@ const WRITERS: usize = 16;
 const QUEUE_EVENTS: usize = 256;
 /// Distinct events that a writer remembers for counting repetitions, and objects for their budgets; the older half is forgotten at the limit.
 const REMEMBERED_EVENTS: usize = 4096 / WRITERS;
-/// Events in a burst that one object may cause.
+/// Events of one kind in a burst that one object, or one part of it, may cause: no chatter keeps the first warning from being told.
 const BURST_EVENTS: f64 = 25.0;
 /// Seconds until an object that has used up its burst may cause another event.
 const REFILL_SECONDS: f64 = 300.0;
@@ -61,15 +61,35 @@ struct Draft {
     source: EventSource,
 }
 
-#[derive(PartialEq, Eq, Hash)]
-struct Sameness {
+/// Events that have one budget.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Topic {
+    component: String,
     uid: String,
     name: String,
     field: String,
     kind: EventKind,
+}
+
+impl Draft {
+    fn topic(&self) -> Topic {
+        let (about, text) = (&self.about, |text: &Option<String>| text.clone().unwrap_or_default());
+        Topic {
+            component: text(&self.source.component),
+            uid: text(&about.uid),
+            name: text(&about.name),
+            field: text(&about.field_path),
+            kind: self.kind,
+        }
+    }
+}
+
+/// Events that are counted in one object.
+#[derive(PartialEq, Eq, Hash)]
+struct Sameness {
+    topic: Topic,
     reason: String,
     message: String,
-    component: String,
 }
 
 struct Known {
@@ -128,8 +148,7 @@ impl Recorder {
     pub fn event_about(&self, about: ObjectReference, kind: EventKind, reason: &str, message: impl Into<String>) {
         let mut message = message.into();
         if message.len() > MESSAGE_BYTES {
-            let end = (0..=MESSAGE_BYTES - 3).rev().find(|at| message.is_char_boundary(*at)).unwrap_or(0);
-            message.truncate(end);
+            message.truncate(tricorn_meta::field::beginning(&message, MESSAGE_BYTES - 3).len());
             message.push_str("...");
         }
         let writer = BuildHasherDefault::<DefaultHasher>::default().hash_one(&about.name) % WRITERS as u64;
@@ -143,7 +162,7 @@ impl Recorder {
 struct Writer {
     objects: Objects,
     known: HashMap<Sameness, Known>,
-    budgets: HashMap<(String, String), (f64, Instant)>,
+    budgets: HashMap<Topic, (f64, Instant)>,
 }
 
 impl Writer {
@@ -161,12 +180,10 @@ impl Writer {
         }
     }
 
-    /// Takes one event from the budget of the object and component; false if it is used up.
+    /// Takes one event from the budget of its topic; false if that is used up.
     fn may_speak(&mut self, draft: &Draft, now: Instant) -> bool {
         make_room(&mut self.budgets, |(_, last)| *last);
-        let object = draft.about.uid.clone().unwrap_or_else(|| draft.about.name.clone().unwrap_or_default());
-        let component = draft.source.component.clone().unwrap_or_default();
-        let (tokens, last) = self.budgets.entry((component, object)).or_insert((BURST_EVENTS, now));
+        let (tokens, last) = self.budgets.entry(draft.topic()).or_insert((BURST_EVENTS, now));
         *tokens = (*tokens + now.duration_since(*last).as_secs_f64() / REFILL_SECONDS).min(BURST_EVENTS);
         *last = now;
         if *tokens < 1.0 {
@@ -178,23 +195,19 @@ impl Writer {
 
     async fn write(&mut self, draft: Draft) {
         let now = Instant::now();
-        if !self.may_speak(&draft, now) {
+        let may_speak = self.may_speak(&draft, now);
+        make_room(&mut self.known, |known| known.last);
+        let sameness = Sameness { topic: draft.topic(), reason: draft.reason.clone(), message: draft.message.clone() };
+        let recent = |known: &&mut Known| now.duration_since(known.first) < Duration::from_secs(AGGREGATION_SECONDS);
+        let mut known = self.known.get_mut(&sameness).filter(recent);
+        // What is not told is counted all the same, and shows the next time.
+        if let Some(known) = &mut known {
+            (known.count, known.last) = (known.count.saturating_add(1), now);
+        }
+        if !may_speak {
             return;
         }
-        make_room(&mut self.known, |known| known.last);
-        let sameness = Sameness {
-            uid: draft.about.uid.clone().unwrap_or_default(),
-            name: draft.about.name.clone().unwrap_or_default(),
-            field: draft.about.field_path.clone().unwrap_or_default(),
-            kind: draft.kind,
-            reason: draft.reason.clone(),
-            message: draft.message.clone(),
-            component: draft.source.component.clone().unwrap_or_default(),
-        };
-        let recent = |known: &&mut Known| now.duration_since(known.first) < Duration::from_secs(AGGREGATION_SECONDS);
-        if let Some(known) = self.known.get_mut(&sameness).filter(recent) {
-            known.count += 1;
-            known.last = now;
+        if let Some(known) = known {
             let patch = json!({"count": known.count, "lastTimestamp": Time(Timestamp::now())});
             match self.objects.merge::<Event>(Some(&known.namespace), &known.name, patch).await {
                 Ok(_) => return,
@@ -274,6 +287,33 @@ mod tests {
             assert!(writer.budgets.len() <= REMEMBERED_EVENTS);
         }
         assert_eq!(said, BURST_EVENTS);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_is_kept_back_is_counted_and_keeps_no_other_topic_from_being_told() {
+        let (heard, mut bodies) = mpsc::unbounded_channel();
+        let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+            let heard = heard.clone();
+            async move {
+                let body: serde_json::Value = serde_json::from_slice(&request.into_body().collect_bytes().await.unwrap()).unwrap();
+                heard.send(body["count"].as_u64().unwrap()).unwrap();
+                let stored = json!({"metadata": {"name": "e", "namespace": "default"}, "involvedObject": {}}).to_string();
+                Ok::<_, std::io::Error>(http::Response::new(kube::client::Body::from(stored.into_bytes())))
+            }
+        });
+        let objects = Objects::new(kube::Client::new(server, "default"), "test");
+        let mut writer = Writer { objects, known: HashMap::new(), budgets: HashMap::new() };
+        let mut counts = || Vec::from_iter(std::iter::from_fn(|| bodies.try_recv().ok()));
+        for _ in 0..40 {
+            writer.write(about("w1")).await;
+        }
+        assert_eq!(counts(), Vec::from_iter(1..=25));
+        let part = ObjectReference { field_path: Some("spec".into()), ..about("w1").about };
+        writer.write(Draft { kind: EventKind::Warning, ..about("w1") }).await;
+        writer.write(Draft { about: part, ..about("w1") }).await;
+        tokio::time::advance(Duration::from_secs_f64(REFILL_SECONDS)).await;
+        writer.write(about("w1")).await;
+        assert_eq!(counts(), [1, 1, 41]);
     }
 
     #[test]

@@ -4,12 +4,12 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::runtime::reflector::Store;
 use tokio::sync::watch;
+use tricorn_client::Recorder;
 
 use crate::config::KubeletConfig;
 use crate::cri::Cri;
 use crate::objects::ApiObjects;
 use crate::pod::env::Facts;
-use crate::recorder::Recorder;
 
 /// What the machine has to give.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

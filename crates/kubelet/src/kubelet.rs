@@ -8,6 +8,8 @@ use k8s_openapi::api::core::v1::Service;
 use kube::runtime::{reflector, watcher};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use tricorn_client::Recorder;
 
 use crate::config::KubeletConfig;
 use crate::context::{Context, Machine};
@@ -15,7 +17,6 @@ use crate::cri::Cri;
 use crate::error::{Error, Result};
 use crate::manager::{Manager, Pods};
 use crate::objects::ApiObjects;
-use crate::recorder::Recorder;
 use crate::runtime::Containerd;
 use crate::{cgroup, images, logs, node, server};
 
@@ -68,7 +69,9 @@ impl Kubelet {
         preload(&socket, &config.images_dir).await;
         let machine = Machine::probe(&config);
         let (services, mut writer) = reflector::store::<Service>();
-        let (recorder, recording) = Recorder::start(client.clone(), config.node_name.clone());
+        // It does not end with `stop`: what the pods' workers say last is written, too.
+        let (recorder, recording) = Recorder::new(client.clone(), "kubelet", &config.node_name, CancellationToken::new());
+        let recording = AbortOnDropHandle::new(tokio::spawn(recording));
         let (listed, services_listed) = tokio::sync::watch::channel(false);
         let context = Arc::new(Context {
             objects: ApiObjects::new(client.clone()),

@@ -16,7 +16,6 @@ pub mod node;
 pub mod objects;
 pub mod pod;
 pub mod probe;
-pub mod recorder;
 pub mod room;
 mod runtime;
 pub mod server;

@@ -13,12 +13,12 @@ use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
+use tricorn_client::EventKind::Normal;
 use tricorn_proto::cri;
 
 use crate::cni;
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::recorder::node_reference;
 
 const PERIOD: Duration = Duration::from_secs(10);
 /// Until the node is ready, every step is tried this often.
@@ -102,7 +102,7 @@ impl Keeper {
                     serde_json::from_value(node).map_err(|error| Error::Invalid(format!("encode {}: {error}", self.object())))?;
                 match self.api().create(&PostParams::default(), &node).await {
                     Ok(node) => {
-                        self.context.recorder.normal(node_reference(&node), "Starting", "Starting kubelet.");
+                        self.context.recorder.event(&node, Normal, "Starting", "Starting kubelet.");
                         Ok(())
                     }
                     Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
@@ -146,7 +146,7 @@ impl Keeper {
         let node = patched.map_err(Error::api("patch status of", self.object()))?;
         self.written = Some((tokio::time::Instant::now(), stripped));
         if self.ready && !was_ready {
-            self.context.recorder.normal(node_reference(&node), "NodeReady", format!("Node {name} status is now: NodeReady"));
+            self.context.recorder.event(&node, Normal, "NodeReady", format!("Node {name} status is now: NodeReady"));
         }
         Ok(())
     }

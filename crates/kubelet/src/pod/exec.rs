@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use tricorn_client::EventKind::{Normal, Warning};
 use tricorn_proto::cri;
 
 use super::backoff::Backoff;
@@ -19,7 +20,6 @@ use crate::cgroup;
 use crate::context::Context;
 use crate::error::{Error, Result, unless_gone};
 use crate::probe::action::Action as HookAction;
-use crate::recorder::pod_reference;
 use crate::volumes::payload::Objects;
 use crate::volumes::{self, Paths};
 
@@ -41,15 +41,6 @@ pub struct StartFailure {
 
 fn failure(reason: &str, message: impl std::fmt::Display) -> StartFailure {
     StartFailure { waiting: Waiting { reason: reason.into(), message: message.to_string() }, image: false }
-}
-
-fn event_field(member: &Member) -> Option<String> {
-    let list = match member.role {
-        Role::Main => "containers",
-        Role::Ephemeral => "ephemeralContainers",
-        Role::Init | Role::Sidecar => "initContainers",
-    };
-    Some(format!("spec.{list}{{{}}}", member.container.name))
 }
 
 /// Nanoseconds since the epoch as a time; zero is the epoch.
@@ -189,7 +180,7 @@ pub async fn create_sandbox(context: &Context, pod: &Pod, attempt: u32) -> Resul
         Ok(_) => Ok(()),
         Err(error) => {
             let message = format!("Failed to create pod sandbox: {error}");
-            context.recorder.warning(pod_reference(pod, None), "FailedCreatePodSandBox", message.clone());
+            context.recorder.event_about(spec::reference(pod, None), Warning, "FailedCreatePodSandBox", message.clone());
             Err(failure("FailedCreatePodSandBox", message))
         }
     }
@@ -199,7 +190,7 @@ pub async fn create_sandbox(context: &Context, pod: &Pod, attempt: u32) -> Resul
 pub async fn set_up_volumes(context: &Context, pod: &Pod, addresses: &[String]) -> Result<Paths, StartFailure> {
     let facts = context.facts(addresses, pod);
     let pod_dir = context.config.pod_dir(spec::uid(pod));
-    let tell = |error: &Error| context.recorder.warning(pod_reference(pod, None), "FailedMount", error.to_string());
+    let tell = |error: &Error| context.recorder.event_about(spec::reference(pod, None), Warning, "FailedMount", error.to_string());
     volumes::set_up(pod, &pod_dir, &context.objects, &facts, tell).await.map_err(|error| failure("FailedMount", error))
 }
 
@@ -259,11 +250,11 @@ impl Start<'_> {
     }
 
     fn normal(&self, reason: &str, message: String) {
-        self.context.recorder.normal(pod_reference(self.pod, event_field(self.member)), reason, message);
+        self.context.recorder.event_about(spec::reference(self.pod, Some(&self.member.container.name)), Normal, reason, message);
     }
 
     fn warning(&self, reason: &str, message: String) {
-        self.context.recorder.warning(pod_reference(self.pod, event_field(self.member)), reason, message);
+        self.context.recorder.event_about(spec::reference(self.pod, Some(&self.member.container.name)), Warning, reason, message);
     }
 
     /// The image, pulled if the policy says so. That may be given up at any point.
@@ -383,7 +374,8 @@ pub async fn post_start(context: &Context, pod: &Pod, member: &Member, id: &str,
         Err(error) => Err(error),
     };
     if let Err(error) = result {
-        context.recorder.warning(pod_reference(pod, event_field(member)), "FailedPostStartHook", format!("PostStartHook failed: {error}"));
+        let container = spec::reference(pod, Some(&member.container.name));
+        context.recorder.event_about(container, Warning, "FailedPostStartHook", format!("PostStartHook failed: {error}"));
         return false;
     }
     true
@@ -402,7 +394,8 @@ pub async fn kill(context: &Context, pod: &Pod, member: Option<&Member>, id: &st
             Err(error) => Err(error),
         };
         if let Err(error) = result {
-            context.recorder.warning(pod_reference(pod, event_field(member)), "FailedPreStopHook", format!("PreStopHook failed: {error}"));
+            let container = spec::reference(pod, Some(&member.container.name));
+            context.recorder.event_about(container, Warning, "FailedPreStopHook", format!("PreStopHook failed: {error}"));
         }
     }
     // However long the hook took, the container's own signal gets a moment.

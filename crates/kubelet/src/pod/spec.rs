@@ -1,7 +1,8 @@
 //! Questions about a pod's specification that several parts ask.
 
-use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
+use k8s_openapi::api::core::v1::{Container, LifecycleHandler, ObjectReference, Pod};
 use k8s_openapi::jiff::Timestamp;
+use kube::Resource;
 use sha2::{Digest, Sha256};
 
 /// What place a container has in its pod.
@@ -52,6 +53,21 @@ impl RestartPolicy {
             _ => Self::Always,
         }
     }
+}
+
+/// What an event is about: the pod, or its container of that name.
+pub fn reference(pod: &Pod, container: Option<&str>) -> ObjectReference {
+    let field_path = container.zip(pod.spec.as_ref()).map(|(name, spec)| {
+        let list = if spec.init_containers.iter().flatten().any(|init| init.name == name) {
+            "initContainers"
+        } else if spec.ephemeral_containers.iter().flatten().any(|ephemeral| ephemeral.name == name) {
+            "ephemeralContainers"
+        } else {
+            "containers"
+        };
+        format!("spec.{list}{{{name}}}")
+    });
+    ObjectReference { field_path, resource_version: pod.metadata.resource_version.clone(), ..pod.object_ref(&()) }
 }
 
 /// The pod's restart policy.
@@ -162,4 +178,19 @@ pub fn deadline(pod: &Pod) -> Option<Timestamp> {
     let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
     let start = pod.status.as_ref()?.start_time.as_ref()?.0;
     start.checked_add(std::time::Duration::from_secs(seconds.max(0) as u64)).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn an_event_names_the_list_that_its_container_is_in() {
+        let spec =
+            serde_json::json!({"initContainers": [{"name": "a"}], "containers": [{"name": "b"}], "ephemeralContainers": [{"name": "c"}]});
+        let pod: Pod = serde_json::from_value(serde_json::json!({"metadata": {"name": "web"}, "spec": spec})).unwrap();
+        let paths = [None, Some("a"), Some("b"), Some("c")].map(|name| reference(&pod, name).field_path.unwrap_or_default());
+        assert_eq!(paths, ["", "spec.initContainers{a}", "spec.containers{b}", "spec.ephemeralContainers{c}"]);
+    }
 }

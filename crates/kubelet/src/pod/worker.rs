@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use tricorn_client::EventKind::{Normal, Warning};
 use tricorn_proto::cri::Image;
 
 use super::backoff::Backoff;
@@ -28,7 +29,6 @@ use super::{exec, observed::Memory};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::probe::{Kind, Prober, Report};
-use crate::recorder::pod_reference;
 
 /// How long after an error the next attempt is made.
 const RETRY: Duration = Duration::from_secs(2);
@@ -250,8 +250,7 @@ impl Worker {
         let pod = self.pods.borrow().clone();
         if let Some(failure) = &report.failure {
             let message = format!("{} probe {failure}", report.kind.title());
-            let field = Some(format!("spec.containers{{{}}}", report.container));
-            self.context.recorder.warning(pod_reference(&pod, field), "Unhealthy", message);
+            self.context.recorder.event_about(spec::reference(&pod, Some(&report.container)), Warning, "Unhealthy", message);
         }
         if let Some(decision) = report.decision {
             let results = self.memory.probes.entry(report.container_id).or_default();
@@ -277,7 +276,7 @@ impl Worker {
         let mut plan = self.plan(pod, &members);
         if let Some(ending) = plan.ending.take() {
             if !ending.reason.is_empty() {
-                self.context.recorder.normal(pod_reference(pod, None), &ending.reason, ending.message.clone());
+                self.context.recorder.event_about(spec::reference(pod, None), Normal, &ending.reason, ending.message.clone());
             }
             self.memory.ending = Some(ending);
             plan = self.plan(pod, &members);
@@ -416,18 +415,13 @@ impl Worker {
     /// Events for what waits, once for each message.
     fn tell(&mut self, pod: &Pod, plan: &Plan) {
         for (name, waiting) in &plan.waiting {
-            let message = match waiting.reason.as_str() {
-                "CrashLoopBackOff" => format!("Back-off restarting failed container {name} in pod {}", spec::display(pod)),
-                "ImagePullBackOff" => waiting.message.split(": ").next().unwrap_or_default().to_owned(),
+            let (kind, message) = match waiting.reason.as_str() {
+                "CrashLoopBackOff" => (Warning, format!("Back-off restarting failed container {name} in pod {}", spec::display(pod))),
+                "ImagePullBackOff" => (Normal, waiting.message.split(": ").next().unwrap_or_default().to_owned()),
                 _ => continue,
             };
             if self.told.insert(name.clone(), waiting.message.clone()).as_ref() != Some(&waiting.message) {
-                let reference = pod_reference(pod, Some(format!("spec.containers{{{name}}}")));
-                if waiting.reason == "CrashLoopBackOff" {
-                    self.context.recorder.warning(reference, "BackOff", message);
-                } else {
-                    self.context.recorder.normal(reference, "BackOff", message);
-                }
+                self.context.recorder.event_about(spec::reference(pod, Some(name)), kind, "BackOff", message);
             }
         }
     }
@@ -587,8 +581,7 @@ impl Worker {
             before => before.is_some(),
         };
         if !again {
-            let reference = pod_reference(pod, Some(format!("spec.containers{{{name}}}")));
-            self.context.recorder.normal(reference, "Killing", message);
+            self.context.recorder.event_about(spec::reference(pod, Some(name)), Normal, "Killing", message);
         }
         self.graces.insert(id.to_owned(), grace);
         self.memory.killed.insert(id.to_owned());
