@@ -50,6 +50,9 @@ impl Load {
         if workload != Workload::Watch && self.clients != 64 {
             title += &format!(" c{}", self.clients);
         }
+        if workload == Workload::Watch && self.watchers != 100 {
+            title += &format!(" w{}", self.watchers);
+        }
         if self.value_size != 256 {
             title += &format!(" {}B", self.value_size);
         }

@@ -19,6 +19,7 @@ use openraft::raft::VoteRequest;
 use prost::Message;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tricorn_proto::peer;
@@ -74,10 +75,15 @@ impl Handler {
         self.node.id
     }
 
-    /// Takes log entries from a leader.
+    /// Takes log entries from a leader. Behind entries, a request that only tells of their commit is not answered unless it is refused: the leader
+    /// would be woken to learn nothing. Heartbeats come on streams without entries.
     pub fn append(&self, requests: BoxStream<'static, peer::AppendRequest>) -> BoxStream<'static, io::Result<peer::AppendReply>> {
-        let node = self.node.clone();
-        let requests = paced(node.clone(), requests).scan((), move |(), request| {
+        let (node, has_entries) = (self.node.clone(), Arc::new(AtomicBool::new(false)));
+        let seen = has_entries.clone();
+        let requests = requests.inspect(move |request| {
+            seen.fetch_or(!request.entries.is_empty(), Ordering::Relaxed);
+        });
+        let requests = paced(node.clone(), requests.boxed()).scan((), move |(), request| {
             let request = append_from_wire(request);
             match &request {
                 // Its entries are not the group's, and Raft would take them for the same.
@@ -94,7 +100,11 @@ impl Handler {
             }
             std::future::ready(request.ok())
         });
-        let replies = self.node.raft.stream_append(requests.boxed());
+        let mut said = None;
+        let replies = self.node.raft.stream_append(requests.boxed()).filter(move |reply| {
+            let is_repeated = matches!(reply, Ok(Ok(matched)) if said.replace(*matched) == Some(*matched));
+            std::future::ready(!(is_repeated && has_entries.load(Ordering::Relaxed)))
+        });
         replies.map(|reply| reply.map(|reply| reply_to_wire(&reply)).map_err(io::Error::other)).boxed()
     }
 

@@ -6,7 +6,6 @@
 
 mod auth;
 mod bolt;
-mod commits;
 mod compactor;
 mod config;
 mod corruption;

@@ -281,7 +281,7 @@ impl Node {
 
     /// Appends an entry: where nothing is written, a member whose disk hangs is as level as any. This one's may hang too.
     async fn try_disks(&self) {
-        let _or_late = self.propose_here(Proposal { bytes: nothing(), commands: 0 }, Instant::now() + self.election_timeout).await;
+        let _or_late = self.propose_here(Proposal { bytes: nothing() }, Instant::now() + self.election_timeout).await;
     }
 
     fn check_unused(&self, members: &StoredMembers, id: u64, urls: &[String]) -> Result<()> {

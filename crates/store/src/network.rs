@@ -1,6 +1,5 @@
 //! openraft's network on top of links.
 
-use crate::commits::Requests;
 use crate::counters::Counters;
 use crate::host;
 use crate::link::{Lane, Link, LinkError, LinkResult, Links};
@@ -317,7 +316,7 @@ impl RaftNetworkV2<Types> for Network {
         }
         Box::pin(async move {
             let link = self.links.get(self.target, self.lane).map_err(|error| rpc_error(&error))?;
-            let (requests, pump) = pumped(Requests::new(input).map(written));
+            let (requests, pump) = pumped(input.map(written));
             self.place.take();
             let (stop, place) = (&self.stop, &self.place);
             let over = || stop.run_until_cancelled(place.lost());

@@ -252,7 +252,7 @@ fn groups(asks: &mut Vec<Ask>) -> Vec<Vec<Ask>> {
 async fn propose(node: Arc<Node>, leader: u64, mut group: Vec<Ask>) -> u64 {
     let deadline = node.deadline();
     let result = if leader == node.id {
-        node.propose_here(Proposal { bytes: encode(&group), commands: commands(&group) }, deadline).await
+        node.propose_here(Proposal { bytes: encode(&group) }, deadline).await
     } else {
         for ask in group.extract_if(.., |ask| ask.forwarded) {
             ask.settle(Ok(Attempt::Again));
@@ -266,15 +266,11 @@ async fn propose(node: Arc<Node>, leader: u64, mut group: Vec<Ask>) -> u64 {
     leader
 }
 
-fn commands(group: &[Ask]) -> usize {
-    group.iter().map(|ask| ask.load.len()).sum()
-}
-
 fn encode(group: &[Ask]) -> Bytes {
     if let [Ask { load: Load::One(command), .. }] = group {
         return command.clone();
     }
-    let mut commands = Vec::with_capacity(commands(group));
+    let mut commands = Vec::with_capacity(group.iter().map(|ask| ask.load.len()).sum());
     for ask in group {
         match &ask.load {
             Load::One(command) => commands.push(command.clone()),

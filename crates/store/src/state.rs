@@ -619,7 +619,7 @@ mod tests {
 
     fn batch_of(index: u64, op: Op) -> Batch {
         let command = peer::Command { op: Some(op), ..peer::Command::default() };
-        let payload = EntryPayload::Normal(Proposal { bytes: command.encode_to_vec().into(), commands: 1 });
+        let payload = EntryPayload::Normal(Proposal { bytes: command.encode_to_vec().into() });
         vec![(EntryOf { log_id: log_id(1, index), payload }, None)]
     }
 

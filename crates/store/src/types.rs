@@ -50,10 +50,6 @@ pub struct Member {
 pub(crate) struct Proposal {
     /// An encoded [`peer::Command`], or a group of them: encoded once by its proposer, kept and sent as it is.
     pub bytes: Bytes,
-    /// How many commands that is, where this member has put them together; else 0. It is neither stored nor sent, and serves only to guess how
-    /// busy the store is.
-    #[serde(skip)]
-    pub commands: usize,
 }
 
 impl fmt::Debug for Proposal {
@@ -167,7 +163,7 @@ pub(crate) fn entry_from_wire(entry: peer::Entry) -> io::Result<EntryOf> {
     let id = entry.id.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "log entry without an id"))?;
     let payload = match entry.payload {
         None => EntryPayload::Blank,
-        Some(peer::entry::Payload::Command(bytes)) => EntryPayload::Normal(Proposal { bytes, commands: 0 }),
+        Some(peer::entry::Payload::Command(bytes)) => EntryPayload::Normal(Proposal { bytes }),
         Some(peer::entry::Payload::Membership(members)) => EntryPayload::Membership(members_from_wire(members)?),
     };
     Ok(EntryOf { log_id: from_wire(id), payload })

@@ -13,7 +13,7 @@ fn written(dir: &Path, indices: impl IntoIterator<Item = u64>) -> Arc<dyn Engine
     let engine = RocksDisk::new(dir, RocksOptions::default()).open("raft", Purpose::Log).unwrap();
     seed(engine.as_ref(), log_id(1, 9), 1).unwrap();
     let row = |index| {
-        let payload = openraft::EntryPayload::Normal(Proposal { bytes: vec![7; READ_BYTES / 3].into(), commands: 0 });
+        let payload = openraft::EntryPayload::Normal(Proposal { bytes: vec![7; READ_BYTES / 3].into() });
         change(Table::LOG, row_key(index), Some(entry_to_wire(&EntryOf { log_id: log_id(1, index), payload }).encode_to_vec()))
     };
     engine.write(indices.into_iter().map(row).collect(), true).unwrap();
@@ -98,7 +98,7 @@ async fn entries_wait_for_room_while_the_disk_takes_none() {
     let (log, worker) = Log::open(written(dir.path(), []), Arc::default(), Failure::default()).await.unwrap();
     let (jobs, mut unwritten) = mpsc::channel(QUEUE);
     let mut log = Log { jobs, room: Arc::new(Semaphore::new(1500)), ..log };
-    let payload = || openraft::EntryPayload::Normal(Proposal { bytes: vec![7; 1000].into(), commands: 0 });
+    let payload = || openraft::EntryPayload::Normal(Proposal { bytes: vec![7; 1000].into() });
     let entry = |index| [EntryOf { log_id: log_id(1, index), payload: payload() }];
     log.append(entry(10), IOFlushed::noop()).await.unwrap();
     let mut second = std::pin::pin!(log.append(entry(11), IOFlushed::noop()));
@@ -140,7 +140,7 @@ async fn play(steps: Vec<Step>) {
         let end = all.last().unwrap_or(&purged).index;
         match step {
             Step::Append(sizes) => {
-                let payload = |bytes| openraft::EntryPayload::Normal(Proposal { bytes: vec![7; bytes].into(), commands: 0 });
+                let payload = |bytes| openraft::EntryPayload::Normal(Proposal { bytes: vec![7; bytes].into() });
                 let entry = |(index, bytes)| EntryOf { log_id: log_id(term, index), payload: payload(bytes) };
                 let entries = Vec::from_iter((end + 1..).zip(sizes).map(entry));
                 all.extend(ids(entries.clone()));

@@ -1,10 +1,13 @@
 //! Three members: what must hold while one of them comes and goes.
 
 use crate::group::{Group, calm, get, put, until, value, within};
+use futures::StreamExt;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use tricorn_proto::etcdserverpb::RangeRequest;
-use tricorn_proto::peer::{ReadIndexRequest, Vote};
+use tricorn_proto::peer::append_reply::Result as Answer;
+use tricorn_proto::peer::{AppendRequest, Entry, LogId, Matched, ReadIndexRequest, Vote};
 use tricorn_store::{Bootstrap, Error, PeerListen, RocksOptions, Storage, Store, Timing, WatchMessage, WatchOptions};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -33,16 +36,48 @@ async fn every_member_takes_every_request() {
     group.shutdown().await;
 }
 
-/// A follower has the leader's answer before it hears of the commit.
+/// A follower has the leader's answer before it has applied the write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_serializable_read_shows_what_its_member_has_acknowledged() {
     let group = Group::of_three(false, calm()).await;
-    let follower = group.store((group.leader().await + 1) % 3);
-    for _ in 0..200 {
-        let written = within(follower.put(put("k", "v"), None)).await.unwrap().header.unwrap().revision;
-        let read = within(follower.range(RangeRequest { serializable: true, ..get("k") })).await.unwrap();
-        assert_eq!(read.kvs.first().map(|kv| kv.mod_revision), Some(written));
+    let seat = (group.leader().await + 1) % 3;
+    let (follower, hands) = (group.store(seat), &group.seats[seat].hands);
+    for _ in 0..3 {
+        hands.state.stick_at("own");
+        let written = within(follower.put(put("own", "v"), None)).await.unwrap().header.unwrap().revision;
+        until("it is stuck", async || hands.state.has_held.swap(false, Ordering::Relaxed)).await;
+        let mut read = Box::pin(follower.range(RangeRequest { serializable: true, ..get("own") }));
+        assert!(futures::poll!(&mut read).is_pending());
+        hands.let_go();
+        assert_eq!(within(read).await.unwrap().kvs.first().map(|kv| kv.mod_revision), Some(written));
     }
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_answers_each_heartbeat_but_does_not_repeat_itself_behind_entries() {
+    let mut group = Group::of_three(false, calm()).await;
+    let leader = group.leader().await;
+    let (follower, candidate) = (group.store((leader + 1) % 3).clone(), group.store(leader).member_id());
+    within(follower.put(put("k", "v"), None)).await.unwrap();
+    value(&follower, "k").await.unwrap();
+    [leader, (leader + 2) % 3].into_iter().for_each(|other| group.kill(other));
+    // The test leads in the next term, from an entry that the follower has.
+    let status = follower.status();
+    let vote = Some(Vote { term: status.term + 1, candidate, committed: true });
+    let old = LogId { term: status.term, index: status.applied_index };
+    let [first, second, missing] = [1, 2, 9].map(|after| LogId { term: status.term + 1, index: old.index + after });
+    let commit = |id| AppendRequest { vote, previous: Some(id), entries: Vec::new(), committed: Some(id) };
+    let entry = |previous, id| AppendRequest { entries: vec![Entry { id: Some(id), payload: None }], ..commit(previous) };
+    let answers = async |requests: Vec<AppendRequest>| {
+        let replies = follower.handler().append(futures::stream::iter(requests).boxed());
+        within(replies.map(|reply| reply.unwrap().result.unwrap()).collect::<Vec<_>>()).await
+    };
+    let has = |id| Answer::Matched(Matched { last: Some(id) });
+    assert_eq!(answers(vec![commit(old), commit(old)]).await, [has(old), has(old)]);
+    let entries = vec![entry(old, first), commit(first), entry(first, second), commit(second), commit(missing)];
+    assert_eq!(answers(entries).await, [has(first), has(second), Answer::Conflict(missing)]);
+    until("what was not answered has been heard", async || follower.status().applied_index == second.index).await;
     group.shutdown().await;
 }
 

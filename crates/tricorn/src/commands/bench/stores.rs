@@ -96,7 +96,10 @@ fn loads(duration: u64) -> Vec<Load> {
     // Large values come last: what they leave to be cleared up would be measured with whatever comes next.
     let mut loads = vec![usual, Load { workloads: timed, rate: Some(SAME_RATE), duration, ..some.clone() }];
     loads.push(Load { rate: Some(BUSY_RATE), duration, ..some.clone() });
-    loads.extend([1, 256, 1000].map(|clients| Load { clients, ..some.clone() }));
+    // A lone watcher, and a lone client that reads what it writes, show how soon a follower hears of a commit.
+    loads.push(Load { workloads: vec![Workload::Watch], watchers: 1, rate: Some(SAME_RATE), ..some.clone() });
+    loads.push(Load { workloads: vec![Workload::Put, Workload::Range, Workload::Mixed], clients: 1, ..some.clone() });
+    loads.extend([256, 1000].map(|clients| Load { clients, ..some.clone() }));
     loads.extend([1 << 10, 10 << 10].map(|value_size| Load { value_size, ..some.clone() }));
     loads
 }
