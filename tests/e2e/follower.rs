@@ -27,22 +27,12 @@ impl Asker {
             other => panic!("{method} {path}: {other}"),
         })
     }
-
-    /// The same among other writes, for more of which the leader holds its word of the commit back.
-    async fn among_others(&self, method: &str, path: &str, body: Value) -> Value {
-        let other = json!({"metadata": {"generateName": "other-"}});
-        let admin = Self { client: self.client.clone(), user: None };
-        let others =
-            || futures::future::try_join_all((0..7).map(|_| admin.ask("POST", "/api/v1/namespaces/default/configmaps", other.clone())));
-        others().await.unwrap();
-        futures::future::try_join(self.ask(method, path, body), others()).await.unwrap().0
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_comes_next_has_seen_the_write() {
     let leader = LoneServer::start().await;
-    let follower = leader.follower().await;
+    let follower = leader.late_follower().await;
     let admin = Asker { client: follower.client().await, user: None };
     let owner = Asker { client: follower.client().await, user: Some("owner") };
     let binding = |name: &str, kind: &str| {
@@ -59,23 +49,23 @@ async fn what_comes_next_has_seen_the_write() {
         let (core, rbac) = (format!("/api/v1/namespaces/{name}"), format!("{RBAC}/namespaces/{name}"));
         admin.ask("POST", "/api/v1/namespaces", named.clone()).await.unwrap();
 
-        owner.among_others("POST", &format!("{rbac}/roles"), json!({"metadata": {"name": name}, "rules": rules})).await;
+        owner.ask("POST", &format!("{rbac}/roles"), json!({"metadata": {"name": name}, "rules": rules})).await.unwrap();
         assert_eq!(owner.ask("POST", &format!("{rbac}/rolebindings"), binding(&name, "Role")).await.err(), None, "a new role is bound");
 
         let limits = json!([{"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}}]);
-        admin.among_others("POST", &format!("{core}/limitranges"), json!({"metadata": {"name": name}, "spec": {"limits": limits}})).await;
+        admin.ask("POST", &format!("{core}/limitranges"), json!({"metadata": {"name": name}, "spec": {"limits": limits}})).await.unwrap();
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}});
         let claim = json!({"metadata": {"name": name}, "spec": spec});
         assert_eq!(admin.ask("POST", &format!("{core}/persistentvolumeclaims"), claim).await, Err(403), "new limits count");
 
         let (secrets, secret) = (format!("{core}/secrets"), format!("{core}/secrets/{name}"));
         admin.ask("POST", &secrets, named.clone()).await.unwrap();
-        admin.among_others("DELETE", &secret, json!({})).await;
+        admin.ask("DELETE", &secret, json!({})).await.unwrap();
         assert_eq!(admin.ask("PUT", &format!("{secret}?dryRun=All"), named.clone()).await, Err(404), "a dry run on what is gone");
 
         for options in ["", "&sendInitialEvents=false&resourceVersionMatch=NotOlderThan"] {
             admin.ask("POST", &secrets, named.clone()).await.unwrap();
-            admin.among_others("DELETE", &secret, json!({})).await;
+            admin.ask("DELETE", &secret, json!({})).await.unwrap();
             let watch = http::Request::get(format!("{secrets}?watch=true{options}")).body(Vec::new()).unwrap();
             let mut events = admin.client.request_events::<Value>(watch).await.unwrap().boxed();
             let made = admin.ask("POST", &secrets, named.clone()).await.unwrap();
@@ -89,13 +79,13 @@ async fn what_comes_next_has_seen_the_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_kind_that_was_defined_at_another_server_is_served_at_once() {
     let leader = LoneServer::start().await;
-    let follower = leader.follower().await;
+    let follower = leader.late_follower().await;
     let (there, here) = (Asker { client: leader.client().await, user: None }, Asker { client: follower.client().await, user: None });
     for group in (0..TRIES).map(|number| format!("g{number}.example")) {
         let versions = json!([{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]);
         let spec = json!({"group": group, "scope": "Cluster", "names": {"plural": "hats", "kind": "Hat"}, "versions": versions});
         let definition = json!({"metadata": {"name": format!("hats.{group}")}, "spec": spec});
-        there.among_others("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await;
+        there.ask("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await.unwrap();
         let paths = [format!("/apis/{group}/v1"), format!("/apis/{group}/v1/hats")];
         futures::future::try_join_all(paths.iter().map(|path| here.ask("GET", path, Value::Null))).await.unwrap();
     }

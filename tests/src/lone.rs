@@ -7,6 +7,7 @@ use etcd_client::{Certificate, Client, CompactionOptions, ConnectOptions, Identi
 use tempfile::TempDir;
 use tokio::process::Child;
 use tokio::sync::RwLockReadGuard;
+use tricorn_bench::Detour;
 
 use crate::members::spawn;
 use crate::ports::free_ports;
@@ -16,6 +17,8 @@ use crate::wait::until;
 const READY: Duration = Duration::from_secs(60);
 /// What one that joins has other words for.
 const FOUNDING: [&str; 3] = ["--cluster-init", "--name", "a"];
+/// Of the way to a late follower.
+const ROUND_TRIP: Duration = Duration::from_millis(10);
 
 /// A server with no other beside it and no worker; gone when dropped.
 pub struct LoneServer {
@@ -23,6 +26,7 @@ pub struct LoneServer {
     etcd: String,
     arguments: Vec<String>,
     server: Child,
+    _detours: Vec<Detour>,
     _turn: Option<RwLockReadGuard<'static, ()>>,
 }
 
@@ -77,6 +81,28 @@ impl LoneServer {
         Self::in_turn(&self.join_flags().each_ref().map(String::as_str), None).await
     }
 
+    /// One that hears of a commit some milliseconds after the leader's answer: the way to its peers' port is long, and no other.
+    ///
+    /// # Panics
+    /// When it does not come up.
+    pub async fn late_follower(&self) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut arguments, etcd) = arguments(&dir.path().join("d"));
+        arguments.retain(|word| !FOUNDING.contains(&word.as_str()));
+        arguments.extend(self.join_flags());
+        let after = |flag| arguments.iter().position(|word| word == flag).expect("the flag") + 1;
+        let detours = [("--api-port", Duration::ZERO), ("--peer-port", ROUND_TRIP)].map(|(flag, round_trip)| {
+            let port: u16 = arguments[after(flag)].parse().expect("a port");
+            Detour::between(([127, 0, 0, 2], port).into(), ([127, 0, 0, 1], port).into(), round_trip).expect("a detour")
+        });
+        let advertised = after("--advertise-address");
+        arguments[advertised] = "127.0.0.2".into();
+        let server = spawn(&arguments, &dir.path().join("log"));
+        let server = Self { dir, etcd, arguments, server, _detours: detours.into(), _turn: None };
+        server.ready().await;
+        server
+    }
+
     /// The server of another cluster, within the turn of this one.
     ///
     /// # Panics
@@ -112,7 +138,7 @@ impl LoneServer {
         }
         arguments.extend(flags.iter().map(|flag| flag.replace("=DATA/", &format!("={}/", data.display()))));
         let server = spawn(&arguments, &dir.path().join("log"));
-        let server = Self { dir, etcd, arguments, server, _turn: turn };
+        let server = Self { dir, etcd, arguments, server, _detours: Vec::new(), _turn: turn };
         server.ready().await;
         server
     }

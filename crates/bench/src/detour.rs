@@ -26,7 +26,15 @@ impl Detour {
     /// # Errors
     /// When there is no free port.
     pub fn to(end: SocketAddr, round_trip: Duration) -> io::Result<Self> {
-        let (listener, alive) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, Arc::new(()));
+        Self::between((Ipv4Addr::LOCALHOST, 0).into(), end, round_trip)
+    }
+
+    /// The same from a `beginning` of the caller's.
+    ///
+    /// # Errors
+    /// When that is taken.
+    pub fn between(beginning: SocketAddr, end: SocketAddr, round_trip: Duration) -> io::Result<Self> {
+        let (listener, alive) = (TcpListener::bind(beginning)?, Arc::new(()));
         let (address, wanted) = (listener.local_addr()?, Arc::downgrade(&alive));
         thread::Builder::new().spawn(move || accept(&listener, &wanted, end, round_trip / 2))?;
         Ok(Self { address, alive: Some(alive) })

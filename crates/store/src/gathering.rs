@@ -1,4 +1,4 @@
-//! When the next group of commands sets off.
+//! When the leader's next group of commands sets off. An ask is one command here, whichever member it has come through.
 //!
 //! An entry of the log costs about as much for one command as for a hundred: messages, syncs, threads woken on every member. Clients that wait
 //! for an answer before they ask again come back soon after they have been answered. A group that leaves without them meets them again and
@@ -36,10 +36,6 @@ const PROVEN: f64 = 2.0;
 /// The share of groups that must have had company for anybody to be waited for. Two clients that wait for their answers nearly always meet.
 const CROWDED: f64 = 0.5;
 
-/// How many asks there are of a member's own clients, and how many of other members. A member comes back as soon as it has been answered
-/// whenever it has much to forward, whatever its clients are like: so that says nothing about the leader's own.
-pub(crate) type Asks = [usize; 2];
-
 /// What is known of the last group, and what the next one waits for.
 pub(crate) struct Gathering {
     left: Instant,
@@ -52,10 +48,10 @@ pub(crate) struct Gathering {
     quiet: Instant,
     /// The share of groups that had more than one ask, or were followed by one before their answer; the latest count most.
     company: f64,
-    crowds: [Crowd; 2],
+    crowd: Crowd,
 }
 
-/// Those who ask in one way.
+/// Those who ask.
 #[derive(Default)]
 struct Crowd {
     /// Their asks in the last group.
@@ -85,15 +81,15 @@ struct Wait {
 impl Gathering {
     /// Nothing has been asked yet.
     pub fn new(now: Instant) -> Self {
-        Self { left: now, landed: now, usual: Duration::ZERO, gap: Duration::ZERO, quiet: now, company: 1.0, crowds: Default::default() }
+        Self { left: now, landed: now, usual: Duration::ZERO, gap: Duration::ZERO, quiet: now, company: 1.0, crowd: Crowd::default() }
     }
 
     /// The last group has been answered, and these have come while it was under way.
-    pub fn answered(&mut self, now: Instant, waiting: Asks) {
+    pub fn answered(&mut self, now: Instant, waiting: usize) {
         let round = now - self.left;
-        let had_company = self.crowds.iter().map(|crowd| crowd.last).chain(waiting).sum::<usize>() > 1;
+        let had_company = self.crowd.last + waiting > 1;
         self.company = self.company * REMEMBERED + f64::from(had_company) * (1.0 - REMEMBERED);
-        self.crowds.iter_mut().zip(waiting).for_each(|(crowd, waiting)| crowd.answered(round, waiting));
+        self.crowd.answered(round, waiting);
         self.usual = self.usual.mul_f64(REMEMBERED) + (now - self.landed).mul_f64(1.0 - REMEMBERED);
         let round = round.min(LONGEST_ROUND);
         (self.landed, self.gap, self.quiet) = (now, round / 2, now + round);
@@ -104,36 +100,31 @@ impl Gathering {
         self.quiet = now + self.gap;
         if now - self.landed > self.usual * PAUSE {
             // The lesson stays: if they are the same after all, one try is enough.
-            self.crowds.iter_mut().for_each(|crowd| crowd.hasty = 0);
+            self.crowd.hasty = 0;
         }
     }
 
     /// How many more asks must come before [`Gathering::holds`] may answer otherwise, but for the time that goes by.
-    pub fn misses(&self, asks: Asks) -> usize {
-        let missing = self.crowds.iter().zip(asks).filter(|(crowd, asks)| *asks < crowd.wanted).map(|(crowd, asks)| {
-            let (all, half) = (crowd.wanted - asks, crowd.last / 2);
-            if all > half { all - half } else { all }
-        });
-        missing.chain([GROUP.saturating_sub(asks.iter().sum())]).min().unwrap_or_default().max(1)
+    pub fn misses(&self, asks: usize) -> usize {
+        let (all, half) = (self.crowd.wanted.saturating_sub(asks), self.crowd.last / 2);
+        (if all > half { all - half } else { all }).min(GROUP.saturating_sub(asks)).max(1)
     }
 
     /// Until when these wait for more. None where there is nothing to wait for: they count as having set off now.
-    pub fn holds(&mut self, now: Instant, asks: Asks) -> Option<Instant> {
-        let (mut until, may_wait) = (None, self.company >= CROWDED && now < self.quiet && asks.iter().sum::<usize>() < GROUP);
-        for (crowd, asks) in self.crowds.iter_mut().zip(asks).filter(|(crowd, asks)| may_wait && *asks < crowd.wanted) {
+    pub fn holds(&mut self, now: Instant, asks: usize) -> Option<Instant> {
+        let crowd = &mut self.crowd;
+        if self.company >= CROWDED && now < self.quiet && asks < crowd.wanted.min(GROUP) {
             if (crowd.wanted - asks) * 2 <= crowd.last {
                 crowd.patience = crowd.patience.min(self.gap.max((now - self.landed) * HALVES));
             }
             if now < self.landed + crowd.patience {
                 crowd.held.get_or_insert((now, asks));
-                until = until.max(Some(self.quiet.min(self.landed + crowd.patience)));
+                return Some(self.quiet.min(self.landed + crowd.patience));
             }
         }
-        if until.is_none() {
-            self.left = now;
-            self.crowds.iter_mut().zip(asks).for_each(|(crowd, asks)| crowd.leaves(now, asks));
-        }
-        until
+        self.left = now;
+        crowd.leaves(now, asks);
+        None
     }
 }
 
@@ -177,7 +168,7 @@ mod tests {
     const TICKS: u32 = 40;
 
     /// Answers the group that has left after a round, while others wait.
-    fn answer(gathering: &mut Gathering, now: &mut Instant, waiting: Asks) {
+    fn answer(gathering: &mut Gathering, now: &mut Instant, waiting: usize) {
         *now += ROUND;
         gathering.answered(*now, waiting);
     }
@@ -186,28 +177,27 @@ mod tests {
     fn a_lone_client_waits_for_nobody() {
         let mut now = Instant::now();
         let mut gathering = Gathering::new(now);
-        assert_eq!(gathering.holds(now, [1, 0]), None, "the first command");
-        answer(&mut gathering, &mut now, [0, 0]);
-        assert_eq!(gathering.holds(now, [1, 0]), None, "it has come back");
+        assert_eq!(gathering.holds(now, 1), None, "the first command");
+        answer(&mut gathering, &mut now, 0);
+        assert_eq!(gathering.holds(now, 1), None, "it has come back");
     }
 
     #[test]
     fn a_group_waits_for_those_who_were_answered_while_they_come() {
         // When the last one came and when it is asked, in quarters of a round; who is there; until when they wait.
         for (came, asked, asks, until, why) in [
-            (None, 0, [10, 0], Some(4), "nobody is back"),
-            (Some(2), 2, [41, 2], Some(4), "more come"),
-            (Some(1), 1, [26, 2], Some(3), "half of them are back"),
-            (Some(2), 2, [50, 1], Some(4), "a member is missing"),
-            (Some(2), 2, [42, 2], None, "all are back"),
-            (Some(2), 2, [GROUP, 0], None, "there is no more room"),
-            (Some(2), 4, [41, 2], None, "nobody comes any more"),
-            (Some(8), 8, [41, 2], None, "that was long enough"),
+            (None, 0, 10, Some(4), "nobody is back"),
+            (Some(2), 2, 41, Some(4), "more come"),
+            (Some(1), 1, 26, Some(3), "half of them are back"),
+            (Some(2), 2, 42, None, "all are back"),
+            (Some(2), 2, GROUP, None, "there is no more room"),
+            (Some(2), 4, 41, None, "nobody comes any more"),
+            (Some(8), 8, 41, None, "that was long enough"),
         ] {
             let mut now = Instant::now();
             let mut gathering = Gathering::new(now);
-            assert_eq!(gathering.holds(now, [32, 2]), None);
-            answer(&mut gathering, &mut now, [10, 0]);
+            assert_eq!(gathering.holds(now, 32), None);
+            answer(&mut gathering, &mut now, 10);
             let at = |quarters: u32| now + ROUND / 4 * quarters;
             came.into_iter().for_each(|came| gathering.came(at(came)));
             assert_eq!(gathering.holds(at(asked), asks), until.map(at), "{why}");
@@ -218,10 +208,10 @@ mod tests {
     fn it_is_enough_to_look_when_one_is_back_half_of_them_and_all() {
         let mut now = Instant::now();
         let mut gathering = Gathering::new(now);
-        assert_eq!(gathering.holds(now, [32, 2]), None);
-        answer(&mut gathering, &mut now, [0, 0]);
-        for (asks, missing) in [([1, 2], 15), ([15, 2], 1), ([16, 2], 16), ([31, 2], 1), ([1, 0], 1), ([GROUP - 1, 2], 1)] {
-            assert_eq!(gathering.misses(asks), missing, "{asks:?}");
+        assert_eq!(gathering.holds(now, 32), None);
+        answer(&mut gathering, &mut now, 0);
+        for (asks, missing) in [(1, 15), (15, 1), (16, 16), (31, 1), (GROUP - 1, 1)] {
+            assert_eq!(gathering.misses(asks), missing, "{asks}");
         }
     }
 
@@ -239,7 +229,7 @@ mod tests {
                     (answers, ticks) = (answers + 1, ticks + tick - since);
                     due.extend(Option::map(regular, |number: u32| (number, tick + 1 + number * TICKS / 2 / regulars)));
                 }
-                gathering.answered(*now, [asks.len(), 0]);
+                gathering.answered(*now, asks.len());
             }
             let before = asks.len();
             asks.extend(due.extract_if(.., |(_, at)| *at == tick).map(|(number, _)| (Some(number), tick)));
@@ -248,7 +238,7 @@ mod tests {
                 if asks.len() > before {
                     gathering.came(*now);
                 }
-                if gathering.holds(*now, [asks.len(), 0]).is_none() {
+                if gathering.holds(*now, asks.len()).is_none() {
                     (flying, lands, groups) = (std::mem::take(&mut asks), Some(tick + TICKS), groups + 1);
                 }
             }
@@ -282,11 +272,11 @@ mod tests {
         let mut now = Instant::now();
         let mut gathering = Gathering::new(now);
         play(&mut gathering, &mut now, 0, |tick| tick % (2 * TICKS) == 0);
-        // By turns through this member and through another, and now and then two meet.
-        for (group, asks) in [[1, 0], [0, 1], [1, 0], [0, 2], [0, 1]].into_iter().cycle().take(1000).enumerate() {
+        // Now and then two meet.
+        for (group, asks) in [1, 1, 1, 2, 1].into_iter().cycle().take(1000).enumerate() {
             gathering.came(now);
             assert_eq!(gathering.holds(now, asks), None, "group {group}");
-            answer(&mut gathering, &mut now, [0, 0]);
+            answer(&mut gathering, &mut now, 0);
             now += ROUND / 2;
         }
         let (group, _) = play(&mut gathering, &mut now, 2, |_| false);
@@ -308,12 +298,12 @@ mod tests {
             let mut now = Instant::now();
             let mut gathering = Gathering::new(now);
             play(&mut gathering, &mut now, 0, |tick| tick % 5 == 0);
-            gathering.crowds[0].hasty = HASTY;
+            gathering.crowd.hasty = HASTY;
             now += pause;
             gathering.came(now);
-            assert_eq!(gathering.holds(now, [8, 0]), None, "those before are not waited for");
-            answer(&mut gathering, &mut now, [0, 0]);
-            assert_eq!(gathering.holds(now, [1, 0]).is_some(), waits, "after {pause:?}");
+            assert_eq!(gathering.holds(now, 8), None, "those before are not waited for");
+            answer(&mut gathering, &mut now, 0);
+            assert_eq!(gathering.holds(now, 1).is_some(), waits, "after {pause:?}");
         }
     }
 }

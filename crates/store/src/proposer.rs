@@ -1,13 +1,14 @@
 //! What is proposed at the same time travels together: one entry of the log, one message to the leader.
 //!
-//! One group is under way at a time, and what comes meanwhile becomes the next one. So a lone command waits for nobody, and under load
+//! At the leader one group is under way at a time, and what comes meanwhile becomes the next one. So a lone command waits for nobody, and under load
 //! the cost of an entry, of a message and of waking up is shared by many commands: with two groups under way, each would be half as large,
 //! and no command would be answered sooner. Those who have just been answered may be waited for: see [`Gathering`].
 //!
-//! That holds while a round is work. Where it is mostly the way between members, groups follow each other: see [`Stride`].
+//! That holds while a round is work. Where it is mostly the way between members, groups follow each other: see [`Stride`]. A follower
+//! forwards what it has at once, and leaves all waiting to the leader (`docs/decisions/0045-only-the-leader-waits.md`).
 
 use crate::error::{Error, Result};
-use crate::gathering::{Asks, GROUP, Gathering};
+use crate::gathering::{GROUP, Gathering};
 use crate::leadership::Leadership;
 use crate::node::{Attempt, Node, answered, enqueue};
 use crate::stride::Stride;
@@ -47,6 +48,7 @@ impl Load {
     pub fn forwarded(bytes: Bytes) -> Result<Self> {
         let command = peer::Command::decode(bytes.clone()).map_err(|error| Error::Raft(format!("a forwarded command: {error}")))?;
         Ok(match command.op {
+            Some(Op::Group(group)) if group.commands.is_empty() => return Err(Error::Raft("a forwarded group has no command".into())),
             Some(Op::Group(group)) => Self::Many(group.commands),
             // The message it came in is larger than it is, and the log will keep it for a while.
             _ => Self::One(Bytes::copy_from_slice(&bytes)),
@@ -92,17 +94,19 @@ pub(crate) struct Proposals {
     room: Arc<Semaphore>,
 }
 
-/// Where they are taken from. Who asks may run on another thread, and to wake one costs more than all else of an ask: so they are counted,
-/// and the proposer sleeps until there are as many as it waits for.
+/// Where they are taken from. Who asks may run on another thread, and to wake one costs more than all else of an ask: so their commands are
+/// counted, and the proposer sleeps until there are as many as it waits for.
 pub(crate) struct Proposed {
     asks: mpsc::Receiver<Ask>,
     count: Arc<Semaphore>,
+    /// Commands that were taken before they were counted.
+    owed: usize,
 }
 
 /// The queue of a member's asks.
 pub(crate) fn queue() -> (Proposals, Proposed) {
     let ((put, taken), count) = (mpsc::channel(QUEUE), Arc::new(Semaphore::new(0)));
-    (Proposals { asks: put, count: count.clone(), room: Arc::new(Semaphore::new(QUEUE_BYTES)) }, Proposed { asks: taken, count })
+    (Proposals { asks: put, count: count.clone(), room: Arc::new(Semaphore::new(QUEUE_BYTES)) }, Proposed { asks: taken, count, owed: 0 })
 }
 
 impl Proposals {
@@ -111,17 +115,18 @@ impl Proposals {
         let bytes = u32::try_from(load.bytes()).unwrap_or(u32::MAX);
         let room = (bytes > SMALL_BYTES).then(|| self.room.clone().try_acquire_many_owned(bytes));
         let _room = room.transpose().map_err(|_| Error::TooManyRequests)?;
+        let commands = load.len();
         let answer = enqueue(&self.asks, |done| Ask { load, forwarded, came: Instant::now(), done, _room })?;
-        self.count.add_permits(1);
+        self.count.add_permits(commands);
         Ok(answer)
     }
 }
 
 impl Proposed {
-    /// Returns when so many are there, and not before `due`.
-    async fn has_by(&self, asks: usize, due: Instant) {
+    /// Returns when so many commands are there, and not before `due`.
+    async fn has_by(&self, commands: usize, due: Instant) {
         // It is never closed, and the permits go back.
-        drop(self.count.acquire_many(u32::try_from(asks).unwrap_or(u32::MAX)).await);
+        drop(self.count.acquire_many(u32::try_from(commands + self.owed).unwrap_or(u32::MAX)).await);
         // A timer may be a millisecond late even if its time has passed.
         if Instant::now() < due {
             sleep_until(due).await;
@@ -130,9 +135,17 @@ impl Proposed {
 
     /// Fills up a group with those that are there; says when the last of them came.
     fn take(&mut self, group: &mut Vec<Ask>) -> Option<Instant> {
-        let (before, taken) = (group.len(), self.count.forget_permits(GROUP - group.len()));
-        group.extend(std::iter::from_fn(|| self.asks.try_recv().ok()).take(taken));
-        group[before..].last().map(|ask| ask.came)
+        let (had, mut last) = (commands(group), None);
+        let mut has = had;
+        while has < GROUP
+            && let Ok(ask) = self.asks.try_recv()
+        {
+            (has, last) = (has + ask.load.len(), Some(ask.came));
+            group.push(ask);
+        }
+        self.owed += has - had;
+        self.owed -= self.count.forget_permits(self.owed);
+        last
     }
 }
 
@@ -180,17 +193,18 @@ async fn drive(
     tokio::pin!(stopped);
     loop {
         // The clock is looked at once: either the group leaves now, or a timer will wake it.
-        let (now, distance) = (Instant::now(), distance());
-        if flight.stride.due(now, distance) == Some(now)
+        let (now, distance, leads) = (Instant::now(), distance(), leadership.borrow().is_leader);
+        let due = |stride: &Stride| if leads { stride.due(now, distance) } else { stride.due_to_leader(now, distance) };
+        if due(&flight.stride) == Some(now)
             && let Some(came) = queue.take(&mut asks)
         {
             gathering.came(came);
         }
-        if flight.stride.is_far(distance) {
+        if !leads || flight.stride.is_far(distance) {
             // Who comes back finds another group soon: nobody is waited for.
             gathering = Gathering::new(now);
         }
-        let patience = if asks.is_empty() { None } else { gathering.holds(now, counted(&asks)) };
+        let patience = if asks.is_empty() { None } else { gathering.holds(now, commands(&asks)) };
         if !asks.is_empty() && patience.is_none() {
             let leader = leadership.borrow_and_update().leader;
             for group in groups(&mut asks) {
@@ -204,13 +218,13 @@ async fn drive(
                 }
             }
         }
-        let (due, missing) = (flight.stride.due(now, distance), if asks.is_empty() { 1 } else { gathering.misses(counted(&asks)) });
+        let (due, missing) = (due(&flight.stride), if asks.is_empty() { 1 } else { gathering.misses(commands(&asks)) });
         tokio::select! {
             biased;
             () = &mut stopped => return,
             Some(leader) = flight.groups.next() => if flight.landed(leader) {
                 queue.take(&mut asks);
-                gathering.answered(Instant::now(), counted(&asks));
+                gathering.answered(Instant::now(), commands(&asks));
             },
             changed = leadership.changed(), if due != Some(now) => {
                 if changed.is_err() {
@@ -225,9 +239,8 @@ async fn drive(
     }
 }
 
-fn counted(asks: &[Ask]) -> Asks {
-    let forwarded = asks.iter().filter(|ask| ask.forwarded).count();
-    [asks.len() - forwarded, forwarded]
+fn commands(asks: &[Ask]) -> usize {
+    asks.iter().map(|ask| ask.load.len()).sum()
 }
 
 /// Cuts what has come into groups of a bounded size; leaves out those who do not wait any more.
@@ -270,7 +283,7 @@ fn encode(group: &[Ask]) -> Bytes {
     if let [Ask { load: Load::One(command), .. }] = group {
         return command.clone();
     }
-    let mut commands = Vec::with_capacity(group.iter().map(|ask| ask.load.len()).sum());
+    let mut commands = Vec::with_capacity(commands(group));
     for ask in group {
         match &ask.load {
             Load::One(command) => commands.push(command.clone()),
@@ -330,8 +343,10 @@ mod tests {
         driving: JoinHandle<()>,
     }
 
+    const ME: u64 = 1;
+
     fn led_by(leader: u64) -> Leadership {
-        Leadership { leader: Some(leader), ..Leadership::default() }
+        Leadership { leader: Some(leader), is_leader: leader == ME, ..Leadership::default() }
     }
 
     impl Yard {
@@ -341,7 +356,7 @@ mod tests {
 
         fn at(distance: Duration) -> Self {
             let (asks, queue) = queue();
-            let (leadership, known) = watch::channel(led_by(1));
+            let (leadership, known) = watch::channel(led_by(ME));
             let (out, sent) = mpsc::unbounded_channel();
             let send = move |leader: u64, group: Vec<Ask>| -> BoxFuture<'static, u64> {
                 let (answer, answered) = oneshot::channel();
@@ -419,6 +434,45 @@ mod tests {
             }
             assert_eq!((yard.next().await.1, begun.elapsed()), (clients, Duration::ZERO));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_leader_counts_those_of_other_members_as_its_own_however_they_travel() {
+        let mut yard = Yard::new();
+        let forward = |yard: &mut Yard, commands| yard.waiters.push(yard.asks.put(Load::Many(vec![command("a"); commands]), true).unwrap());
+        forward(&mut yard, 9);
+        let (.., answer) = yard.next().await;
+        tokio::time::advance(Duration::from_millis(4)).await;
+        answer.send(()).unwrap();
+        let begun = Instant::now();
+        for commands in [2, 3, 4] {
+            tokio::task::yield_now().await;
+            forward(&mut yard, commands);
+        }
+        assert_eq!((yard.next().await.1, begun.elapsed()), (3, Duration::ZERO));
+    }
+
+    /// It waited for its last group, and for those who had been in that; then the leader did the same.
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_keeps_nothing_back_but_from_a_leader_that_is_late() {
+        const ROUND: Duration = Duration::from_millis(40);
+        let mut yard = Yard::new();
+        yard.leadership.send_replace(led_by(2));
+        (0..4).for_each(|_| yard.want(command("a")));
+        let (.., answer) = yard.next().await;
+        tokio::time::advance(ROUND).await;
+        answer.send(()).unwrap();
+        let (begun, mut under_way) = (Instant::now(), Vec::new());
+        for _ in 0..3 {
+            yard.want(command("b"));
+            under_way.push(yard.next().await);
+        }
+        assert_eq!(begun.elapsed(), Duration::ZERO);
+        tokio::time::advance(ROUND).await;
+        yard.want(command("c"));
+        tokio::time::advance(ROUND).await;
+        yard.leadership.send_replace(led_by(3));
+        assert_eq!(yard.next().await.0, 3);
     }
 
     #[tokio::test(start_paused = true)]

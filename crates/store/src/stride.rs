@@ -3,6 +3,8 @@
 //! Where members are near each other a round is all work and disks, and one at a time is the cheapest way and no slower. Where they are far
 //! apart it is mostly waiting, and who came just too late would wait for a whole round more. So the next round leaves when the last one would
 //! have been back but for the distance. Under load rounds take longer, and so become fewer and larger by themselves.
+//!
+//! What a follower forwards is no round of the disks: the leader makes entries of it. One at a time there too would have a write wait twice.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,6 +18,8 @@ const MOST: usize = 2 * FINEST as usize;
 const MOSTLY_WORK: u32 = 3;
 /// The usual time rises by this part of what a round takes longer. It falls at once: a hiccup must not slow down those after it.
 const RISE: u32 = 8;
+/// After so many times the usual time the leader may be gone. What is sent to it then fails, and what is kept back can go to the next one.
+const OVERDUE: u32 = 4;
 
 /// The rounds that are under way, and how long they take.
 #[derive(Default)]
@@ -48,6 +52,12 @@ impl Stride {
         let Some(last) = self.left.back() else { return Some(now) };
         let stride = self.usual.saturating_sub(distance).max(distance / FINEST);
         (self.is_far(distance) && self.left.len() < MOST).then(|| now.max(*last + stride))
+    }
+
+    /// The same for what is forwarded.
+    pub fn due_to_leader(&self, now: Instant, distance: Duration) -> Option<Instant> {
+        let goes_well = self.left.len() < MOST && self.left.front().is_some_and(|first| now - *first < self.usual * OVERDUE);
+        if goes_well && !self.is_far(distance) { Some(now) } else { self.due(now, distance) }
     }
 }
 
@@ -82,6 +92,22 @@ mod tests {
             stride.left(now);
             let due = stride.due(now, MS * distance).map(|due| (due - now + MS / 2).as_millis());
             assert_eq!(due, next, "{why}");
+        }
+    }
+
+    #[test]
+    fn what_is_forwarded_leaves_at_once_unless_the_leader_is_far_late_or_has_much() {
+        for (distance, under_way, since, next, why) in [
+            (0, 1, 0, Some(0), "side by side"),
+            (2, MOST - 1, 47, Some(0), "a slow disk"),
+            (2, MOST, 0, None, "much"),
+            (2, 1, 48, None, "late"),
+            (8, 1, 0, Some(4), "far"),
+        ] {
+            let begun = Instant::now();
+            let (mut stride, now) = (after([12; 200], begun), begun + MS * since);
+            (0..under_way).for_each(|_| stride.left(begun));
+            assert_eq!(stride.due_to_leader(now, MS * distance).map(|due| (due - now + MS / 2).as_millis()), next, "{why}");
         }
     }
 

@@ -1,47 +1,65 @@
-//! A stream that stays open for questions which come one after the other. A call for each would cost headers, trailers and a task on
-//! either side, which is more than a short question and its answer do.
+//! A stream that stays open for questions. A call for each would cost headers, trailers and a task on either side, which is more than a short
+//! question and its answer do. Several may be under way: they arrive, and are answered, in the order in which they were put.
 
 use futures::FutureExt;
 use prost::Message;
-use tokio::sync::{Mutex, MutexGuard, mpsc};
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::{Mutex, MutexGuard, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status, Streaming};
 
 /// A stream keeps the room of its largest message, on both sides: one that has carried more than this is closed.
 pub(super) const MOST_BYTES: usize = 256 << 10;
+/// Questions of one stream that are worked on at once: more than a member has under way.
+pub(super) const AHEAD: usize = 64;
 
-/// The stream, if there is one. It is locked for a turn.
+/// The stream, if there is one. It is locked while a question is put.
 #[derive(Default)]
 pub(super) struct Line<Q, A>(Mutex<Option<Open<Q, A>>>);
 
 struct Open<Q, A> {
     questions: mpsc::Sender<Q>,
-    answers: Streaming<A>,
+    /// Who has asked last passes them on, once he has taken his own.
+    answers: oneshot::Receiver<Streaming<A>>,
 }
 
-/// The line for one question. Who drops it closes the stream, so that a late answer is not taken for the next one's.
+impl<Q, A> Open<Q, A> {
+    fn idle(questions: mpsc::Sender<Q>, answers: Streaming<A>) -> Self {
+        let (pass, passed) = oneshot::channel();
+        let _never_refused = pass.send(answers);
+        Self { questions, answers: passed }
+    }
+
+    /// Itself, unless it is known to have ended. Of a question into such a stream, nobody could tell that it was never sent.
+    fn if_alive(mut self) -> Option<Self> {
+        match self.answers.try_recv() {
+            // Nothing comes unasked but its end.
+            Ok(mut answers) => answers.message().now_or_never().is_none().then(|| Self::idle(self.questions, answers)),
+            Err(TryRecvError::Empty) => Some(self),
+            Err(TryRecvError::Closed) => None,
+        }
+    }
+}
+
+/// The line for one question. Who gives that up ends the stream, for those behind him too: a late answer must not be taken for the next one's.
 pub(super) struct Turn<'a, Q, A> {
     place: MutexGuard<'a, Option<Open<Q, A>>>,
     open: Open<Q, A>,
 }
 
 impl<Q, A> Line<Q, A> {
-    /// The stream that is there, or one that `dial` opens. `None`: a call has to do, since another question is under way, or the other member is
-    /// of a release without such streams.
+    /// The stream that is there, or one that `dial` opens. `None`: a call has to do, since the other member is of a release without such streams.
     pub async fn turn<F>(&self, dial: impl FnOnce(ReceiverStream<Q>) -> F) -> Result<Option<Turn<'_, Q, A>>, Status>
     where
         F: Future<Output = Result<Response<Streaming<A>>, Status>>,
     {
-        let Ok(mut place) = self.0.try_lock() else { return Ok(None) };
-        // Nothing comes unasked but its end. Of a question into a stream that has ended, nobody could tell that it was never sent.
-        if let Some(mut open) = place.take()
-            && open.answers.message().now_or_never().is_none()
-        {
+        let mut place = self.0.lock().await;
+        if let Some(open) = place.take().and_then(Open::if_alive) {
             return Ok(Some(Turn { place, open }));
         }
         let (questions, asked) = mpsc::channel(1);
         match dial(ReceiverStream::new(asked)).await {
-            Ok(answers) => Ok(Some(Turn { place, open: Open { questions, answers: answers.into_inner() } })),
+            Ok(answers) => Ok(Some(Turn { place, open: Open::idle(questions, answers.into_inner()) })),
             Err(status) if status.code() == Code::Unimplemented => Ok(None),
             Err(status) => Err(status),
         }
@@ -50,13 +68,19 @@ impl<Q, A> Line<Q, A> {
 
 impl<Q: Message, A: Message> Turn<'_, Q, A> {
     /// Asks once. After an error the other member may have seen the question.
-    pub async fn ask(mut self, question: Q) -> Result<Response<A>, Status> {
+    pub async fn ask(self, question: Q) -> Result<Response<A>, Status> {
         let ended = || Status::unavailable("the stream to the other member has ended");
-        let bytes = question.encoded_len();
-        self.open.questions.send(question).await.map_err(|_| ended())?;
-        let answer = self.open.answers.message().await?.ok_or_else(ended)?;
-        if bytes.max(answer.encoded_len()) <= MOST_BYTES {
-            *self.place = Some(self.open);
+        let (Self { mut place, open: Open { questions, answers } }, (pass, passed)) = (self, oneshot::channel());
+        let (line, bytes) = (MutexGuard::mutex(&place), question.encoded_len());
+        questions.send(question).await.map_err(|_| ended())?;
+        *place = Some(Open { questions, answers: passed });
+        drop(place);
+        let mut answers = answers.await.map_err(|_| ended())?;
+        let answer = answers.message().await?.ok_or_else(ended)?;
+        let _or_closed = pass.send(answers);
+        if bytes.max(answer.encoded_len()) > MOST_BYTES {
+            // What has been asked meanwhile is still answered.
+            *line.lock().await = None;
         }
         Ok(Response::new(answer))
     }
@@ -99,12 +123,26 @@ mod tests {
             dials.get()
         };
         assert_eq!([dials_after(1).await, dials_after(MOST_BYTES).await, dials_after(1).await], [1, 1, 2]);
+        // None waits for the answer to another, and one that ends the stream costs none behind it its answer.
+        let revision = async |bytes| match line.turn(dial).await.unwrap().unwrap().ask(put(bytes)).await.unwrap().into_inner().reply {
+            Some(Reply::Put(put)) => put.header.unwrap().revision,
+            other => panic!("{other:?}"),
+        };
+        let mut first = Box::pin(revision(MOST_BYTES));
+        assert!(futures::poll!(&mut first).is_pending());
+        let mut others = futures::future::join_all([1, 2, 3].map(revision));
+        let all_are_written = async {
+            while futures::poll!(&mut others).is_pending() && store.revision() < 8 {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(SILENCE * 10, all_are_written).await.unwrap();
+        assert_eq!((first.await, others.await, dials.get()), (5, vec![6, 7, 8], 2));
         let under_way = line.turn(dial).await.unwrap().unwrap();
-        assert!(line.turn(dial).await.unwrap().is_none(), "a second question does not wait for the first");
         // Its answer would be a refusal.
         let nonsense = ForwardRequest { command: vec![0xff].into() };
         assert!(under_way.ask(nonsense).now_or_never().is_none());
-        assert_eq!(dials_after(1).await, 3);
+        assert_eq!(dials_after(1).await, 4);
 
         store.shutdown().await.unwrap();
         let refused = async {

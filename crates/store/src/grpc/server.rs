@@ -148,17 +148,18 @@ struct Service {
 }
 
 impl Service {
-    /// Answers the questions of a stream one after the other.
+    /// Answers the questions of a stream in their order.
     fn line<Q: 'static, F>(
         &self,
         request: Request<Streaming<Q>>,
         answer: fn(Arc<Handler>, Q) -> F,
     ) -> Result<Response<Answers<F::Output>>, Status>
     where
-        F: Future + Send + 'static,
+        F: Future<Output: Send> + Send + 'static,
     {
         let handler = self.handler.clone();
-        Ok(Response::new(self.gate.ours(request)?.and_then(move |question| answer(handler.clone(), question).map(Ok)).boxed()))
+        let answers = self.gate.ours(request)?.map_ok(move |question| answer(handler.clone(), question).map(Ok));
+        Ok(Response::new(answers.try_buffered(super::line::AHEAD).boxed()))
     }
 }
 
