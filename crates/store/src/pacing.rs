@@ -1,4 +1,5 @@
-//! The pace of a stream of events: as long as they are few each goes out at once, and when they are many they go out together.
+//! The pace of a stream of events: as long as they are few each goes out at once, and when they are many they go out together. In between
+//! the wait grows with their rate.
 //!
 //! All streams that are held are let go at the same ticks of one clock: answers to watches that share a connection then leave in one system
 //! call, and one wake-up serves many of them.
@@ -25,19 +26,22 @@ static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 #[derive(Debug)]
 pub struct Pacing {
     gap: Duration,
-    /// The first one after the last answer.
+    /// When the last answer went out.
+    answered: Instant,
+    /// The first one after that.
     tick: Instant,
     /// When the last event would have come, if they had never been more than few.
     due: Instant,
-    is_held: bool,
+    /// Until when the next answer waits: that tick, or an earlier one of faster streams.
+    held: Option<Instant>,
 }
 
 impl Pacing {
-    /// While it is busy, one answer every `gap`, if this is the only stream. That is rounded up to 1, 2, 4, 8 … milliseconds.
+    /// While it is very busy, one answer every `gap`, if this is the only stream. That is rounded up to 1, 2, 4, 8 … milliseconds.
     #[must_use]
     pub fn new(gap: Duration) -> Self {
         let now = Instant::now();
-        Self { gap, tick: now, due: now, is_held: false }
+        Self { gap, answered: now, tick: now, due: now, held: None }
     }
 
     /// Waits for the next tick, if the stream is busy. May be dropped and called again.
@@ -50,7 +54,7 @@ impl Pacing {
     /// What [`Pacing::rest`] would wait for.
     #[must_use]
     pub fn held_until(&self) -> Option<Instant> {
-        (self.is_held && Instant::now() < self.tick).then_some(self.tick)
+        self.held.filter(|until| Instant::now() < *until)
     }
 
     /// The first tick after the last answer.
@@ -62,17 +66,19 @@ impl Pacing {
     /// The first tick from now on, for one of about so many streams that tell the same.
     #[must_use]
     pub fn next_tick(&self, streams: usize) -> Instant {
-        *EPOCH + next_tick(EPOCH.elapsed(), self.gap_among(streams))
+        tick_after(Instant::now(), self.gap_among(streams))
     }
 
     /// An answer with so many events goes out now, on one of about so many streams that tell the same.
     pub fn sent(&mut self, events: usize, streams: usize) {
         let (now, gap) = (Instant::now(), self.gap_among(streams));
         // By the gap as it would be without a limit: to thousands of streams even few events are many.
-        let worth = (self.wanted_among(streams) / FEW).saturating_mul(u32::try_from(events).unwrap_or(u32::MAX));
+        let each = self.wanted_among(streams) / FEW;
+        let worth = each.saturating_mul(u32::try_from(events).unwrap_or(u32::MAX));
         // However many there were, it takes few ticks with little in them to be free again.
         let ahead = (self.due - now).saturating_add(worth).min(BURST + gap);
-        (self.tick, self.due, self.is_held) = (self.next_tick(streams), now + ahead, ahead > BURST);
+        self.held = (ahead > BURST).then(|| tick_after(now, part_of(gap, each, worth, now - self.answered)));
+        (self.answered, self.tick, self.due) = (now, tick_after(now, gap), now + ahead);
     }
 
     fn wanted_among(&self, streams: usize) -> Duration {
@@ -84,6 +90,18 @@ impl Pacing {
         let millis = u32::try_from(self.wanted_among(streams).min(LONGEST_GAP).as_micros().div_ceil(1000)).unwrap_or(u32::MAX);
         Duration::from_millis(u64::from(millis).next_power_of_two())
     }
+}
+
+/// How much of the `gap` a stream waits whose last events, `worth` so much at `each`, came in the time `since`. With one for `each` it waits that
+/// long, and so has as many answers as if it were not held; with [`FEW`] times as many, the whole gap. Rounded down to a power of two.
+fn part_of(gap: Duration, each: Duration, worth: Duration, since: Duration) -> Duration {
+    let nanos = each.as_nanos().saturating_mul(worth.as_nanos()) / since.as_nanos().max(1);
+    let millis = (nanos / 1_000_000).min(gap.as_millis());
+    Duration::from_millis(1 << millis.max(1).ilog2())
+}
+
+fn tick_after(now: Instant, gap: Duration) -> Instant {
+    *EPOCH + next_tick(now - *EPOCH, gap)
 }
 
 /// The next tick for streams with this gap, which is of whole milliseconds.
@@ -135,11 +153,21 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_busy_stream_has_one_answer_a_tick_and_is_soon_free_again() {
         let mut pacing = Pacing::new(MS * 8);
-        let (answers, longest) = play(&mut pacing, 0..800).await;
-        assert!((100..=135).contains(&answers.len()) && longest <= MS * 9, "{answers:?} {longest:?}");
+        let (answers, longest) = play(&mut pacing, (0..3200).map(|event| event / 4)).await;
+        assert!((100..=110).contains(&answers.len()) && longest <= MS * 9, "{answers:?} {longest:?}");
         pacing.sent(usize::MAX, 1);
         let slowly = (2..100).map(|event| event * 8);
         assert_eq!(play(&mut pacing, slowly).await, (vec![1; 98], Duration::ZERO));
+    }
+
+    /// The whole gap came with the first event that was more than few: 1,000 watchers heard of 80 writes a second five times as late as of 20.
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_grows_with_the_rate_and_answers_do_not() {
+        // Few are one in 16 ms.
+        for (every, wait, count) in [(16, 0, 1000..1001), (12, 32, 750..950), (6, 32, 490..520), (3, 64, 245..270), (1, 64, 245..270)] {
+            let (answers, longest) = play(&mut Pacing::new(MS * 64), (0..16_000).step_by(every)).await;
+            assert!(count.contains(&answers.len()) && longest <= MS * (wait + 1), "{every}: {} {longest:?}", answers.len());
+        }
     }
 
     #[test]
@@ -147,7 +175,7 @@ mod tests {
         for (streams, is_held) in [(100, false), (1000, true)] {
             let mut pacing = Pacing::new(MS * 8);
             pacing.sent(1, streams);
-            assert_eq!(pacing.is_held, is_held, "{streams}");
+            assert_eq!(pacing.held.is_some(), is_held, "{streams}");
         }
     }
 
