@@ -86,21 +86,17 @@ impl LoneServer {
     /// # Panics
     /// When it does not come up.
     pub async fn late_follower(&self) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let (mut arguments, etcd) = arguments(&dir.path().join("d"));
-        arguments.retain(|word| !FOUNDING.contains(&word.as_str()));
-        arguments.extend(self.join_flags());
-        let after = |flag| arguments.iter().position(|word| word == flag).expect("the flag") + 1;
-        let detours = [("--api-port", Duration::ZERO), ("--peer-port", ROUND_TRIP)].map(|(flag, round_trip)| {
-            let port: u16 = arguments[after(flag)].parse().expect("a port");
-            Detour::between(([127, 0, 0, 2], port).into(), ([127, 0, 0, 1], port).into(), round_trip).expect("a detour")
-        });
-        let advertised = after("--advertise-address");
-        arguments[advertised] = "127.0.0.2".into();
-        let server = spawn(&arguments, &dir.path().join("log"));
-        let server = Self { dir, etcd, arguments, server, _detours: detours.into(), _turn: None };
-        server.ready().await;
-        server
+        let by_detours = |arguments: &mut [String]| {
+            let after = |flag| arguments.iter().position(|word| word == flag).expect("the flag") + 1;
+            let detours = [("--api-port", Duration::ZERO), ("--peer-port", ROUND_TRIP)].map(|(flag, round_trip)| {
+                let port: u16 = arguments[after(flag)].parse().expect("a port");
+                Detour::between(([127, 0, 0, 2], port).into(), ([127, 0, 0, 1], port).into(), round_trip).expect("a detour")
+            });
+            let advertised = after("--advertise-address");
+            arguments[advertised] = "127.0.0.2".into();
+            detours.into()
+        };
+        Self::reached(by_detours, &self.join_flags().each_ref().map(String::as_str), None).await
     }
 
     /// The server of another cluster, within the turn of this one.
@@ -130,6 +126,11 @@ impl LoneServer {
     }
 
     async fn in_turn(flags: &[&str], turn: Option<RwLockReadGuard<'static, ()>>) -> Self {
+        Self::reached(|_| Vec::new(), flags, turn).await
+    }
+
+    /// The same, where `ways` makes those by which others reach it, and says so in its arguments.
+    async fn reached(ways: impl FnOnce(&mut [String]) -> Vec<Detour>, flags: &[&str], turn: Option<RwLockReadGuard<'static, ()>>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("d");
         let (mut arguments, etcd) = arguments(&data);
@@ -137,8 +138,9 @@ impl LoneServer {
             arguments.retain(|word| !FOUNDING.contains(&word.as_str()));
         }
         arguments.extend(flags.iter().map(|flag| flag.replace("=DATA/", &format!("={}/", data.display()))));
+        let detours = ways(&mut arguments);
         let server = spawn(&arguments, &dir.path().join("log"));
-        let server = Self { dir, etcd, arguments, server, _detours: Vec::new(), _turn: turn };
+        let server = Self { dir, etcd, arguments, server, _detours: detours, _turn: turn };
         server.ready().await;
         server
     }

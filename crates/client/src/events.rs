@@ -62,7 +62,7 @@ struct Draft {
 }
 
 /// Events that have one budget.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(PartialEq, Eq, Hash)]
 struct Topic {
     component: String,
     uid: String,

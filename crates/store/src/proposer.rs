@@ -521,6 +521,13 @@ mod tests {
         assert_eq!(got(&mut third), answer(4));
     }
 
+    /// It would count for nothing, and so wake nobody to answer it.
+    #[test]
+    fn a_forwarded_group_without_commands_is_refused() {
+        let forwarded = |commands| Load::forwarded(encode(&[ask(Load::Many(vec![command("a"); commands])).0])).map(|load| load.len());
+        assert!(matches!((forwarded(0), forwarded(2)), (Err(Error::Raft(_)), Ok(2))));
+    }
+
     #[test]
     fn groups_are_bounded_and_leave_out_who_has_gone() {
         let big = Bytes::from(vec![0; GROUP_BYTES]);
