@@ -45,6 +45,18 @@ async fn members_that_are_far_apart_are_measured_on_both_sides() {
     }
 }
 
+/// No write is answered before a sync that has begun after it came.
+#[tokio::test]
+async fn members_with_slow_disks_are_measured_on_both_sides() {
+    let ran = run_within(SOON, binary(), &["bench", "disks", "--syncs", "40", "--duration", "1", "-o", "json"], &[]).await;
+    let rows: Vec<Value> = serde_json::from_str(&ran.ok()).unwrap();
+    let loads: Vec<_> = rows.iter().map(|row| json!([row["sync_ms"], row["workload"]])).collect();
+    assert_eq!(loads, ["put", "put", "mixed", "mixed"].map(|workload| json!([40, workload])));
+    for measured in rows[..2].iter().flat_map(|row| row["measured"].as_array().unwrap()) {
+        assert!(measured["operations"].as_u64().unwrap() > 0 && measured["p50_ms"].as_f64().unwrap() >= 40.0, "{measured}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_load_on_the_api_does_what_it_says() {
     let server = LoneServer::start().await;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{self, Signal};
 use nix::unistd::Pid;
+use serde::Serialize;
 use tricorn_proto::etcdserverpb::StatusRequest;
 use tricorn_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
@@ -17,6 +18,16 @@ use crate::port::Port;
 
 /// How long the members may take to agree on a leader.
 const READY: Duration = Duration::from_secs(30);
+
+/// What makes members slower than loopback and the machine's disk would.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Handicap {
+    /// They take so many milliseconds to reach each other and back. Clients are near to all.
+    RoundTripMs(u64),
+    /// Each of their syncs takes so many milliseconds more. It needs `strace`: etcd does not call the kernel through a library.
+    SyncMs(u64),
+}
 
 /// Members of a cluster, ended when dropped. Their data stays in the directory they were given.
 pub struct EtcdCluster {
@@ -37,11 +48,16 @@ impl EtcdCluster {
     /// Starts `count` members that keep their data under `dir`, and waits until they have a leader. `verb` comes before etcd's flags:
     /// nothing for etcd itself.
     pub async fn start(program: &Path, verb: &[&str], dir: &Path, count: usize) -> Result<Self> {
-        Self::start_apart(program, verb, dir, count, None).await
+        Self::start_with(program, verb, dir, count, None).await
     }
 
-    /// The same with members that take a `round_trip` to reach each other. Clients are near to all.
-    pub async fn start_apart(program: &Path, verb: &[&str], dir: &Path, count: usize, round_trip: Option<Duration>) -> Result<Self> {
+    /// The same with members that have a handicap.
+    pub async fn start_with(program: &Path, verb: &[&str], dir: &Path, count: usize, handicap: Option<Handicap>) -> Result<Self> {
+        let (program, before_verb, round_trip) = match handicap {
+            None => (program, Vec::new(), None),
+            Some(Handicap::RoundTripMs(ms)) => (program, Vec::new(), Some(Duration::from_millis(ms))),
+            Some(Handicap::SyncMs(ms)) => (Path::new("strace"), delaying_syncs(program, ms), None),
+        };
         let ports = (0..count * 2).map(|_| Port::reserve().context("find a free port")).collect::<Result<Vec<_>>>()?;
         let urls: Vec<String> = ports.iter().map(Port::url).collect();
         let (clients, peers) = urls.split_at(count);
@@ -52,7 +68,7 @@ impl EtcdCluster {
         let cluster = advertised.iter().enumerate().map(|(n, url)| format!("m{n}={url}")).collect::<Vec<_>>().join(",");
         let mut started = Self { program: program.to_owned(), members: Vec::new(), _ports: ports, _detours: detours };
         for (n, (client, peer)) in clients.iter().zip(peers).enumerate() {
-            let mut arguments: Vec<OsString> = verb.iter().map(OsString::from).collect();
+            let mut arguments: Vec<OsString> = before_verb.iter().cloned().chain(verb.iter().map(OsString::from)).collect();
             let name = format!("m{n}");
             let words = [
                 ["--name", &name],
@@ -197,6 +213,13 @@ impl Drop for EtcdCluster {
             let _ = member.process.wait();
         }
     }
+}
+
+/// Arguments of `strace`. The process that is started becomes `program`, so signals and counters are the member's; no other call stops it.
+fn delaying_syncs(program: &Path, ms: u64) -> Vec<OsString> {
+    let delay = format!("--inject=fsync,fdatasync:delay_exit={ms}ms");
+    let flags = ["--daemonize", "--follow-forks", "--seccomp-bpf", "--trace=fsync,fdatasync", &delay];
+    flags.map(OsString::from).into_iter().chain([program.into()]).collect()
 }
 
 fn spawn(program: &Path, arguments: &[OsString]) -> Result<Child> {

@@ -23,7 +23,7 @@ mod workload;
 pub use connect::{ClientTls, Target};
 pub use crowd::Crowd;
 pub use detour::Detour;
-pub use etcd::EtcdCluster;
+pub use etcd::{EtcdCluster, Handicap};
 pub use measure::{Measurement, at_share};
 pub use port::Port;
 pub use process::peak_bytes;

@@ -3,7 +3,7 @@
 mod apis;
 mod calm;
 mod crowds;
-mod distance;
+mod handicaps;
 mod report;
 mod stores;
 
@@ -14,6 +14,8 @@ use clap::Subcommand;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde::Serialize;
 use tricorn_bench::{api, compare, kv};
+
+use self::handicaps::{Handicaps, ROUND_TRIPS_MS, SYNCS_MS};
 
 /// Loads with figures: how much is done in a second, how long one request takes, what it costs.
 #[derive(clap::Args)]
@@ -47,7 +49,21 @@ enum Verb {
     /// The memory of a member with thousands of clients that rest or stall, beside etcd's
     Crowds(crowds::Args),
     /// Writes and reads of members that are far from each other, beside etcd's
-    Distance(distance::Args),
+    Distance {
+        /// Milliseconds of a round trip between any two members
+        #[arg(long, value_delimiter = ',', default_values_t = ROUND_TRIPS_MS, value_parser = clap::value_parser!(u64).range(1..=200))]
+        round_trips: Vec<u64>,
+        #[command(flatten)]
+        args: handicaps::Args,
+    },
+    /// Writes and reads of members whose disks are slow, beside etcd's: needs strace
+    Disks {
+        /// Milliseconds that are added to every sync
+        #[arg(long, value_delimiter = ',', default_values_t = SYNCS_MS, value_parser = clap::value_parser!(u64).range(1..=100))]
+        syncs: Vec<u64>,
+        #[command(flatten)]
+        args: handicaps::Args,
+    },
     /// The Kubernetes API beside kube-apiserver over etcd: all loads, in turns
     Apis(report::Args),
     /// Every figure of docs/performance.md, in one run: needs root and Debian's etcd
@@ -71,9 +87,10 @@ impl Args {
             Verb::Stores(args) => forms(&Box::pin(stores::run(&args, scratch()?.path(), &progress)).await?, stores::Stores::to_text),
             Verb::Calm(args) => forms(&Box::pin(calm::run(&args, scratch()?.path(), &progress)).await?, calm::Runs::to_text),
             Verb::Crowds(args) => forms(&Box::pin(crowds::run(&args, scratch()?.path(), &progress)).await?, crowds::Crowds::to_text),
-            Verb::Distance(args) => {
-                forms(&Box::pin(distance::run(&args, scratch()?.path(), &progress)).await?, distance::Distances::to_text)
+            Verb::Distance { round_trips, args } => {
+                forms(&handicaps::distance(&round_trips, &args, scratch()?.path(), &progress).await?, Handicaps::to_text)
             }
+            Verb::Disks { syncs, args } => forms(&handicaps::disks(&syncs, &args, scratch()?.path(), &progress).await?, Handicaps::to_text),
             Verb::Apis(args) => forms(&Box::pin(apis::run(&args, scratch()?.path(), &progress)).await?, apis::Apis::to_text),
             Verb::Report(args) => forms(&Box::pin(report::run(&args, scratch()?.path(), &progress)).await?, report::Report::to_text),
         }?;

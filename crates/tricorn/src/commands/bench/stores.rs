@@ -13,7 +13,7 @@ use tricorn_bench::{EtcdCluster, Steps, Workload, at_share};
 
 use super::calm::EVEN;
 use super::crowds::{self, Crowds};
-use super::distance::{self, Distances};
+use super::handicaps::{self, Handicaps, ROUND_TRIPS_MS, SYNCS_MS};
 use super::report::Args;
 
 /// Members of each store.
@@ -37,7 +37,9 @@ pub struct Stores {
     /// Memory with many clients.
     crowds: Crowds,
     /// Members that are far apart.
-    distances: Distances,
+    distances: Handicaps,
+    /// Members whose syncs are slow.
+    disks: Handicaps,
 }
 
 /// Measures both.
@@ -60,8 +62,9 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Stores>
         }
     }
     let crowds = crowds::run(&crowds::Args { etcd: args.etcd.clone(), percent: 100 }, dir, progress).await?;
-    let apart = distance::Args { etcd: args.etcd.clone(), round_trips: distance::USUAL_MS.to_vec(), duration: args.duration };
-    let distances = distance::run(&apart, dir, progress).await?;
+    let slowed = handicaps::Args { etcd: args.etcd.clone(), duration: args.duration };
+    let distances = handicaps::distance(&ROUND_TRIPS_MS, &slowed, dir, progress).await?;
+    let disks = handicaps::disks(&SYNCS_MS, &slowed, dir, progress).await?;
     let mut compared = Vec::new();
     for (purpose, loads) in [("loads", loads(args.duration)), ("lasting", lasting_loads())].into_iter().filter(|_| args.rounds > 0) {
         let (ours, etcd) = (start(sides[0], purpose).await?, start(sides[1], purpose).await?);
@@ -70,7 +73,7 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Stores>
         }
     }
     let calm = calms.try_into().ok().context("both stores were measured")?;
-    Ok(Stores { loads: compared, first_write_ms, first_write_after_silence_ms, calm, crowds, distances })
+    Ok(Stores { loads: compared, first_write_ms, first_write_after_silence_ms, calm, crowds, distances, disks })
 }
 
 /// Every load, as `tricorn bench kv` has it without flags.
@@ -137,6 +140,8 @@ impl Stores {
             + &self.crowds.to_text()
             + "\n"
             + &self.distances.to_text()
+            + "\n"
+            + &self.disks.to_text()
     }
 }
 
