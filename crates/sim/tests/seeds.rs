@@ -71,7 +71,7 @@ fn seeds_hold() {
 fn faults_for(mutation: Mutation) -> Option<&'static str> {
     match mutation {
         Mutation::LostTruncation => Some("Restart,Partition"),
-        Mutation::DeposedRenews => Some("Partition"),
+        Mutation::DeposedRenews | Mutation::NobodyAsked => Some("Partition"),
         Mutation::WriteAfterFailure => Some("SyncError"),
         Mutation::PromisesForgotten => Some("Amnesia"),
         _ => None,

@@ -6,6 +6,7 @@
 
 mod auth;
 mod bolt;
+mod canvass;
 mod compactor;
 mod config;
 mod corruption;

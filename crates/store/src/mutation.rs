@@ -37,11 +37,13 @@ pub enum Mutation {
     WriteAfterFailure,
     /// A member that has lost its log goes on from any other's state.
     PromisesForgotten,
+    /// A leader that is far from the others answers readers without hearing from a quorum.
+    NobodyAsked,
 }
 
 /// Every planted bug.
 #[cfg(feature = "mutations")]
-pub const MUTATIONS: [Mutation; 16] = [
+pub const MUTATIONS: [Mutation; 17] = [
     Mutation::StaleRead,
     Mutation::AckBeforeFsync,
     Mutation::LostTruncation,
@@ -58,6 +60,7 @@ pub const MUTATIONS: [Mutation; 16] = [
     Mutation::DeposedRenews,
     Mutation::WriteAfterFailure,
     Mutation::PromisesForgotten,
+    Mutation::NobodyAsked,
 ];
 
 #[cfg(feature = "mutations")]

@@ -4,6 +4,7 @@
 //! The round shows that a quorum had voted for nobody newer when the readers came (Ongaro's dissertation, 6.4). A follower shows that of itself
 //! with its question, so where it and the leader are a quorum there is no round: see `docs/decisions/0016-a-question-is-an-acknowledgement.md`.
 
+use crate::canvass::Canvass;
 use crate::counters::SLOW_READ_INDEX;
 use crate::error::{Error, Result};
 use crate::link::Lane;
@@ -17,6 +18,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{RaftState, ReadPolicy};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -44,7 +46,8 @@ pub(crate) async fn serve_barriers(node: Arc<Node>, queue: mpsc::Receiver<Waiter
 
 /// Answers members that ask this one for its read index, this one among them, until it stops.
 pub(crate) async fn serve_indices(node: Arc<Node>, queue: mpsc::Receiver<Waiter<Attempt<u64>>>) {
-    rounds(queue, &node.stop, || node.distance(), || node.confirm()).await;
+    let canvass = Canvass::new(node.id, node.links.clone(), node.election_timeout * 2);
+    rounds(queue, &node.stop, || node.distance(), || node.confirm(&canvass)).await;
 }
 
 /// Plays rounds, each for whoever has come before it began: one after the other, unless members are far apart.
@@ -86,14 +89,22 @@ where
     }
 }
 
+/// What is committed, if this member leads for all that it knows.
+fn committed_as_leader(state: &RaftState<Types>) -> Option<u64> {
+    let committed = state.local_committed()?;
+    // Until an entry of its own is committed, a leader does not know how far those before it came.
+    let knows_all = committed.leader_id.term == state.vote_ref().leader_id.term;
+    (state.server_state.is_leader() && knows_all).then(|| committed.index())
+}
+
+fn voters(state: &RaftState<Types>) -> &[BTreeSet<u64>] {
+    state.membership_state.effective().membership().get_joint_config()
+}
+
 /// What is committed, if member `me` leads, and with who asks is a quorum that says so.
 fn seconded(state: &RaftState<Types>, me: u64, request: ReadIndexRequest) -> Option<u64> {
-    let (vote, committed) = (state.vote_ref(), state.local_committed()?);
-    let leads = state.server_state.is_leader() && vote_from_wire(request.vote?) == *vote;
-    // Until an entry of its own is committed, a leader does not know how far those before it came.
-    let knows_all = committed.leader_id.term == vote.leader_id.term;
-    let voters = state.membership_state.effective().membership().get_joint_config();
-    (leads && knows_all && is_quorum(voters, |voter| [me, request.from].contains(&voter))).then(|| committed.index())
+    let is_quorum = is_quorum(voters(state), |voter| [me, request.from].contains(&voter));
+    (is_quorum && vote_from_wire(request.vote?) == *state.vote_ref()).then(|| committed_as_leader(state))?
 }
 
 impl Node {
@@ -181,20 +192,40 @@ impl Node {
     }
 
     /// Finds out whether this member still leads, and up to where a reader must have applied.
-    async fn confirm(&self) -> Result<Attempt<u64>> {
+    async fn confirm(&self, canvass: &Canvass) -> Result<Attempt<u64>> {
         // A round would keep those with it who are cut off too: see `heartbeats`.
         if self.leadership.borrow().leader.is_none() {
             return Ok(Attempt::Again);
         }
-        // Who hears nothing of its quorum for so long has been replaced, or is about to be; others wait for this round to end.
-        let asked = tokio::time::timeout(self.election_timeout * 2, self.raft.get_read_linearizer(ReadPolicy::ReadIndex));
-        match asked.await {
-            Err(_) => Ok(Attempt::Again),
-            Ok(Ok(linearizer)) => Ok(Attempt::Done(linearizer.read_log_id().index())),
-            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_) | LinearizableReadError::QuorumNotEnough(_)))) => {
-                Ok(Attempt::Again)
+        let round = async {
+            if let Some(index) = self.canvassed(canvass).await {
+                return Ok(Attempt::Done(index));
             }
-            Ok(Err(RaftError::Fatal(error))) => Err(self.fatal(&error)),
+            match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+                Ok(linearizer) => Ok(Attempt::Done(linearizer.read_log_id().index())),
+                Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_) | LinearizableReadError::QuorumNotEnough(_))) => {
+                    Ok(Attempt::Again)
+                }
+                Err(RaftError::Fatal(error)) => Err(self.fatal(&error)),
+            }
+        };
+        // Who hears nothing of its quorum for so long has been replaced, or is about to be; others wait for this round to end.
+        tokio::time::timeout(self.election_timeout * 2, round).await.unwrap_or(Ok(Attempt::Again))
+    }
+
+    /// The same in one round trip, where that is worth it and all is well. Whatever else there may be is for Raft to find out.
+    async fn canvassed(&self, canvass: &Canvass) -> Option<u64> {
+        if self.distance().is_zero() {
+            return None;
+        }
+        let leading =
+            |state: &RaftState<Types>| Some((committed_as_leader(state)?, vote_to_wire(state.vote_ref()), voters(state).to_vec()));
+        let (index, vote, voters) = self.look(self.deadline(), leading).await.ok()??;
+        let mut leadership = self.leadership.subscribe();
+        tokio::select! {
+            biased;
+            is_confirmed = canvass.confirms(vote, &voters) => is_confirmed.then_some(index),
+            () = replaced(&mut leadership, self.id) => None,
         }
     }
 
