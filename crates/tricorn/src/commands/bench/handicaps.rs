@@ -52,8 +52,15 @@ pub async fn distance(round_trips_ms: &[u64], args: &Args, dir: &Path, progress:
 
 /// Writes, and reads among writes, with syncs that take so much longer. Reads alone need none.
 pub async fn disks(syncs_ms: &[u64], args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Handicaps> {
+    find_strace()?;
     let handicaps = syncs_ms.iter().copied().map(Handicap::SyncMs);
     Box::pin(run(handicaps, [Workload::Put, Workload::Mixed], args, dir, progress)).await
+}
+
+/// Fails where syncs cannot be slowed down.
+pub fn find_strace() -> Result<()> {
+    let ran = std::process::Command::new("strace").arg("--version").output();
+    ran.map(drop).context("run strace, which makes the syncs slow: `apt-get install strace`")
 }
 
 /// Measures each handicap with new members, one side after the other.

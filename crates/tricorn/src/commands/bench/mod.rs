@@ -42,7 +42,7 @@ enum Verb {
     Api(api::ApiArgs),
     /// The same loads against our servers and the machine's etcd, in turns
     Compare(compare::CompareArgs),
-    /// The store beside etcd: all loads, the leader's death, housekeeping
+    /// The store beside etcd: all loads, the leader's death, housekeeping, distance, slow disks
     Stores(report::Args),
     /// The p99 of even writes during compaction, snapshots, defragmentation and catching up
     Calm(calm::Args),
@@ -66,7 +66,7 @@ enum Verb {
     },
     /// The Kubernetes API beside kube-apiserver over etcd: all loads, in turns
     Apis(report::Args),
-    /// Every figure of docs/performance.md, in one run: needs root and Debian's etcd
+    /// Every figure of docs/performance.md, in one run: needs root, strace and Debian's etcd
     Report(report::Args),
 }
 

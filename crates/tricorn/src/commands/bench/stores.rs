@@ -44,6 +44,8 @@ pub struct Stores {
 
 /// Measures both.
 pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Stores> {
+    // It is needed only after many minutes.
+    handicaps::find_strace()?;
     let binary = super::own_file()?;
     let sides = [("ours", binary.as_path(), ["etcd"].as_slice()), ("etcd", &args.etcd, &[])];
     let start = async |(name, program, verb): (&'static str, &Path, &[&str]), purpose: &str| {
