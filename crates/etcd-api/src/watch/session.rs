@@ -240,7 +240,9 @@ impl Session {
     /// Asks those how far they are that want it, and have been quiet since the last time. etcd, too, has one clock for a stream.
     pub fn notify(&mut self) {
         for open in self.watches.values_mut().filter(|open| open.notify) {
-            if std::mem::replace(&mut open.is_quiet, true) {
+            // One that is held only seems quiet. Each report would part its events into one more answer to be held, and it would fall behind.
+            let is_held = open.pacing.as_ref().is_some_and(|pacing| pacing.held_until().is_some());
+            if std::mem::replace(&mut open.is_quiet, true) && !is_held {
                 open.watcher.request_progress();
             }
         }
