@@ -1,6 +1,7 @@
 //! The watches of one stream: makes and cancels them, has each say what it has in its turn, and says how far all of them have come.
 
 use std::collections::{HashMap, VecDeque};
+use std::iter::from_fn;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -216,7 +217,8 @@ impl Session {
             round.let_go(&self.turns);
         }
         let Poll::Ready(first) = first else { return Ok(()) };
-        let (revision, events, other) = gather(first, &mut open.watcher);
+        let awaited = self.round.as_ref().filter(|_| open.is_asked).map(|round| round.since);
+        let (revision, events, other) = gather(first.into_iter().chain(from_fn(|| open.watcher.at_hand())), awaited);
         if !events.is_empty() {
             open.is_quiet = false;
             // History comes in pieces anyway, and others of the stream wait for the place of this one.
@@ -240,9 +242,7 @@ impl Session {
     /// Asks those how far they are that want it, and have been quiet since the last time. etcd, too, has one clock for a stream.
     pub fn notify(&mut self) {
         for open in self.watches.values_mut().filter(|open| open.notify) {
-            // One that is held only seems quiet. Each report would part its events into one more answer to be held, and it would fall behind.
-            let is_held = open.pacing.as_ref().is_some_and(|pacing| pacing.held_until().is_some());
-            if std::mem::replace(&mut open.is_quiet, true) && !is_held {
+            if std::mem::replace(&mut open.is_quiet, true) {
                 open.watcher.request_progress();
             }
         }
@@ -325,14 +325,69 @@ impl Round {
     }
 }
 
-/// The events of `first` and of the revisions that are there behind it, whole ones only. Gives the last of these revisions, and a message of
-/// another kind if one came.
-fn gather(first: Option<WatchMessage>, watcher: &mut Watcher) -> (i64, Vec<Events>, Option<WatchMessage>) {
-    let (mut next, mut last, mut all, mut count, mut bytes) = (first, 0, Vec::new(), 0, 0);
-    while let Some(WatchMessage::Events { revision, events }) = next {
-        (last, count, bytes) = (revision, count + events.len(), bytes + events.bytes());
-        all.push(events);
-        next = if count < BATCH_EVENTS && bytes < BATCH_BYTES { watcher.at_hand() } else { None };
+/// The events for one answer, of whole revisions, with the last of these revisions and a message of another kind that is to follow them.
+///
+/// Only a report that a round waits for, of the revision `awaited` or a later one, ends an answer. Others are of no use beside events: they were
+/// asked of a watch that was held for its pace, and only seemed quiet. With one more answer to be held for each, it would fall ever further behind.
+fn gather(messages: impl Iterator<Item = WatchMessage>, awaited: Option<i64>) -> (i64, Vec<Events>, Option<WatchMessage>) {
+    let (mut last, mut all, mut count, mut bytes, mut report) = (0, Vec::new(), 0, 0, None);
+    for message in messages {
+        match message {
+            WatchMessage::Events { revision, events } => {
+                (last, count, bytes) = (revision, count + events.len(), bytes + events.bytes());
+                all.push(events);
+                if count >= BATCH_EVENTS || bytes >= BATCH_BYTES {
+                    break;
+                }
+            }
+            WatchMessage::Progress { revision } if awaited.is_none_or(|since| revision < since) => report = Some(message),
+            _ => return (last, all, Some(message)),
+        }
     }
-    (last, all, next)
+    let report = report.filter(|_| all.is_empty());
+    (last, all, report)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tricorn_proto::mvccpb::Event;
+
+    /// A word is a revision with a mark: `e` for an event, `E` for half an answer's, `p` for progress, `c` for a compaction.
+    fn messages(words: &str) -> impl Iterator<Item = WatchMessage> {
+        words.split_whitespace().map(|word| {
+            let revision = word[1..].parse().unwrap_or_default();
+            let events = |count| WatchMessage::Events { revision, events: vec![Event::default(); count].into() };
+            match &word[..1] {
+                "e" => events(1),
+                "E" => events(BATCH_EVENTS / 2),
+                "p" => WatchMessage::Progress { revision },
+                _ => WatchMessage::Canceled { compact_revision: revision, reason: String::new() },
+            }
+        })
+    }
+
+    #[test]
+    fn only_a_report_that_is_waited_for_parts_events() {
+        // What is at hand and what a round waits for; the revisions of the answer, what follows it, and what is left.
+        let cases: [(_, _, &[i64], _, _); 10] = [
+            ("", None, &[], "", ""),
+            ("p1", None, &[], "p1", ""),
+            ("p1 p2", None, &[], "p2", ""),
+            ("p1 e2 p2 e3 p4 e5", None, &[2, 3, 5], "", ""),
+            ("e2 p3", None, &[2], "", ""),
+            ("e2 p2 e3 p3 e4", Some(3), &[2, 3], "p3", "e4"),
+            ("p3 e4", Some(3), &[], "p3", "e4"),
+            ("p2", Some(3), &[], "p2", ""),
+            ("p1 E2 E3 p3 e4", Some(3), &[2, 3], "", "p3 e4"),
+            ("e2 p2 c5", None, &[2], "c5", ""),
+        ];
+        for (at_hand, awaited, revisions, follows, left) in cases {
+            let mut rest = messages(at_hand);
+            let (last, events, other) = gather(&mut rest, awaited);
+            let wanted = (revisions.last().copied().unwrap_or(0), revisions.len(), messages(follows).next());
+            assert_eq!((last, events.len(), other), wanted, "{at_hand}");
+            assert!(rest.eq(messages(left)), "{at_hand}");
+        }
+    }
 }
