@@ -53,6 +53,7 @@ mod peers;
 mod position;
 mod process;
 mod proposer;
+mod pulse;
 mod reads;
 mod recent;
 mod removal;

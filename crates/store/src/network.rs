@@ -2,8 +2,9 @@
 
 use crate::counters::Counters;
 use crate::host;
-use crate::link::{Lane, Link, LinkError, LinkResult, Links};
+use crate::link::{Lane, LinkError, LinkResult, Links};
 use crate::machine::SnapshotData;
+use crate::pulse::Pulse;
 use crate::types::{
     Member, SnapshotMeta, SnapshotOf, Types, VoteOf, entry_from_wire, entry_to_wire, from_wire, to_wire, vote_from_wire, vote_to_wire,
 };
@@ -17,7 +18,6 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftTypeConfig};
-use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -115,33 +115,6 @@ pub(crate) struct Network {
     pulse: Option<Pulse>,
     /// After the last state that did not arrive.
     rest: Duration,
-}
-
-/// A stream that heartbeats go through one after the other. openraft would have a stream for each, and to open one costs more than all else of
-/// a heartbeat: each round of readers has one to every member.
-struct Pulse {
-    requests: mpsc::Sender<peer::AppendRequest>,
-    /// Never locked: openraft wants networks that threads could share, which a stream is not.
-    replies: Mutex<BoxStream<'static, LinkResult<peer::AppendReply>>>,
-}
-
-impl Pulse {
-    /// Opens the stream with its first heartbeat in it: that need not wait for the other member's first word.
-    async fn open(link: &dyn Link, request: peer::AppendRequest) -> LinkResult<(Self, peer::AppendReply)> {
-        let (requests, beats) = mpsc::channel(1);
-        let mut replies = link.append(futures::stream::iter([request]).chain(ReceiverStream::new(beats)).boxed()).await?;
-        let reply = replies.next().await.ok_or_else(Self::ended)??;
-        Ok((Self { requests, replies: Mutex::new(replies) }, reply))
-    }
-
-    async fn beat(&mut self, request: peer::AppendRequest) -> LinkResult<peer::AppendReply> {
-        self.requests.send(request).await.map_err(|_| Self::ended())?;
-        self.replies.get_mut().next().await.ok_or_else(Self::ended)?
-    }
-
-    fn ended() -> LinkError {
-        LinkError { unsent: false, late: false, reason: "the stream of heartbeats has ended".to_owned() }
-    }
 }
 
 fn rpc_error(error: &LinkError) -> RPCError<Types> {
@@ -246,7 +219,7 @@ pub(crate) fn meta_to_wire(meta: &SnapshotMeta, vote: Option<&VoteOf>) -> peer::
 }
 
 impl Network {
-    /// One heartbeat. The stream is kept only when the answer has come: one that comes later would be taken for the next one's.
+    /// One heartbeat. The stream is kept only when the answer has come: the next is not to wait behind one that was given up.
     async fn beat(&mut self, request: peer::AppendRequest) -> LinkResult<peer::AppendReply> {
         // The member may have been started anew since.
         if let Some(mut kept) = self.pulse.take()
@@ -255,7 +228,8 @@ impl Network {
             self.pulse = Some(kept);
             return Ok(reply);
         }
-        let (pulse, reply) = Pulse::open(self.links.get(self.target, self.lane)?.as_ref(), request).await?;
+        let mut pulse = Pulse::on(self.links.get(self.target, self.lane)?, self.lease);
+        let reply = pulse.beat(request).await?;
         self.pulse = Some(pulse);
         Ok(reply)
     }
@@ -430,7 +404,7 @@ impl RaftNetworkV2<Types> for Network {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::link::Transport;
+    use crate::link::{Link, Transport};
     use crate::{Bootstrap, InitialMember, MemoryDisk, Storage, Store, StoreConfig};
     use openraft::ReadPolicy;
     use tokio::sync::Semaphore;

@@ -46,7 +46,7 @@ pub(crate) async fn serve_barriers(node: Arc<Node>, queue: mpsc::Receiver<Waiter
 
 /// Answers members that ask this one for its read index, this one among them, until it stops.
 pub(crate) async fn serve_indices(node: Arc<Node>, queue: mpsc::Receiver<Waiter<Attempt<u64>>>) {
-    let canvass = Canvass::new(node.id, node.links.clone(), node.election_timeout * 2);
+    let canvass = Canvass::new(node.id, node.links.clone(), node.counters.clone(), node.election_timeout * 2);
     rounds(queue, &node.stop, || node.distance(), || node.confirm(&canvass)).await;
 }
 
