@@ -1,18 +1,21 @@
-//! A way to a port on loopback that takes time, as the way to another site does. It needs nothing of the kernel, and no root.
+//! A way to a port on loopback that takes time, as the way to another site does, or loses packets. It needs no root.
 //!
 //! Threads carry the bytes: a runtime's timers are up to two milliseconds late, which is as far as zones are apart.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsFd;
 use std::sync::{Arc, Weak, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use socket2::{SockFilter, SockRef};
 
 /// Bytes of one read, and how many of those may be on their way in one direction.
 const PIECE_BYTES: usize = 64 << 10;
 const PIECES: usize = 1024;
 
-/// Passes connections on, with all that they carry late. Nothing is lost, and to connect takes no time. When it is dropped it takes no more of
+/// Passes connections on, with all that they carry late. To connect takes no time. When it is dropped it takes no more of
 /// them; each lasts until one of its ends is closed.
 #[derive(Debug)]
 pub struct Detour {
@@ -34,9 +37,21 @@ impl Detour {
     /// # Errors
     /// When that is taken.
     pub fn between(beginning: SocketAddr, end: SocketAddr, round_trip: Duration) -> io::Result<Self> {
+        Self::open(beginning, end, round_trip, 0)
+    }
+
+    /// Leads to `end` at once, but so many of a hundred packets that are sent into it, from either side, never arrive.
+    ///
+    /// # Errors
+    /// When there is no free port.
+    pub fn lossy(end: SocketAddr, percent: u8) -> io::Result<Self> {
+        Self::open((Ipv4Addr::LOCALHOST, 0).into(), end, Duration::ZERO, percent)
+    }
+
+    fn open(beginning: SocketAddr, end: SocketAddr, round_trip: Duration, lost_percent: u8) -> io::Result<Self> {
         let (listener, alive) = (TcpListener::bind(beginning)?, Arc::new(()));
         let (address, wanted) = (listener.local_addr()?, Arc::downgrade(&alive));
-        thread::Builder::new().spawn(move || accept(&listener, &wanted, end, round_trip / 2))?;
+        thread::Builder::new().spawn(move || accept(&listener, &wanted, end, round_trip / 2, lost_percent))?;
         Ok(Self { address, alive: Some(alive) })
     }
 
@@ -54,13 +69,31 @@ impl Drop for Detour {
     }
 }
 
-fn accept(listener: &TcpListener, wanted: &Weak<()>, end: SocketAddr, delay: Duration) {
+fn accept(listener: &TcpListener, wanted: &Weak<()>, end: SocketAddr, delay: Duration, lost_percent: u8) {
     for near in listener.incoming().take_while(|_| wanted.strong_count() > 0).flatten() {
         let _or_closed = TcpStream::connect(end).and_then(|far| {
+            if lost_percent > 0 {
+                [&near, &far].into_iter().try_for_each(|socket| lose(socket, lost_percent))?;
+            }
             carry(near.try_clone()?, far.try_clone()?, delay)?;
             carry(far, near, delay)
         });
     }
+}
+
+/// Has the kernel drop packets for `socket` by chance, before TCP sees them: the sender must find that out, and send them again.
+fn lose(socket: &impl AsFd, percent: u8) -> io::Result<()> {
+    // A filter as tcpdump makes them; the numbers are those of Linux's `bpf_common.h` and `filter.h`. It says how many bytes to keep.
+    const LOAD: u16 = 0x20;
+    const RANDOM: u32 = 0xffff_f038;
+    const SKIP_IF_AT_LEAST: u16 = 0x35;
+    const KEEP: u16 = 0x06;
+    SockRef::from(socket).attach_filter(&[
+        SockFilter::new(LOAD, 0, 0, RANDOM),
+        SockFilter::new(SKIP_IF_AT_LEAST, 1, 0, (u32::MAX / 100).saturating_mul(percent.into())),
+        SockFilter::new(KEEP, 0, 0, 0),
+        SockFilter::new(KEEP, 0, 0, u32::MAX),
+    ])
 }
 
 #[allow(clippy::disallowed_methods)] // to wait is what its thread is for
@@ -82,4 +115,22 @@ fn carry(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Result<
         let _or_gone = to.shutdown(Shutdown::Both);
     })?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use std::net::UdpSocket;
+
+    /// Nobody sends a datagram again, and on loopback it is there when it has been sent. Chance leaves these bounds less than once in a billion.
+    #[test]
+    fn about_as_many_packets_are_lost_as_is_said() {
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        socket.connect(socket.local_addr().unwrap()).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        lose(&socket, 20).unwrap();
+        let arrived = (0..2000).filter(|_| socket.send(&[0]).is_ok() && socket.recv(&mut [0]).is_ok()).count();
+        assert!((1480..1720).contains(&arrived), "{arrived}");
+    }
 }

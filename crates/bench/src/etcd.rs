@@ -27,6 +27,8 @@ pub enum Handicap {
     RoundTripMs(u64),
     /// Each of their syncs takes so many milliseconds more. It needs `strace`: etcd does not call the kernel through a library.
     SyncMs(u64),
+    /// So many of a hundred packets that they send each other are lost. None of the clients' is.
+    LossPercent(u8),
 }
 
 /// Members of a cluster, ended when dropped. Their data stays in the directory they were given.
@@ -53,15 +55,18 @@ impl EtcdCluster {
 
     /// The same with members that have a handicap.
     pub async fn start_with(program: &Path, verb: &[&str], dir: &Path, count: usize, handicap: Option<Handicap>) -> Result<Self> {
-        let (program, before_verb, round_trip) = match handicap {
-            None => (program, Vec::new(), None),
-            Some(Handicap::RoundTripMs(ms)) => (program, Vec::new(), Some(Duration::from_millis(ms))),
-            Some(Handicap::SyncMs(ms)) => (Path::new("strace"), delaying_syncs(program, ms), None),
+        let (program, before_verb) = match handicap {
+            Some(Handicap::SyncMs(ms)) => (Path::new("strace"), delaying_syncs(program, ms)),
+            _ => (program, Vec::new()),
         };
         let ports = (0..count * 2).map(|_| Port::reserve().context("find a free port")).collect::<Result<Vec<_>>>()?;
         let urls: Vec<String> = ports.iter().map(Port::url).collect();
         let (clients, peers) = urls.split_at(count);
-        let detours = ports[count..].iter().filter_map(|port| Some(Detour::to(port.address(), round_trip?)));
+        let detours = ports[count..].iter().filter_map(|port| match handicap? {
+            Handicap::RoundTripMs(ms) => Some(Detour::to(port.address(), Duration::from_millis(ms))),
+            Handicap::LossPercent(percent) => Some(Detour::lossy(port.address(), percent)),
+            Handicap::SyncMs(_) => None,
+        });
         let detours = detours.collect::<Result<Vec<_>, _>>().context("make the ways between members")?;
         let advertised = |n: usize| detours.get(n).map_or_else(|| peers[n].clone(), |detour| format!("http://{}", detour.address()));
         let advertised: Vec<String> = (0..count).map(advertised).collect();

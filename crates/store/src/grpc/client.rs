@@ -1,6 +1,7 @@
 //! The calling side.
 
 use super::line::{self, Line};
+use super::socket::hasten;
 use super::spare::Spares;
 use super::{ANSWER_BYTES, CLUSTER, CONNECTION_WINDOW, MESSAGE_BYTES, SILENCE, STREAM_WINDOW, TO, Wire, buffered, written};
 use crate::link::{Lane, Link, LinkError, LinkResult, Transport};
@@ -174,7 +175,7 @@ impl Dialer {
     async fn dial(self, uri: &Uri) -> io::Result<Box<dyn Wire>> {
         let host = uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']').to_owned();
         let stream = self.reach(&host, uri.port_u16().unwrap_or(2380)).await?;
-        stream.set_nodelay(true)?;
+        hasten(&stream);
         if uri.scheme_str() != Some("https") {
             return Ok(Box::new(stream));
         }

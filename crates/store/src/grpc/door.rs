@@ -1,6 +1,7 @@
 //! The way from a listener to the server: TLS, who may call from where, and how many at once.
 
 use super::Wire;
+use super::socket::hasten;
 use super::spare::{Home, Peeked, Spares, peeked};
 use crate::config::{CallerCheck, PeerTls};
 use crate::seldom::Seldom;
@@ -105,8 +106,7 @@ fn gives_way<C: Eq, T>(all: &[(C, T)]) -> usize {
 }
 
 async fn greet(stream: TcpStream, from: IpAddr, Door { acceptor, callers, spares, ready, rejections }: Door) {
-    // Latency only.
-    let _slower = stream.set_nodelay(true);
+    hasten(&stream);
     let wire = match acceptor {
         None => Box::new(stream),
         Some(acceptor) => match secure(stream, from, &acceptor, callers).await {

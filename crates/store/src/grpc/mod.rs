@@ -4,6 +4,7 @@ mod client;
 mod door;
 mod line;
 mod server;
+mod socket;
 mod spare;
 
 pub(crate) use client::GrpcTransport;

@@ -1,4 +1,4 @@
-//! Members that are far from each other, or have slow disks, beside etcd's.
+//! Members that are far from each other, lose packets or have slow disks, beside etcd's.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -14,6 +14,8 @@ use super::stores::{MEMBERS, usual_load};
 pub const ROUND_TRIPS_MS: [u64; 4] = [2, 20, 70, 150];
 /// A cloud's faster and slower volumes, and a disk that spins.
 pub const SYNCS_MS: [u64; 3] = [1, 3, 10];
+/// A link that is overloaded, and one that is faulty.
+pub const LOSSES_PERCENT: [u8; 2] = [1, 5];
 /// Operations a second: few enough to leave the processors out of it, and several in each round of all but the shortest.
 const RATE: u64 = 300;
 /// So many that none is still waiting when it is due again.
@@ -47,6 +49,12 @@ struct Row {
 /// Writes and reads with each of these round trips between members.
 pub async fn distance(round_trips_ms: &[u64], args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Handicaps> {
     let handicaps = round_trips_ms.iter().copied().map(Handicap::RoundTripMs);
+    Box::pin(run(handicaps, [Workload::Put, Workload::Range], args, dir, progress)).await
+}
+
+/// Writes and reads while so many of a hundred packets between members are lost.
+pub async fn losses(percents: &[u8], args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Handicaps> {
+    let handicaps = percents.iter().copied().map(Handicap::LossPercent);
     Box::pin(run(handicaps, [Workload::Put, Workload::Range], args, dir, progress)).await
 }
 
@@ -98,6 +106,7 @@ fn name(handicap: Handicap) -> String {
     match handicap {
         Handicap::RoundTripMs(ms) => format!("members {ms} ms apart"),
         Handicap::SyncMs(ms) => format!("syncs {ms} ms longer"),
+        Handicap::LossPercent(percent) => format!("{percent}% of packets lost"),
     }
 }
 

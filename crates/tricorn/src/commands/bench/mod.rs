@@ -15,7 +15,7 @@ use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde::Serialize;
 use tricorn_bench::{api, compare, kv};
 
-use self::handicaps::{Handicaps, ROUND_TRIPS_MS, SYNCS_MS};
+use self::handicaps::{Handicaps, LOSSES_PERCENT, ROUND_TRIPS_MS, SYNCS_MS};
 
 /// Loads with figures: how much is done in a second, how long one request takes, what it costs.
 #[derive(clap::Args)]
@@ -42,7 +42,7 @@ enum Verb {
     Api(api::ApiArgs),
     /// The same loads against our servers and the machine's etcd, in turns
     Compare(compare::CompareArgs),
-    /// The store beside etcd: all loads, the leader's death, housekeeping, distance, slow disks
+    /// The store beside etcd: all loads, the leader's death, housekeeping, distance, lost packets, slow disks
     Stores(report::Args),
     /// The p99 of even writes during compaction, snapshots, defragmentation and catching up
     Calm(calm::Args),
@@ -53,6 +53,14 @@ enum Verb {
         /// Milliseconds of a round trip between any two members
         #[arg(long, value_delimiter = ',', default_values_t = ROUND_TRIPS_MS, value_parser = clap::value_parser!(u64).range(1..=200))]
         round_trips: Vec<u64>,
+        #[command(flatten)]
+        args: handicaps::Args,
+    },
+    /// Writes and reads of members that lose some of each other's packets, beside etcd's
+    Losses {
+        /// Packets of a hundred that are lost
+        #[arg(long, value_delimiter = ',', default_values_t = LOSSES_PERCENT, value_parser = clap::value_parser!(u8).range(1..=20))]
+        percent: Vec<u8>,
         #[command(flatten)]
         args: handicaps::Args,
     },
@@ -89,6 +97,9 @@ impl Args {
             Verb::Crowds(args) => forms(&Box::pin(crowds::run(&args, scratch()?.path(), &progress)).await?, crowds::Crowds::to_text),
             Verb::Distance { round_trips, args } => {
                 forms(&handicaps::distance(&round_trips, &args, scratch()?.path(), &progress).await?, Handicaps::to_text)
+            }
+            Verb::Losses { percent, args } => {
+                forms(&handicaps::losses(&percent, &args, scratch()?.path(), &progress).await?, Handicaps::to_text)
             }
             Verb::Disks { syncs, args } => forms(&handicaps::disks(&syncs, &args, scratch()?.path(), &progress).await?, Handicaps::to_text),
             Verb::Apis(args) => forms(&Box::pin(apis::run(&args, scratch()?.path(), &progress)).await?, apis::Apis::to_text),

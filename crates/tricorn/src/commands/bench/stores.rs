@@ -13,7 +13,7 @@ use tricorn_bench::{EtcdCluster, Steps, Workload, at_share};
 
 use super::calm::EVEN;
 use super::crowds::{self, Crowds};
-use super::handicaps::{self, Handicaps, ROUND_TRIPS_MS, SYNCS_MS};
+use super::handicaps::{self, Handicaps, LOSSES_PERCENT, ROUND_TRIPS_MS, SYNCS_MS};
 use super::report::Args;
 
 /// Members of each store.
@@ -38,6 +38,8 @@ pub struct Stores {
     crowds: Crowds,
     /// Members that are far apart.
     distances: Handicaps,
+    /// Members that lose packets.
+    losses: Handicaps,
     /// Members whose syncs are slow.
     disks: Handicaps,
 }
@@ -66,6 +68,7 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Stores>
     let crowds = crowds::run(&crowds::Args { etcd: args.etcd.clone(), percent: 100 }, dir, progress).await?;
     let slowed = handicaps::Args { etcd: args.etcd.clone(), duration: args.duration };
     let distances = handicaps::distance(&ROUND_TRIPS_MS, &slowed, dir, progress).await?;
+    let losses = handicaps::losses(&LOSSES_PERCENT, &slowed, dir, progress).await?;
     let disks = handicaps::disks(&SYNCS_MS, &slowed, dir, progress).await?;
     let mut compared = Vec::new();
     for (purpose, loads) in [("loads", loads(args.duration)), ("lasting", lasting_loads())].into_iter().filter(|_| args.rounds > 0) {
@@ -75,7 +78,7 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Stores>
         }
     }
     let calm = calms.try_into().ok().context("both stores were measured")?;
-    Ok(Stores { loads: compared, first_write_ms, first_write_after_silence_ms, calm, crowds, distances, disks })
+    Ok(Stores { loads: compared, first_write_ms, first_write_after_silence_ms, calm, crowds, distances, losses, disks })
 }
 
 /// Every load, as `tricorn bench kv` has it without flags.
@@ -142,6 +145,8 @@ impl Stores {
             + &self.crowds.to_text()
             + "\n"
             + &self.distances.to_text()
+            + "\n"
+            + &self.losses.to_text()
             + "\n"
             + &self.disks.to_text()
     }
