@@ -1,12 +1,13 @@
 //! A leader asks the voters whether they still follow it, and need not wait for their answers to the last time.
 //!
 //! openraft sends a member no heartbeat while another is under way, so that a reader waits for what is left of that one and then for its own:
-//! up to two round trips. These are heartbeats too, on streams of their own (`docs/decisions/0046-readers-have-their-own-heartbeats.md`).
+//! up to two round trips, or until TCP has noticed a lost packet. These are heartbeats too, on streams of their own (`docs/decisions/0046-readers-have-their-own-heartbeats.md`).
 
 use crate::counters::Counters;
 use crate::link::{Lane, Links};
 use crate::members::is_quorum;
 use crate::mutation::{Mutation, active};
+use crate::network::REDIAL;
 use crate::pulse::{Pulse, is_yes};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -16,6 +17,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 use tricorn_proto::peer::{AppendRequest, Vote};
 
 /// The streams to the voters.
@@ -24,7 +26,8 @@ pub(crate) struct Canvass {
     links: Arc<Links>,
     counters: Arc<Counters>,
     patience: Duration,
-    pulses: Mutex<BTreeMap<u64, Pulse>>,
+    /// With the time at which each was opened.
+    pulses: Mutex<BTreeMap<u64, (Pulse, Instant)>>,
 }
 
 impl Canvass {
@@ -42,14 +45,18 @@ impl Canvass {
     /// Each answer names its member, if that agrees.
     fn ask(&self, vote: Vote, others: BTreeSet<u64>) -> Vec<impl Future<Output = Option<u64>> + use<>> {
         let mut pulses = self.pulses.lock();
-        pulses.retain(|member, pulse| others.contains(member) && !pulse.has_ended());
+        // One that has ended at once stays for a while: a member that is down is not to be called in every round.
+        pulses.retain(|member, (pulse, opened)| others.contains(member) && !(pulse.has_ended() && opened.elapsed() >= REDIAL));
         // It names no entry, so that one which is behind can agree.
         let heartbeat = AppendRequest { vote: Some(vote), ..AppendRequest::default() };
         let ask = |member| {
-            let pulse = match pulses.entry(member) {
+            let (pulse, _) = match pulses.entry(member) {
                 Entry::Occupied(open) => open.into_mut(),
-                Entry::Vacant(none) => none.insert(Pulse::on(self.links.get(member, Lane::Control).ok()?, self.patience)),
+                Entry::Vacant(none) => none.insert((Pulse::on(self.links.get(member, Lane::Control).ok()?, self.patience), Instant::now())),
             };
+            if pulse.has_ended() {
+                return None;
+            }
             self.counters.peer_sent_bytes.add(heartbeat.encoded_len() as u64);
             Some(pulse.beat(heartbeat.clone()).map(move |answer| is_yes(&answer).then_some(member)))
         };
@@ -70,6 +77,20 @@ async fn tally(me: u64, voters: &[BTreeSet<u64>], answers: impl IntoIterator<Ite
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::grpc::GrpcTransport;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_cannot_be_reached_is_not_called_in_every_round() {
+        let (links, counters) = (Arc::new(Links::new(Arc::new(GrpcTransport::new(None, None)))), Arc::<Counters>::default());
+        links.learn(2, &["no URL".to_owned()]);
+        let canvass = Canvass::new(1, links, counters.clone(), REDIAL * 10);
+        let bytes = AppendRequest { vote: Some(Vote::default()), ..AppendRequest::default() }.encoded_len() as u64;
+        for calls in [1, 1, 2, 2, 3] {
+            assert!(!canvass.confirms(Vote::default(), &[[1, 2].into()]).await);
+            assert_eq!(counters.peer_sent_bytes.get(), calls * bytes);
+            tokio::time::advance(REDIAL / 2).await;
+        }
+    }
 
     #[test]
     fn a_quorum_of_each_set_is_waited_for_and_nobody_else() {

@@ -37,7 +37,7 @@ pub enum Mutation {
     WriteAfterFailure,
     /// A member that has lost its log goes on from any other's state.
     PromisesForgotten,
-    /// A leader that is far from the others answers readers without hearing from a quorum.
+    /// A leader answers readers without hearing from a quorum.
     NobodyAsked,
 }
 

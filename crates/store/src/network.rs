@@ -33,7 +33,7 @@ use tricorn_proto::peer;
 use tricorn_proto::peer::append_reply::Result as Reply;
 
 /// Between two tries to reach a member that is not there: one that comes back should not wait long to be heard of.
-const REDIAL: Duration = Duration::from_millis(100);
+pub(crate) const REDIAL: Duration = Duration::from_millis(100);
 /// Between two tries to send a member the state, at most.
 const LONGEST_REST: Duration = Duration::from_secs(10);
 /// How long votes and transfers wait for their answer.

@@ -4,7 +4,7 @@
 //! the cost of an entry, of a message and of waking up is shared by many commands: with two groups under way, each would be half as large,
 //! and no command would be answered sooner. Those who have just been answered may be waited for: see [`Gathering`].
 //!
-//! That holds while a round is work. Where it is mostly the way between members, groups follow each other: see [`Stride`]. A follower
+//! That holds while a round is work. Where it is mostly the way between members, or is overdue, groups follow each other: see [`Stride`]. A follower
 //! forwards what it has at once, and leaves all waiting to the leader (`docs/decisions/0045-only-the-leader-waits.md`).
 
 use crate::error::{Error, Result};

@@ -50,7 +50,7 @@ pub(crate) async fn serve_indices(node: Arc<Node>, queue: mpsc::Receiver<Waiter<
     rounds(queue, &node.stop, || node.distance(), || node.confirm(&canvass)).await;
 }
 
-/// Plays rounds, each for whoever has come before it began: one after the other, unless members are far apart.
+/// Plays rounds, each for whoever has come before it began: one after the other, unless [`Stride`] says otherwise.
 async fn rounds<T, F, Fut>(mut queue: mpsc::Receiver<Waiter<T>>, stop: &CancellationToken, distance: impl Fn() -> Duration, round: F)
 where
     T: Clone,
@@ -213,11 +213,8 @@ impl Node {
         tokio::time::timeout(self.election_timeout * 2, round).await.unwrap_or(Ok(Attempt::Again))
     }
 
-    /// The same in one round trip, where that is worth it and all is well. Whatever else there may be is for Raft to find out.
+    /// The same in one round trip, where all is well. Whatever else there may be is for Raft to find out.
     async fn canvassed(&self, canvass: &Canvass) -> Option<u64> {
-        if self.distance().is_zero() {
-            return None;
-        }
         let leading =
             |state: &RaftState<Types>| Some((committed_as_leader(state)?, vote_to_wire(state.vote_ref()), voters(state).to_vec()));
         let (index, vote, voters) = self.look(self.deadline(), leading).await.ok()??;

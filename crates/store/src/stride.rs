@@ -4,6 +4,8 @@
 //! apart it is mostly waiting, and who came just too late would wait for a whole round more. So the next round leaves when the last one would
 //! have been back but for the distance. Under load rounds take longer, and so become fewer and larger by themselves.
 //!
+//! A near round that is overdue may have lost a packet, which TCP learns soonest from the next one: so a few follow it.
+//!
 //! What a follower forwards is no round of the disks: the leader makes entries of it. One at a time there too would have a write wait twice.
 
 use std::collections::VecDeque;
@@ -20,6 +22,10 @@ const MOSTLY_WORK: u32 = 3;
 const RISE: u32 = 8;
 /// After so many times the usual time the leader may be gone. What is sent to it then fails, and what is kept back can go to the next one.
 const OVERDUE: u32 = 4;
+/// Rounds that follow one which is overdue, at most: what is sent again may be lost again.
+const FOLLOWING: usize = 6;
+/// No round is overdue sooner: a busy processor makes such delays.
+const HICCUP: Duration = Duration::from_millis(10);
 
 /// The rounds that are under way, and how long they take.
 #[derive(Default)]
@@ -49,6 +55,13 @@ impl Stride {
 
     /// When the next round may leave, `now` at the earliest. None: not before another is back.
     pub fn due(&self, now: Instant, distance: Duration) -> Option<Instant> {
+        self.due_by_distance(now, distance).or_else(|| {
+            let last = self.left.back().filter(|_| self.left.len() <= FOLLOWING && !self.usual.is_zero())?;
+            Some(now.max(*last + HICCUP.max(self.usual * OVERDUE)))
+        })
+    }
+
+    fn due_by_distance(&self, now: Instant, distance: Duration) -> Option<Instant> {
         let Some(last) = self.left.back() else { return Some(now) };
         let stride = self.usual.saturating_sub(distance).max(distance / FINEST);
         (self.is_far(distance) && self.left.len() < MOST).then(|| now.max(*last + stride))
@@ -57,7 +70,7 @@ impl Stride {
     /// The same for what is forwarded.
     pub fn due_to_leader(&self, now: Instant, distance: Duration) -> Option<Instant> {
         let goes_well = self.left.len() < MOST && self.left.front().is_some_and(|first| now - *first < self.usual * OVERDUE);
-        if goes_well && !self.is_far(distance) { Some(now) } else { self.due(now, distance) }
+        if goes_well && !self.is_far(distance) { Some(now) } else { self.due_by_distance(now, distance) }
     }
 }
 
@@ -90,7 +103,7 @@ mod tests {
             let mut stride = after([round; 200], now);
             assert_eq!(stride.due(now, MS * distance), Some(now), "{why}: none is under way");
             stride.left(now);
-            let due = stride.due(now, MS * distance).map(|due| (due - now + MS / 2).as_millis());
+            let due = stride.due_by_distance(now, MS * distance).map(|due| (due - now + MS / 2).as_millis());
             assert_eq!(due, next, "{why}");
         }
     }
@@ -108,6 +121,17 @@ mod tests {
             let (mut stride, now) = (after([12; 200], begun), begun + MS * since);
             (0..under_way).for_each(|_| stride.left(begun));
             assert_eq!(stride.due_to_leader(now, MS * distance).map(|due| (due - now + MS / 2).as_millis()), next, "{why}");
+        }
+    }
+
+    #[test]
+    fn a_few_follow_a_near_one_that_is_overdue() {
+        for (rounds, every, count, why) in [(&[][..], 0, 0, "nothing is usual yet"), (&[1], 10, 6, "quick"), (&[12; 200], 48, 6, "slow")] {
+            let begun = Instant::now();
+            let mut stride = after(rounds.iter().copied(), begun);
+            stride.left(begun);
+            let next = || stride.due(begun, Duration::ZERO).inspect(|due| stride.left(*due)).map(|due| (due - begun + MS / 2).as_millis());
+            assert_eq!(Vec::from_iter(std::iter::from_fn(next).take(MOST)), Vec::from_iter((1..=count).map(|nth| nth * every)), "{why}");
         }
     }
 
