@@ -45,6 +45,17 @@ async fn members_that_are_far_apart_are_measured_on_both_sides() {
     }
 }
 
+#[tokio::test]
+async fn members_that_lose_packets_are_measured_on_both_sides() {
+    let ran = run_within(SOON, binary(), &["bench", "losses", "--percent", "2", "--duration", "1", "-o", "json"], &[]).await;
+    let rows: Vec<Value> = serde_json::from_str(&ran.ok()).unwrap();
+    let loads: Vec<_> = rows.iter().map(|row| json!([row["loss_percent"], row["workload"]])).collect();
+    assert_eq!(loads, ["put", "put", "range", "range"].map(|workload| json!([2, workload])));
+    for measured in rows.iter().flat_map(|row| row["measured"].as_array().unwrap()) {
+        assert!(measured["operations"].as_u64().unwrap() > 0, "{measured}");
+    }
+}
+
 /// No write is answered before a sync that has begun after it came.
 #[tokio::test]
 async fn members_with_slow_disks_are_measured_on_both_sides() {

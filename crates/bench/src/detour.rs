@@ -123,14 +123,18 @@ mod tests {
     use super::*;
     use std::net::UdpSocket;
 
-    /// Nobody sends a datagram again, and on loopback it is there when it has been sent. Chance leaves these bounds less than once in a billion.
+    /// Nobody sends a datagram again. Chance leaves these bounds less than once in a billion.
     #[test]
     fn about_as_many_packets_are_lost_as_is_said() {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         socket.connect(socket.local_addr().unwrap()).unwrap();
-        socket.set_nonblocking(true).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         lose(&socket, 20).unwrap();
-        let arrived = (0..2000).filter(|_| socket.send(&[0]).is_ok() && socket.recv(&mut [0]).is_ok()).count();
-        assert!((1480..1720).contains(&arrived), "{arrived}");
+        (0..200).for_each(|_| assert_eq!(socket.send(&[0]).unwrap(), 1));
+        // An empty one says that no more come.
+        lose(&socket, 0).unwrap();
+        socket.send(&[]).unwrap();
+        let arrived = (0..=200).take_while(|_| socket.recv(&mut [0]).unwrap() > 0).count();
+        assert!((120..192).contains(&arrived), "{arrived}");
     }
 }

@@ -1,7 +1,8 @@
 //! A leader asks the voters whether they still follow it, and need not wait for their answers to the last time.
 //!
 //! openraft sends a member no heartbeat while another is under way, so that a reader waits for what is left of that one and then for its own:
-//! up to two round trips, or until TCP has noticed a lost packet. These are heartbeats too, on streams of their own (`docs/decisions/0046-readers-have-their-own-heartbeats.md`).
+//! up to two round trips, or until TCP has noticed a lost packet. These are heartbeats too, on streams of their own
+//! (`docs/decisions/0046-readers-have-their-own-heartbeats.md`).
 
 use crate::counters::Counters;
 use crate::link::{Lane, Links};
@@ -54,11 +55,9 @@ impl Canvass {
                 Entry::Occupied(open) => open.into_mut(),
                 Entry::Vacant(none) => none.insert((Pulse::on(self.links.get(member, Lane::Control).ok()?, self.patience), Instant::now())),
             };
-            if pulse.has_ended() {
-                return None;
-            }
+            let answer = pulse.beat(heartbeat.clone()).ok()?;
             self.counters.peer_sent_bytes.add(heartbeat.encoded_len() as u64);
-            Some(pulse.beat(heartbeat.clone()).map(move |answer| is_yes(&answer).then_some(member)))
+            Some(answer.map(move |answer| is_yes(&answer).then_some(member)))
         };
         others.into_iter().filter_map(ask).collect()
     }

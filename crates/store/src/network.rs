@@ -4,7 +4,7 @@ use crate::counters::Counters;
 use crate::host;
 use crate::link::{Lane, LinkError, LinkResult, Links};
 use crate::machine::SnapshotData;
-use crate::pulse::Pulse;
+use crate::pulse::{Pulse, is_yes};
 use crate::types::{
     Member, SnapshotMeta, SnapshotOf, Types, VoteOf, entry_from_wire, entry_to_wire, from_wire, to_wire, vote_from_wire, vote_to_wire,
 };
@@ -219,19 +219,21 @@ pub(crate) fn meta_to_wire(meta: &SnapshotMeta, vote: Option<&VoteOf>) -> peer::
 }
 
 impl Network {
-    /// One heartbeat. The stream is kept only when the answer has come: the next is not to wait behind one that was given up.
     async fn beat(&mut self, request: peer::AppendRequest) -> LinkResult<peer::AppendReply> {
         // The member may have been started anew since.
-        if let Some(mut kept) = self.pulse.take()
-            && let Ok(reply) = kept.beat(request.clone()).await
+        if let Some(kept) = self.pulse.take()
+            && let answer @ Ok(_) = self.beat_on(kept, request.clone()).await
         {
-            self.pulse = Some(kept);
-            return Ok(reply);
+            return answer;
         }
-        let mut pulse = Pulse::on(self.links.get(self.target, self.lane)?, self.lease);
-        let reply = pulse.beat(request).await?;
-        self.pulse = Some(pulse);
-        Ok(reply)
+        self.beat_on(Pulse::on(self.links.get(self.target, self.lane)?, self.lease), request).await
+    }
+
+    /// The stream is kept only when a yes has come: the next heartbeat is not to wait behind one that was given up, or go into one that ends.
+    async fn beat_on(&mut self, mut pulse: Pulse, request: peer::AppendRequest) -> LinkResult<peer::AppendReply> {
+        let answer = pulse.beat(request)?.await;
+        self.pulse = is_yes(&answer).then_some(pulse);
+        answer
     }
 
     async fn ask_vote(&self, rpc: VoteRequest<Types>, pre_vote: bool) -> Result<VoteResponse<Types>, RPCError<Types>> {

@@ -57,14 +57,13 @@ impl Pulse {
         Self { requests, waiting, _listener: AbortOnDropHandle::new(listener) }
     }
 
-    /// Sends `request` now, unless the stream has ended or is full, and tells what the member says to it.
-    pub fn beat(&mut self, request: AppendRequest) -> impl Future<Output = Answer> + use<> {
+    /// Sends `request` now, and tells what the member says to it. Fails where the stream has ended or is full.
+    pub fn beat(&mut self, request: AppendRequest) -> LinkResult<impl Future<Output = Answer> + use<>> {
+        let (Ok(stream), Ok(waiting)) = (self.requests.try_reserve(), self.waiting.try_reserve()) else { return Err(unanswered()) };
         let (asker, answer) = oneshot::channel();
-        if let (Ok(stream), Ok(waiting)) = (self.requests.try_reserve(), self.waiting.try_reserve()) {
-            waiting.send(asker);
-            stream.send(request);
-        }
-        answer.unwrap_or_else(|_| Err(unanswered()))
+        waiting.send(asker);
+        stream.send(request);
+        Ok(answer.unwrap_or_else(|_| Err(unanswered())))
     }
 
     pub fn has_ended(&self) -> bool {
@@ -104,7 +103,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn no_heartbeat_waits_for_another_and_each_has_its_own_answer() {
         let (mut pulse, mut arrived, answer) = pulse();
-        let [gone, second, refused, last] = [(); 4].map(|()| pulse.beat(AppendRequest::default()));
+        let [gone, second, refused, last] = [(); 4].map(|()| pulse.beat(AppendRequest::default()).unwrap());
         assert_eq!(count(&mut arrived), 4);
         drop(gone);
         let no = Reply::HigherVote(Vote::default());
@@ -116,10 +115,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_silent_member_is_asked_so_often_and_for_so_long() {
         let (mut pulse, mut arrived, _answer) = pulse();
-        let asked: Vec<_> = (0..2 * AHEAD).map(|_| pulse.beat(AppendRequest::default())).collect();
-        let (sent, begun) = (count(&mut arrived), tokio::time::Instant::now());
+        let asked: Vec<_> = (0..2 * AHEAD).filter_map(|_| pulse.beat(AppendRequest::default()).ok()).collect();
+        let (sent, begun) = ([asked.len(), count(&mut arrived)], tokio::time::Instant::now());
         assert!(futures::future::join_all(asked).await.iter().all(Result::is_err));
-        assert_eq!((sent, begun.elapsed(), pulse.has_ended()), (AHEAD, PATIENCE, true));
+        assert_eq!((sent, begun.elapsed(), pulse.has_ended()), ([AHEAD; 2], PATIENCE, true));
     }
 
     /// openraft leaves a member alone for a while only if it was not reached.
@@ -127,6 +126,6 @@ mod tests {
     async fn the_first_is_told_why_there_is_no_stream() {
         let refused = LinkError { unsent: true, late: false, reason: "nobody is there".to_owned() };
         let mut pulse = Pulse::new(|requests| async { Err(refused).inspect_err(|_| drop(requests)) }, PATIENCE);
-        assert!(pulse.beat(AppendRequest::default()).await.unwrap_err().unsent);
+        assert!(pulse.beat(AppendRequest::default()).unwrap().await.unwrap_err().unsent);
     }
 }
