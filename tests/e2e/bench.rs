@@ -34,11 +34,16 @@ async fn every_crowd_is_measured_on_both_sides() {
     assert!(rows.iter().all(|row| (0..2).all(|side| row["rss_bytes"][side].as_u64().unwrap() > 10 << 20)), "{rows:?}");
 }
 
+/// The rows of a second of each load, on members with one handicap.
+async fn handicapped([verb, flag, amount]: [&str; 3]) -> Vec<Value> {
+    let ran = run_within(SOON, binary(), &["bench", verb, flag, amount, "--duration", "1", "-o", "json"], &[]).await;
+    serde_json::from_str(&ran.ok()).unwrap()
+}
+
 /// At this distance nothing could be written once. A busy machine makes nothing quicker than light, so only that is asked of the times.
 #[tokio::test]
 async fn members_that_are_far_apart_are_measured_on_both_sides() {
-    let ran = run_within(SOON, binary(), &["bench", "distance", "--round-trips", "60", "--duration", "1", "-o", "json"], &[]).await;
-    let rows: Vec<Value> = serde_json::from_str(&ran.ok()).unwrap();
+    let rows = handicapped(["distance", "--round-trips", "60"]).await;
     assert_eq!(rows.len(), 4);
     for measured in rows.iter().flat_map(|row| row["measured"].as_array().unwrap()) {
         assert!(measured["operations"].as_u64().unwrap() > 0 && measured["p50_ms"].as_f64().unwrap() >= 60.0, "{measured}");
@@ -47,8 +52,7 @@ async fn members_that_are_far_apart_are_measured_on_both_sides() {
 
 #[tokio::test]
 async fn members_that_lose_packets_are_measured_on_both_sides() {
-    let ran = run_within(SOON, binary(), &["bench", "losses", "--percent", "2", "--duration", "1", "-o", "json"], &[]).await;
-    let rows: Vec<Value> = serde_json::from_str(&ran.ok()).unwrap();
+    let rows = handicapped(["losses", "--percent", "2"]).await;
     let loads: Vec<_> = rows.iter().map(|row| json!([row["loss_percent"], row["workload"]])).collect();
     assert_eq!(loads, ["put", "put", "range", "range"].map(|workload| json!([2, workload])));
     for measured in rows.iter().flat_map(|row| row["measured"].as_array().unwrap()) {
@@ -59,8 +63,7 @@ async fn members_that_lose_packets_are_measured_on_both_sides() {
 /// No write is answered before a sync that has begun after it came.
 #[tokio::test]
 async fn members_with_slow_disks_are_measured_on_both_sides() {
-    let ran = run_within(SOON, binary(), &["bench", "disks", "--syncs", "40", "--duration", "1", "-o", "json"], &[]).await;
-    let rows: Vec<Value> = serde_json::from_str(&ran.ok()).unwrap();
+    let rows = handicapped(["disks", "--syncs", "40"]).await;
     let loads: Vec<_> = rows.iter().map(|row| json!([row["sync_ms"], row["workload"]])).collect();
     assert_eq!(loads, ["put", "put", "mixed", "mixed"].map(|workload| json!([40, workload])));
     for measured in rows[..2].iter().flat_map(|row| row["measured"].as_array().unwrap()) {
