@@ -137,4 +137,20 @@ mod tests {
         let arrived = (0..=200).take_while(|_| socket.recv(&mut [0]).unwrap() > 0).count();
         assert!((120..192).contains(&arrived), "{arrived}");
     }
+
+    /// What is sent before the detour has taken the connection is not lost: so it is tried until something is.
+    #[test]
+    fn what_is_lost_on_a_detour_does_not_arrive_in_either_direction() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let detour = Detour::lossy(listener.local_addr().unwrap(), 100).unwrap();
+        let near = TcpStream::connect(detour.address()).unwrap();
+        let (far, _) = listener.accept().unwrap();
+        for (mut from, mut to) in [(&near, &far), (&far, &near)] {
+            from.set_nodelay(true).unwrap();
+            to.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
+            let is_lost =
+                |_| from.write_all(&[0]).and_then(|()| to.read(&mut [0])).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+            assert!((0..10_000).any(is_lost));
+        }
+    }
 }
