@@ -219,6 +219,7 @@ pub(crate) fn meta_to_wire(meta: &SnapshotMeta, vote: Option<&VoteOf>) -> peer::
 }
 
 impl Network {
+    /// On the stream of the last heartbeat, where it can: a new one for each makes an idle group a seventh dearer.
     async fn beat(&mut self, request: peer::AppendRequest) -> LinkResult<peer::AppendReply> {
         // The member may have been started anew since.
         if let Some(kept) = self.pulse.take()

@@ -20,7 +20,8 @@ const MOST: usize = 2 * FINEST as usize;
 const MOSTLY_WORK: u32 = 3;
 /// The usual time rises by this part of what a round takes longer. It falls at once: a hiccup must not slow down those after it.
 const RISE: u32 = 8;
-/// After so many times the usual time the leader may be gone. What is sent to it then fails, and what is kept back can go to the next one.
+/// After so many times the usual time a round is overdue. A leader then lets another follow, since a packet may be lost. A follower keeps
+/// the next ones back, since the leader may be gone: what is sent to it then fails, and what is kept back can go to the next one.
 const OVERDUE: u32 = 4;
 /// Rounds that follow one which is overdue, at most: what is sent again may be lost again.
 const FOLLOWING: usize = 6;
