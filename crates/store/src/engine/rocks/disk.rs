@@ -34,7 +34,7 @@ impl Default for RocksOptions {
     }
 }
 
-/// Files of history that are merged together: each row is copied once until there are so many times as many.
+/// Runs of history at which a merge is due. Which of them it takes, [`like_with_like`] says.
 pub(super) const PAST_RUNS: i32 = 16;
 
 /// Seconds after which all of history is merged, though too little is written for that to happen by itself: what was forgotten gives its
@@ -56,7 +56,7 @@ const UNCACHE: &str = "uncache_aggressiveness=10000";
 
 /// Bytes of a table that go to the disk at once; the next wait until it has taken these. A sync of the log waits for all that the disk has been
 /// given. How soon they follow is for [`super::pace`] to say.
-const BURST_BYTES: u64 = 256 << 10;
+pub(super) const BURST_BYTES: u64 = 256 << 10;
 /// Bytes that a merge asks of the disk at once, for the same reason.
 const AHEAD_BYTES: usize = 256 << 10;
 
@@ -150,7 +150,8 @@ pub(super) fn merged_together(table: Table) -> i32 {
     }
 }
 
-/// Files are merged with others that are at most twice as large as all before them.
+/// Files are merged with others that are at most twice as large as all before them: the first three merges take all there is. To leave the
+/// older ones out saves a twentieth of a put's processor time, but what compactions have forgotten then makes the state a quarter larger.
 fn like_with_like() -> UniversalCompactOptions {
     let mut options = UniversalCompactOptions::default();
     options.set_size_ratio(100);

@@ -1,5 +1,6 @@
 //! Where RocksDB asks us: while it makes a table, and to remove one. It does so through classes that only C++ can make, in `hooks.cc`.
 
+use super::disk::BURST_BYTES;
 use super::effort::Effort;
 use super::pace::Pace;
 use crate::engine::trash::Trash;
@@ -47,6 +48,25 @@ impl Hooks {
         // SAFETY: nobody else looks at the options meanwhile, and hooks may be used and dropped on any thread.
         unsafe { tricorn_set_hooks(options.as_raw_ptr(), Arc::into_raw(self).cast(), wait, remove, release) }
     }
+
+    /// Rests before so many bytes are written; with none, only for the processor's sake.
+    pub fn wait(&self, mut bytes: u64) {
+        if self.pace.lock().is_leisurely(Instant::now()) {
+            EFFORT.with_borrow_mut(Effort::ease);
+            #[cfg(test)]
+            {
+                *self.eased.lock() += 1;
+            }
+        }
+        // A large value comes in one piece. One rest for all of it could outlast the calm, and a flood of writes would wait for its end.
+        while bytes > 0 {
+            let burst = bytes.min(BURST_BYTES);
+            let rest = self.pace.lock().rest(Instant::now(), burst);
+            #[allow(clippy::disallowed_methods)] // a thread of RocksDB's
+            std::thread::sleep(rest);
+            bytes -= burst;
+        }
+    }
 }
 
 thread_local! {
@@ -57,18 +77,7 @@ thread_local! {
 unsafe extern "C" fn wait(hooks: *const c_void, bytes: i64) {
     // SAFETY: it is what `Arc::into_raw` has made, and has not been released.
     let hooks = unsafe { &*hooks.cast::<Hooks>() };
-    if hooks.pace.lock().is_leisurely(Instant::now()) {
-        EFFORT.with_borrow_mut(Effort::ease);
-        #[cfg(test)]
-        {
-            *hooks.eased.lock() += 1;
-        }
-    }
-    if bytes > 0 {
-        let rest = hooks.pace.lock().rest(Instant::now(), bytes.unsigned_abs());
-        #[allow(clippy::disallowed_methods)] // a thread of RocksDB's
-        std::thread::sleep(rest);
-    }
+    hooks.wait(bytes.try_into().unwrap_or(0));
 }
 
 /// Whether the file is gone.

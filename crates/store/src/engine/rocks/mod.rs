@@ -296,9 +296,11 @@ impl Engine for RocksEngine {
         if sync { self.flush() } else { Ok(()) }
     }
 
-    /// The pace does not hear of it: a compaction would pass for many clients, and have tables made in a hurry beside the few that there are.
+    /// The pace tells it from a write: a compaction would pass for many clients, and have tables made in a hurry beside the few that there are.
     fn keep_house(&self, changes: Vec<Change>) -> io::Result<()> {
-        self.commit(self.batch(&changes)?, &changes, || self.batch(&changes))
+        let batch = self.batch(&changes)?;
+        self.hooks.pace.lock().kept_house(Instant::now(), batch.size_in_bytes() as u64);
+        self.commit(batch, &changes, || self.batch(&changes))
     }
 
     fn delete_range(&self, table: Table, start: &[u8], end: &[u8]) -> io::Result<()> {

@@ -100,6 +100,30 @@ fn tables_keep_to_the_pace_for_as_long_as_their_engine_is_open() {
 }
 
 #[test]
+fn a_large_value_makes_no_long_rest() {
+    let hooks = Hooks::new();
+    // As if a little were written all the time.
+    hooks.pace.lock().written(Instant::now() + Duration::from_secs(3600), 0);
+    let begun = Instant::now();
+    hooks.wait(1 << 20);
+    let (taken, left) = (begun.elapsed(), hooks.pace.lock().rest(Instant::now(), 0));
+    assert!(taken >= Duration::from_millis(240) && left <= Duration::from_millis(90), "{taken:?}, {left:?}");
+}
+
+/// A compaction of long keys filled the buffers sooner than they were written out, and every write stood still until one was free.
+#[test]
+fn tables_keep_up_with_what_a_compaction_deletes() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let (engine, before) = (opened(&disk), Instant::now());
+    engine.keep_house(vec![Change { table: Table::OLD, key: vec![7; 1 << 20].into(), value: None }]).unwrap();
+    let mut pace = disk.hooks.pace.lock();
+    assert_eq!([(); 2].map(|()| pace.rest(before, 1 << 20)), [Duration::ZERO; 2], "no client would be disturbed");
+    pace.written(before, 0);
+    assert_eq!([(); 2].map(|()| pace.rest(before, 1 << 20).as_millis()), [0, 62]);
+}
+
+#[test]
 fn who_writes_few_bytes_for_much_work_may_rest_often_and_a_reader_never() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());

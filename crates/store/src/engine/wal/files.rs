@@ -3,10 +3,12 @@
 //! Files are filled with zeros when they are made. Whoever writes over what has been written changes no block map: such a sync waits for
 //! its own bytes alone, and not for the file system's journal with all that others write meanwhile, a flush of the state for one. The next
 //! file is made ready, on a thread of its own, while the current one fills: in small steps with rests between them, as long as that keeps it ahead.
+//! Long batches gain nothing by that, and get the next file as far as it has come (`docs/decisions/0049-no-zeros-under-long-batches.md`).
 
 use crate::engine::readback::{damaged, judged};
 use crate::engine::sync_dir;
 use crate::engine::trash::Trash;
+use nix::fcntl::{FallocateFlags, fallocate};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
 use std::ops::Range;
@@ -24,11 +26,15 @@ const STEP: usize = 128 << 10;
 const REST: Duration = Duration::from_millis(25);
 /// The most at once, for a file that is late.
 const STRIDE: usize = 1 << 20;
-/// Bytes of one system call in that. The kernel caches a file in pieces as large as it was first written in, and works by the piece: small ones
+/// Bytes of one system call. The kernel caches a file in pieces as large as it was first written in, and works by the piece: small ones
 /// make a file four times as dear, and large ones every short batch that is written later.
 const PIECE: usize = 32 << 10;
 /// What is due of a file that somebody waits for.
 const ALL: usize = usize::MAX;
+/// The same where its room is enough, without more zeros; from a file system that cannot reserve room it asks for all.
+const ROOM: usize = ALL - 1;
+/// Bytes of a batch that takes the disk longer than its journal does.
+const LONG: usize = 256 << 10;
 /// Files that nobody needs, kept for later: a busy log lets go of eight to twelve at a time.
 pub(super) const KEPT: usize = 16;
 /// Bytes before the first batch: what this is, its size, a number that nobody can guess, and the checksum of all that.
@@ -156,6 +162,9 @@ fn make(dir: &Path, number: u32, size: u32, old: Option<(PathBuf, Arc<File>)>, d
         if !rest.is_zero() {
             std::thread::park_timeout(rest);
         }
+        if due.load(Ordering::Relaxed) == ROOM && fallocate(&file, FallocateFlags::empty(), 0, size.into()).is_ok() {
+            break;
+        }
         let to = end.min(made + bytes);
         wipe(&file, made..to)?;
         made = to;
@@ -165,6 +174,11 @@ fn make(dir: &Path, number: u32, size: u32, old: Option<(PathBuf, Arc<File>)>, d
     fs::rename(&fresh, &path)?;
     sync_dir(dir)?;
     opened(dir, number, Arc::new(file))
+}
+
+/// Writes into a file, of which the kernel may have cached nothing yet: see [`PIECE`].
+pub(super) fn write(file: &File, bytes: &[u8], at: usize) -> io::Result<()> {
+    bytes.chunks(PIECE).zip((at..).step_by(PIECE)).try_for_each(|(piece, at)| file.write_all_at(piece, at as u64))
 }
 
 /// Writes zeros over a part of a file, and waits until they are on the disk.
@@ -179,6 +193,10 @@ pub(super) fn wipe(file: &File, part: Range<usize>) -> io::Result<()> {
     file.sync_data()
 }
 
+fn if_long(bytes: usize) -> usize {
+    if bytes >= LONG { bytes } else { 0 }
+}
+
 /// Makes the next file ready before it is needed.
 #[derive(Debug)]
 pub(super) struct Supply {
@@ -189,6 +207,8 @@ pub(super) struct Supply {
     maker: Option<JoinHandle<io::Result<Ready>>>,
     /// Bytes of it that should be there by now.
     due: Arc<AtomicUsize>,
+    /// Bytes of the [`LONG`] batches in the current file.
+    long: usize,
     /// Files that nobody needs any more.
     old: Vec<(PathBuf, Arc<File>)>,
     trash: Arc<Trash>,
@@ -197,7 +217,7 @@ pub(super) struct Supply {
 impl Supply {
     /// With the next file, when it is there already.
     pub fn new(dir: &Path, ready: Option<Ready>, trash: Arc<Trash>) -> Self {
-        Self { dir: dir.to_owned(), ready, maker: None, due: Arc::default(), old: Vec::new(), trash }
+        Self { dir: dir.to_owned(), ready, maker: None, due: Arc::default(), long: 0, old: Vec::new(), trash }
     }
 
     /// Has the file with this number made ready, unless the next one is.
@@ -211,14 +231,16 @@ impl Supply {
         Ok(())
     }
 
-    /// Hears how far the current file is full. The next one is to be ready when that is half way.
-    pub fn filled(&self, bytes: usize) {
-        self.due.store(bytes * 2, Ordering::Relaxed);
+    /// Hears of the part of the current file that a batch has filled. The next one is to be ready when short ones have filled half of it.
+    pub fn filled(&mut self, batch: Range<usize>) {
+        self.long += if_long(batch.len());
+        self.due.store((batch.end - self.long) * 2, Ordering::Relaxed);
     }
 
     /// The file with this number, which is needed now and has to hold a batch of so many bytes.
     pub fn take(&mut self, number: u32, bytes: usize) -> io::Result<Ready> {
-        self.wait();
+        let long = std::mem::take(&mut self.long) + if_long(bytes);
+        self.wait(if long > SIZE as usize / 2 { ROOM } else { ALL });
         let needed = offset(bytes + BEGIN)?;
         match self.ready.take() {
             Some(ready) if ready.number == number && ready.size >= needed => Ok(ready),
@@ -252,9 +274,9 @@ impl Supply {
     }
 
     /// Waits for the file that is being made, so that nobody works in the directory behind its owner's back.
-    fn wait(&mut self) {
+    fn wait(&mut self, due: usize) {
         let Some(maker) = self.maker.take() else { return };
-        self.due.store(ALL, Ordering::Relaxed);
+        self.due.store(due, Ordering::Relaxed);
         maker.thread().unpark();
         match maker.join() {
             Ok(Ok(ready)) => self.ready = Some(ready),
@@ -267,6 +289,57 @@ impl Supply {
 
 impl Drop for Supply {
     fn drop(&mut self) {
-        self.wait();
+        self.wait(ALL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::MetadataExt;
+
+    const KIB: usize = 1 << 10;
+
+    #[test]
+    fn zeros_are_due_for_short_batches_and_not_waited_for_where_most_is_long() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut supply = Supply::new(dir.path(), None, Arc::new(Trash::new()));
+        // How many batches of how many KiB, and the one that needs the next file; the KiB that are due before it, and what is due then.
+        let cases: [(&[(usize, usize)], _, _, _); 5] = [
+            (&[(32, 255)], 255, 16_320, ALL),
+            (&[(31, 256)], 1, 0, ROOM),
+            (&[(1, 1)], 0, 2, ALL),
+            (&[(4, 1024), (40, 100)], 100, 8000, ALL),
+            (&[(10, 100), (3, 1024)], 5000, 2000, ROOM),
+        ];
+        for (number, (batches, last, before, then)) in (1..).zip(cases) {
+            supply.prepare(number).unwrap();
+            let mut at = 0;
+            for bytes in batches.iter().flat_map(|&(count, kib)| std::iter::repeat_n(kib * KIB, count)) {
+                supply.filled(at..at + bytes);
+                at += bytes;
+            }
+            assert_eq!(supply.due.load(Ordering::Relaxed), before * KIB, "{batches:?}");
+            assert_eq!(supply.take(number, last * KIB).unwrap().size, SIZE);
+            assert_eq!(supply.due.load(Ordering::Relaxed), then, "{batches:?}");
+        }
+    }
+
+    #[test]
+    fn a_file_of_which_only_the_room_is_due_has_it_and_reads_as_zeros_that_were_never_written() {
+        let written = || {
+            let counts = fs::read_to_string("/proc/thread-self/io").unwrap();
+            counts.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse::<usize>().unwrap()
+        };
+        let dir = tempfile::tempdir().unwrap();
+        for (number, due, zeros) in [(1, ALL, SIZE as usize), (2, ROOM, 0)] {
+            let before = written();
+            let made = make(dir.path(), number, SIZE, None, &AtomicUsize::new(due)).unwrap();
+            assert_eq!(written() - before, zeros + BEGIN);
+            assert!(made.file.metadata().unwrap().blocks() * 512 >= SIZE.into());
+            let mut bytes = Vec::new();
+            open(dir.path(), number, &mut bytes).unwrap();
+            assert!(bytes[BEGIN..].iter().all(|byte| *byte == 0));
+        }
     }
 }

@@ -23,7 +23,6 @@ use std::collections::btree_map;
 use std::fs::File;
 use std::io;
 use std::ops::Bound;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
@@ -86,9 +85,9 @@ impl Wal {
         let (current, base) = (&writer.current, writer.at);
         let operations = batch.take_operations();
         let bytes = batch.finish(current.mark, files::offset(writer.synced)?)?;
-        current.file.write_all_at(bytes, base as u64)?;
+        files::write(&current.file, bytes, base)?;
         writer.at += bytes.len();
-        writer.supply.filled(writer.at);
+        writer.supply.filled(base..writer.at);
         let mut rows = self.rows.lock();
         let rows = Arc::make_mut(&mut rows);
         rows.set_end(current.number, base + bytes.len());
@@ -226,7 +225,7 @@ fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
     };
     // What the process before this one wrote may not have been synced, nor the name that it gave a file. If its sync has failed, the kernel
     // still shows those pages and takes them for written: so they are written again.
-    current.file.write_all_at(&tail, (at - tail.len()) as u64)?;
+    files::write(&current.file, &tail, at - tail.len())?;
     current.file.sync_data()?;
     super::sync_dir(dir)?;
     supply.prepare(current.number + 1)?;

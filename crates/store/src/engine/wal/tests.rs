@@ -6,6 +6,7 @@ use crate::engine::trash::cut_to_nothing;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
