@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 
+// For its features alone: see `Cargo.toml`.
+use syn as _;
+
 const SOURCES: [&str; 3] = ["src/engine/rocks/hooks.cc", "src/engine/rocks/haste.cc", "src/engine/rocks/scrub.cc"];
 const HEADER: &str = "src/engine/rocks/handles.h";
 

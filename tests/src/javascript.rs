@@ -27,7 +27,7 @@ pub async fn javascript(name: &str) -> PathBuf {
     if read(home.join(installed)) != read(source.join(LOCK)) {
         copy("package.json", "package.json");
         copy(LOCK, LOCK);
-        let npm = ["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix"].map(Path::new);
+        let npm = ["ci", "--engine-strict", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix"].map(Path::new);
         run_within(INSTALL, "npm", &[&npm[..], &[home.as_path()]].concat(), &[]).await.ok();
         copy(LOCK, installed);
     }

@@ -7,7 +7,7 @@ pub(crate) use labels::Asked;
 use crate::endpoint::Endpoint;
 use crate::server::Server;
 use labels::{About, Answered};
-use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::prometheus_text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
@@ -207,6 +207,10 @@ mod tests {
         assert_eq!(value(&text, &[r#"kubernetes_healthchecks_total{name="ping",status="success",type="readyz"}"#]), 1.0);
         assert_eq!(value(&text, &["bootstrap-roles", "status=\"error\""]), 2.0);
         assert_eq!(value(&text, &[r#"kubernetes_healthcheck{name="etcd",type="readyz"}"#]), 1.0);
+        assert!(
+            text.contains("# TYPE kubernetes_healthchecks_total counter\n"),
+            "a type names its series, as in the classic format: {text}"
+        );
         world.stop().await;
     }
 }

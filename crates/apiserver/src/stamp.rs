@@ -1,6 +1,6 @@
 //! What the server itself writes into metadata.
 
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Map, Value, json};
 use tricorn_meta::json::field;
 use tricorn_meta::{Timestamp, UserInfo};

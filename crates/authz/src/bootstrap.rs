@@ -110,7 +110,7 @@ impl Builder {
         let mut role = Map::new();
         role.insert("apiVersion".into(), API_VERSION.into());
         role.insert("kind".into(), kind.into());
-        for pair in labels.chunks_exact(2) {
+        for pair in labels.as_chunks::<2>().0 {
             match pair {
                 ["from", label] => {
                     let selector = json!([{"matchLabels": {aggregate(label): "true"}}]);
@@ -131,7 +131,7 @@ impl Builder {
 
     fn binding(&self, name: &str, role: &str, subjects: &[&str]) -> Value {
         let (kind, role_kind) = if self.namespace.is_empty() { ("ClusterRoleBinding", "ClusterRole") } else { ("RoleBinding", "Role") };
-        let subjects: Vec<Value> = subjects.chunks_exact(2).filter_map(|s| subject(s[0], s[1])).collect();
+        let subjects: Vec<Value> = subjects.as_chunks().0.iter().filter_map(|[kind, name]| subject(kind, name)).collect();
         let mut binding = json!({
             "apiVersion": API_VERSION,
             "kind": kind,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -109,7 +109,7 @@ impl Budget {
     pub fn take(&self) -> bool {
         match self.deadline {
             Some(deadline) => Instant::now() < deadline,
-            None => self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok(),
+            None => self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok(),
         }
     }
 }

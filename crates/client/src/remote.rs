@@ -19,7 +19,8 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kube::client::Body;
 use rustls::RootCertStore;
 use rustls::client::ResolvesClientCert;
-use rustls::pki_types::{InvalidDnsNameError, ServerName};
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
 use rustls::sign::CertifiedKey;
 use tower::{BoxError, Service};
 use tracing::{debug, info};
@@ -79,15 +80,16 @@ impl ClientIdentity {
 
     /// Shows another certificate from now on.
     pub fn replace(&self, certificate_pem: &str, key_pem: &str) -> Result<(), RemoteError> {
-        let chain = rustls_pemfile::certs(&mut certificate_pem.as_bytes())
+        let chain = CertificateDer::pem_slice_iter(certificate_pem.as_bytes())
             .collect::<Result<Vec<_>, _>>()
             .map_err(|error| bad_pem("certificate", error))?;
         if chain.is_empty() {
             return Err(bad_pem("certificate", "no CERTIFICATE block"));
         }
-        let key = rustls_pemfile::private_key(&mut key_pem.as_bytes())
-            .map_err(|error| bad_pem("private key", error))?
-            .ok_or_else(|| bad_pem("private key", "no PRIVATE KEY block"))?;
+        let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|error| match error {
+            pem::Error::NoItemsFound => bad_pem("private key", "no PRIVATE KEY block"),
+            error => bad_pem("private key", error),
+        })?;
         let key = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|error| bad_pem("private key", error))?;
         self.current.store(Some(Arc::new(CertifiedKey::new(chain, key))));
         Ok(())
@@ -177,10 +179,11 @@ pub fn server_name(url: &Uri) -> Result<ServerName<'static>, InvalidDnsNameError
 /// Makes a client from explicit parts: several servers with fail-over, mutual TLS, HTTP/2.
 pub fn remote(config: &RemoteConfig) -> Result<kube::Client, RemoteError> {
     let mut roots = RootCertStore::empty();
-    for certificate in rustls_pemfile::certs(&mut config.ca_pem.as_bytes()) {
+    for certificate in CertificateDer::pem_slice_iter(config.ca_pem.as_bytes()) {
         let certificate = certificate.map_err(|error| bad_pem("CA certificate", error))?;
         roots.add(certificate).map_err(|error| bad_pem("CA certificate", error))?;
     }
+    #[expect(deprecated, reason = "it has no post-quantum key exchange: decision 50")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -391,7 +391,7 @@ mod tests {
             i00110 y1111010 #111111111010 =100000 [1111111111011 ]1111111111100 ~1111111111101 +11111111011 &11111000 ^11111111111100";
         let code = |letter| table.split(' ').find_map(|entry| entry.strip_prefix(letter)).unwrap();
         let bits: String = text.chars().map(code).chain(["1111111"]).collect();
-        let bytes = bits.as_bytes().chunks_exact(8).map(|byte| u8::from_str_radix(str::from_utf8(byte).unwrap(), 2).unwrap());
+        let bytes = bits.as_bytes().as_chunks::<8>().0.iter().map(|byte| u8::from_str_radix(str::from_utf8(byte).unwrap(), 2).unwrap());
         std::iter::once(0x80 | bytes.len() as u8).chain(bytes).collect()
     }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ed25519_dalek::pkcs8::{DecodePrivateKey, DecodePublicKey, EncodePrivateKey};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
-use p256::elliptic_curve::sec1::ToEncodedPoint;
+use p256::elliptic_curve::sec1::ToSec1Point;
 use rsa::pkcs1::{DecodeRsaPrivateKey, DecodeRsaPublicKey, EncodeRsaPrivateKey, EncodeRsaPublicKey};
 use serde::{Deserialize, Serialize};
 use tricorn_store::Caller;
@@ -128,10 +128,9 @@ impl Keys {
     fn read(algorithm: Algorithm, private: Option<&[u8]>, public: Option<&[u8]>) -> Result<Self, String> {
         let read = match algorithm {
             Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 => {
-                // The bytes of the file are the secret. Without any, everybody could sign.
-                let secret = private.filter(|secret| !secret.is_empty());
-                let secret = secret.ok_or("a sign-method with a shared secret needs it as priv-key, in a file that is not empty")?;
-                return Ok(Self { signer: Some(EncodingKey::from_secret(secret)), checker: DecodingKey::from_secret(secret) });
+                // The bytes of the file are the secret. An empty one makes no key: everybody could sign.
+                let keys = private.and_then(Self::shared);
+                return keys.ok_or_else(|| "a sign-method with a shared secret needs it as priv-key, in a file that is not empty".into());
             }
             Algorithm::ES256 => Self::p256,
             Algorithm::ES384 => Self::p384,
@@ -146,12 +145,16 @@ impl Keys {
         self.checker.try_get_as_bytes().ok() == other.checker.try_get_as_bytes().ok()
     }
 
+    fn shared(secret: &[u8]) -> Option<Self> {
+        Some(Self { signer: Some(EncodingKey::from_secret(secret).ok()?), checker: DecodingKey::from_secret(secret).ok()? })
+    }
+
     fn rsa(pem: &str, private: bool) -> Option<Self> {
         let (signer, public) = if private {
-            let key = rsa::RsaPrivateKey::from_pkcs8_pem(pem).ok().or_else(|| rsa::RsaPrivateKey::from_pkcs1_pem(pem).ok())?;
+            let key = rsa::PrivateKey::from_pkcs8_pem(pem).ok().or_else(|| rsa::PrivateKey::from_pkcs1_pem(pem).ok())?;
             (Some(EncodingKey::from_rsa_der(key.to_pkcs1_der().ok()?.as_bytes())), key.to_public_key())
         } else {
-            (None, rsa::RsaPublicKey::from_public_key_pem(pem).ok().or_else(|| rsa::RsaPublicKey::from_pkcs1_pem(pem).ok())?)
+            (None, rsa::PublicKey::from_public_key_pem(pem).ok().or_else(|| rsa::PublicKey::from_pkcs1_pem(pem).ok())?)
         };
         Some(Self { signer, checker: DecodingKey::from_rsa_der(public.to_pkcs1_der().ok()?.as_bytes()) })
     }
@@ -163,7 +166,7 @@ impl Keys {
         } else {
             (None, p256::PublicKey::from_public_key_pem(pem).ok()?)
         };
-        Some(Self { signer, checker: DecodingKey::from_ec_der(public.to_encoded_point(false).as_bytes()) })
+        Some(Self { signer, checker: DecodingKey::from_ec_der(public.to_sec1_point(false).as_bytes()) })
     }
 
     fn p384(pem: &str, private: bool) -> Option<Self> {
@@ -173,7 +176,7 @@ impl Keys {
         } else {
             (None, p384::PublicKey::from_public_key_pem(pem).ok()?)
         };
-        Some(Self { signer, checker: DecodingKey::from_ec_der(public.to_encoded_point(false).as_bytes()) })
+        Some(Self { signer, checker: DecodingKey::from_ec_der(public.to_sec1_point(false).as_bytes()) })
     }
 
     fn ed25519(pem: &str, private: bool) -> Option<Self> {
@@ -254,7 +257,7 @@ mod tests {
         let public = key.public_key().to_public_key_pem(LineEnding::LF).unwrap();
         round("ES512", &key.to_sec1_pem(LineEnding::LF).unwrap(), &public);
         round("ES512", &key.to_pkcs8_pem(LineEnding::LF).unwrap(), &public);
-        let key = rsa::RsaPrivateKey::new(&mut rsa::rand_core::OsRng, 2048).unwrap();
+        let key = rsa::PrivateKey::new(&mut rand::rng(), 2048).unwrap();
         let public = key.to_public_key().to_public_key_pem(LineEnding::LF).unwrap();
         round("RS256", &rsa::pkcs8::EncodePrivateKey::to_pkcs8_pem(&key, LineEnding::LF).unwrap(), &public);
         round("PS384", &key.to_pkcs1_pem(LineEnding::LF).unwrap(), &key.to_public_key().to_pkcs1_pem(LineEnding::LF).unwrap());

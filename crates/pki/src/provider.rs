@@ -20,7 +20,12 @@ type Algorithm = &'static dyn SignatureVerificationAlgorithm;
 
 /// What settings of TLS are to be made with.
 pub fn provider() -> CryptoProvider {
-    CryptoProvider { signature_verification_algorithms: algorithms(), key_provider: &Keys, ..ring::default_provider() }
+    CryptoProvider { signature_verification_algorithms: algorithms(), key_provider: &Keys, ..rings() }
+}
+
+#[expect(deprecated, reason = "it has no post-quantum key exchange: decision 50")]
+fn rings() -> CryptoProvider {
+    ring::default_provider()
 }
 
 /// The signatures that can be checked.
@@ -35,7 +40,7 @@ pub(crate) fn algorithms() -> WebPkiSupportedAlgorithms {
         ),
     ];
     static ALL: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
-        let usual = ring::default_provider().signature_verification_algorithms;
+        let usual = rings().signature_verification_algorithms;
         let mut mapping = usual.mapping.to_vec();
         for (scheme, more) in MORE {
             match mapping.iter_mut().find(|(known, _)| *known == scheme) {

@@ -22,41 +22,51 @@ pub const ETCD_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/et
 
 package!(
     /// Keys, values and events of etcd v3.
-    mvccpb, "mvccpb"
+    mvccpb,
+    "mvccpb"
 );
 package!(
     /// Users, roles and permissions of etcd v3.
-    authpb, "authpb"
+    authpb,
+    "authpb"
 );
 package!(
     /// The services of etcd v3: KV, Watch, Lease, Cluster, Maintenance, Auth.
-    etcdserverpb, "etcdserverpb"
+    etcdserverpb,
+    "etcdserverpb"
 );
 package!(
     /// The quota of the database, as clients see it.
-    tricornpb, "tricornpb"
+    tricornpb,
+    "tricornpb"
 );
 package!(
     /// etcd's lock service.
-    v3lockpb, "v3lockpb"
+    v3lockpb,
+    "v3lockpb"
 );
 package!(
     /// etcd's election service.
-    v3electionpb, "v3electionpb"
+    v3electionpb,
+    "v3electionpb"
 );
 package!(
     /// What the members of one store say to each other, and what they keep in their logs.
-    peer, "peer"
+    peer,
+    "peer"
 );
 package!(
     /// The files of an etcd, and what members say to each other while they take those over.
-    takeover, "takeover"
+    takeover,
+    "takeover"
 );
 package!(
     /// The Container Runtime Interface: pods, containers and images of a node's container runtime.
-    cri, "runtime.v1"
+    cri,
+    "runtime.v1"
 );
 package!(
     /// Plug-ins of key management services, and what is encrypted with their help.
-    kms, "v2"
+    kms,
+    "v2"
 );

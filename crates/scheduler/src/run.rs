@@ -12,7 +12,7 @@ use kube::api::PostParams;
 use kube::core::{Expression, Selector};
 use kube::{Api, Client};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;

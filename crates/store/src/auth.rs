@@ -7,7 +7,7 @@ use crate::store::{Store, unexpected};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
-use rand::Rng;
+use rand::RngExt;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tricorn_mvcc::AuthState;

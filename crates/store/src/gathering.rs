@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn those_who_come_at_their_own_times_are_not_waited_for() {
-        use rand::{Rng, SeedableRng};
+        use rand::{RngExt, SeedableRng};
         // Where nobody waits, an ask takes a round and a half at most: what is left of the one before it, and its own.
         for every in [2, 5, 13, 23, 37, 50] {
             let (mut now, mut dice) = (Instant::now(), rand::rngs::StdRng::seed_from_u64(1));

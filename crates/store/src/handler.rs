@@ -159,7 +159,6 @@ impl Handler {
     }
 
     /// This member's whole state, for one whose own is damaged.
-    #[must_use]
     pub fn state(&self, request: peer::StateRequest) -> BoxStream<'static, io::Result<peer::SnapshotChunk>> {
         mend::give(self.node.clone(), request)
     }

@@ -32,7 +32,7 @@ pub(crate) async fn drive(node: Arc<Node>, period: Duration) {
     let mut due = 0;
     // Members that start together do not read together.
     tokio::time::sleep(pause.mul_f64(0.5 + (host::random() % 500) as f64 / 1000.0)).await;
-    for look in 0_u64.. {
+    for look in 0..u64::MAX {
         if look >= due || damage.is_noted() {
             let of_log = scrub_log(&node).await;
             let scrubbed = scrub_state(&node).await.and(of_log);

@@ -413,7 +413,7 @@ impl Applier {
         // Rows take more than their bytes in memory, and then less on disk.
         let bytes = pending.bytes() as u64 * 2 + 1024;
         // A sum that has not been taken yet stays at its most.
-        let _sum = current.size.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| Some(sum.saturating_add(bytes)));
+        let _sum = current.size.try_update(Ordering::Relaxed, Ordering::Relaxed, |sum| Some(sum.saturating_add(bytes)));
         let began = std::time::Instant::now();
         pending.store(|changes| {
             recent.borrow_mut().written(&changes);

@@ -100,7 +100,9 @@ fn tls_of(text: &str, path: &Path) -> Result<ClientConfig> {
     let chain: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&part("/users/0/user", "client-certificate")?).collect();
     let chain = chain.map_err(|e| fail(e.to_string()))?;
     let key = PrivateKeyDer::from_pem_slice(&part("/users/0/user", "client-key")?).map_err(|e| fail(e.to_string()))?;
-    ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+    #[expect(deprecated, reason = "it has no post-quantum key exchange: decision 50")]
+    let provider = Arc::new(crypto::ring::default_provider());
+    ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|e| fail(e.to_string()))?
         .with_root_certificates(roots)

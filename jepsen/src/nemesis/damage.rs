@@ -13,7 +13,7 @@ use crate::target::{Client, Group, GroupOptions, Membership as _, System};
 use crate::workload::Needs;
 use anyhow::{Context, Result, bail};
 use async_trait::async_trait;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use serde_json::Value;

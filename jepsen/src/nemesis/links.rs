@@ -5,7 +5,7 @@ use crate::target::{GroupOptions, System};
 use crate::workload::Needs;
 use anyhow::Result;
 use async_trait::async_trait;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 use std::sync::Arc;

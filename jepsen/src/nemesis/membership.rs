@@ -6,7 +6,7 @@ use crate::target::{GroupOptions, Membership, System};
 use crate::workload::Needs;
 use anyhow::{Context, Result};
 use async_trait::async_trait;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 use std::sync::Arc;

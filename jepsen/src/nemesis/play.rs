@@ -5,7 +5,7 @@ use crate::check::available::{Fault as Note, HEAL};
 use crate::history::Recorder;
 use crate::target::System;
 use anyhow::{Context, Result};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 use std::ops::Range;
@@ -248,7 +248,7 @@ mod tests {
     #[tokio::test]
     async fn each_fault_has_its_turn_before_any_comes_again() {
         let (storms, _) = played(&FAULTS, 20, false, 3).await;
-        for round in storms.chunks_exact(FAULTS.len()) {
+        for round in storms.as_chunks::<{ FAULTS.len() }>().0 {
             let names: HashSet<&str> = round.iter().map(|storm| storm.name).collect();
             assert_eq!(names.len(), FAULTS.len(), "{round:?}");
         }

@@ -5,7 +5,7 @@ use crate::check::append::{Micro, TXN, Txn};
 use crate::kv;
 use crate::target::{Client, Failure};
 use async_trait::async_trait;
-use rand::Rng;
+use rand::RngExt;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 

@@ -5,7 +5,7 @@ use crate::check::apply::{APPLIED, APPLY, Applied, Apply as Request, Look};
 use crate::history::Process;
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::ConfigMap;
-use rand::Rng;
+use rand::RngExt;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 

@@ -7,7 +7,7 @@ use crate::target::{Client, Failure, System, with_token};
 use anyhow::{Result as Outcome, bail};
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde_json::json;
 use std::collections::HashMap;

@@ -5,7 +5,7 @@ use crate::history::Recorder;
 use crate::kv::{Compare, Op, Range, Request, Txn};
 use crate::target::System;
 use async_trait::async_trait;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;

@@ -6,7 +6,7 @@ use crate::history::Recorder;
 use crate::kv::{Op, Range, Request, Txn};
 use crate::target::System;
 use async_trait::async_trait;
-use rand::Rng;
+use rand::RngExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;

@@ -6,7 +6,7 @@ use crate::check::lock::{ACQUIRE, Acquire, Acquired, GUARDED, Guarded, Held, OBS
 use crate::kv::{Answer, Compare, KeyValue, Op, OpResult, Range, Request, Result as KvResult, Txn};
 use crate::target::{Client, Failure};
 use async_trait::async_trait;
-use rand::Rng;
+use rand::RngExt;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 

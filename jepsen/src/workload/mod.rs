@@ -24,7 +24,7 @@ use crate::kv::{Answer, Request};
 use crate::target::{ApiClient, Client, Failure, System};
 use async_trait::async_trait;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::check::register::{Answer, REGISTER, Request};
 use crate::kv;
 use crate::target::{Client, Failure};
 use async_trait::async_trait;
-use rand::Rng;
+use rand::RngExt;
 
 const KEYS: u32 = 6;
 const VALUES: i64 = 5;

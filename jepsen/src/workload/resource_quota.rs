@@ -10,7 +10,7 @@ use futures::TryStreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::{Patch, PatchParams, PostParams, WatchEvent, WatchParams};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde::de::DeserializeOwned;
 use serde_json::json;

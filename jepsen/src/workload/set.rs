@@ -4,7 +4,7 @@ use super::{Actor, Workload, strange};
 use crate::check::set::{ADD, Add, Elements, READ, Read};
 use crate::kv;
 use async_trait::async_trait;
-use rand::Rng;
+use rand::RngExt;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 static NEXT: AtomicI64 = AtomicI64::new(0);

@@ -5,7 +5,7 @@
 use super::{Actor, Workload};
 use crate::kv::{Answer, KeyValue, Op, OpResult, Pieces, Range, Request, Result as KvResult, Txn};
 use async_trait::async_trait;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 /// More than a member sends in the first chunk of a stream.

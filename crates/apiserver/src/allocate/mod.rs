@@ -12,7 +12,7 @@ use crate::pipeline::{Target, Write};
 use crate::server::Server;
 use crate::stamp;
 use held::Allocation;
-use rand::Rng;
+use rand::RngExt;
 use ranges::candidates;
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;

@@ -149,7 +149,7 @@ async fn large_events_fill_their_own_room_and_blocking_ones_wait_for_it() {
 
 #[tokio::test]
 async fn a_webhook_is_asked_again_unless_it_has_refused() {
-    let _installed = rustls::crypto::ring::default_provider().install_default();
+    let _installed = tricorn_pki::provider().install_default();
     let (answers, (tell, mut told)) = (Arc::new(Mutex::new(vec![403, 200, 429, 503])), tokio::sync::mpsc::unbounded_channel());
     let receive = async move |axum::Json(list): axum::Json<Value>| {
         tell.send(list).unwrap();

@@ -195,7 +195,7 @@ async fn without_priority_and_fairness_who_finds_all_places_taken_is_told_when_t
 #[tokio::test]
 async fn paths_options_and_wishes_by_chance_are_no_error_of_the_servers() {
     use rand::seq::IteratorRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     let world = World::start().await;
     let mut dice = rand::rngs::StdRng::seed_from_u64(1);
     let mut some = |words: &'static str, counts: std::ops::RangeInclusive<usize>| -> String {

@@ -19,7 +19,7 @@ use futures::future::OptionFuture;
 use futures::stream;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http::{Request, Response};
-use rand::Rng;
+use rand::RngExt;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::Pin;

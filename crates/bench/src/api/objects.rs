@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams, WatchParams};
 use kube::core::Request;
 use kube::{Api, Client, Resource};
-use rand::Rng;
+use rand::RngExt;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;

@@ -288,7 +288,7 @@ async fn each_of_many_watches_that_come_and_go_is_told_all_once_and_progress_is_
     let ours = Ours::start(|config| config.progress_interval = Duration::from_millis(5)).await;
     let mut talk = Talk::open(&ours).await;
     let writing = async {
-        for revision in 2.. {
+        for revision in 2..i64::MAX {
             ours.store.put(PutRequest { key: (revision % KEYS).to_string().into(), ..PutRequest::default() }, None).await.unwrap();
         }
     };

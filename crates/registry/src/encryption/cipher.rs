@@ -5,10 +5,11 @@ use aes_gcm::AesGcm;
 use aes_gcm::aead::consts::U12;
 use aes_gcm::aead::{Aead, KeyInit, Nonce, Payload};
 use cbc::cipher::block_padding::Pkcs7;
-use cbc::cipher::{BlockCipher, BlockDecryptMut, BlockEncryptMut, InnerIvInit};
-use crypto_secretbox::XSalsa20Poly1305;
+use cbc::cipher::{BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt, BlockModeEncrypt, InnerIvInit};
+use crypto_secretbox::aead::Aead as _;
+use crypto_secretbox::{KeyInit as _, XSalsa20Poly1305};
 use hkdf::Hkdf;
-use rand::RngCore;
+use rand::Rng;
 use sha2::Sha256;
 use std::sync::Arc;
 
@@ -36,15 +37,15 @@ pub(super) fn aes_cbc(key: &[u8]) -> Option<Arc<dyn Cipher>> {
 /// AES-GCM behind a random nonce, bound to the place. `None`: the key is not of 16, 24 or 32 bytes.
 pub(super) fn aes_gcm(key: &[u8]) -> Option<Arc<dyn Cipher>> {
     match key.len() {
-        16 => Authenticated::<AesGcm<Aes128, U12>>::with(key, true),
-        24 => Authenticated::<AesGcm<Aes192, U12>>::with(key, true),
-        _ => Authenticated::<AesGcm<Aes256, U12>>::with(key, true),
+        16 => Gcm::<AesGcm<Aes128, U12>>::with(key),
+        24 => Gcm::<AesGcm<Aes192, U12>>::with(key),
+        _ => Gcm::<AesGcm<Aes256, U12>>::with(key),
     }
 }
 
 /// NaCl's secretbox behind a random nonce. `None`: the key is not of 32 bytes.
 pub(super) fn secretbox(key: &[u8]) -> Option<Arc<dyn Cipher>> {
-    Authenticated::<XSalsa20Poly1305>::with(key, false)
+    Some(Arc::new(Secretbox(XSalsa20Poly1305::new_from_slice(key).ok()?)))
 }
 
 /// AES-GCM with a key for each value, so that no number of writes wears it out: HKDF-SHA256 expands the seed with random bytes that stand first.
@@ -62,47 +63,53 @@ pub(super) fn random(bytes: usize) -> Vec<u8> {
 
 struct Cbc<C>(C);
 
-impl<C: BlockCipher + BlockEncryptMut + BlockDecryptMut + Clone + Send + Sync> Cipher for Cbc<C> {
+impl<C: BlockCipherEncrypt + BlockCipherDecrypt + Clone + Send + Sync> Cipher for Cbc<C> {
     fn seal(&self, _: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
         let vector = random(BLOCK_BYTES);
-        let sealed = cbc::Encryptor::inner_iv_slice_init(self.0.clone(), &vector).ok()?.encrypt_padded_vec_mut::<Pkcs7>(plain);
+        let sealed = cbc::Encryptor::inner_iv_slice_init(self.0.clone(), &vector).ok()?.encrypt_padded_vec::<Pkcs7>(plain);
         Some([vector, sealed].concat())
     }
 
     fn open(&self, _: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (vector, sealed) = sealed.split_at_checked(BLOCK_BYTES)?;
-        cbc::Decryptor::inner_iv_slice_init(self.0.clone(), vector).ok()?.decrypt_padded_vec_mut::<Pkcs7>(sealed).ok()
+        cbc::Decryptor::inner_iv_slice_init(self.0.clone(), vector).ok()?.decrypt_padded_vec::<Pkcs7>(sealed).ok()
     }
 }
 
-struct Authenticated<A> {
-    aead: A,
-    binds_place: bool,
-}
+struct Gcm<A>(A);
 
-impl<A: Aead + KeyInit + Send + Sync + 'static> Authenticated<A> {
-    fn with(key: &[u8], binds_place: bool) -> Option<Arc<dyn Cipher>> {
-        Some(Arc::new(Self { aead: A::new_from_slice(key).ok()?, binds_place }))
-    }
-
-    fn payload<'a>(&self, place: &'a [u8], msg: &'a [u8]) -> Payload<'a, 'a> {
-        Payload { msg, aad: if self.binds_place { place } else { &[] } }
+impl<A: Aead + KeyInit + Send + Sync + 'static> Gcm<A> {
+    fn with(key: &[u8]) -> Option<Arc<dyn Cipher>> {
+        Some(Arc::new(Self(A::new_from_slice(key).ok()?)))
     }
 }
 
-impl<A: Aead + KeyInit + Send + Sync + 'static> Cipher for Authenticated<A> {
+impl<A: Aead + Send + Sync> Cipher for Gcm<A> {
     fn seal(&self, place: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
         let mut nonce = Nonce::<A>::default();
         rand::rng().fill_bytes(&mut nonce);
-        let sealed = self.aead.encrypt(&nonce, self.payload(place, plain)).ok()?;
+        let sealed = self.0.encrypt(&nonce, Payload { msg: plain, aad: place }).ok()?;
         Some([&*nonce, &sealed].concat())
     }
 
     fn open(&self, place: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
-        let mut nonce = Nonce::<A>::default();
-        let (first, sealed) = sealed.split_at_checked(nonce.len())?;
-        nonce.copy_from_slice(first);
-        self.aead.decrypt(&nonce, self.payload(place, sealed)).ok()
+        let (nonce, sealed) = sealed.split_at_checked(size_of::<Nonce<A>>())?;
+        self.0.decrypt(nonce.try_into().ok()?, Payload { msg: sealed, aad: place }).ok()
+    }
+}
+
+struct Secretbox(XSalsa20Poly1305);
+
+impl Cipher for Secretbox {
+    fn seal(&self, _: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
+        let nonce: [u8; XSalsa20Poly1305::NONCE_SIZE] = rand::random();
+        let sealed = self.0.encrypt(&nonce.into(), plain).ok()?;
+        Some([&nonce[..], &sealed].concat())
+    }
+
+    fn open(&self, _: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, sealed) = sealed.split_first_chunk::<{ XSalsa20Poly1305::NONCE_SIZE }>()?;
+        self.0.decrypt(nonce.into(), sealed).ok()
     }
 }
 

@@ -112,6 +112,7 @@ mod tests {
         let (store, url) = member().await;
         // It takes connections, and no handshake ever ends.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        #[expect(deprecated, reason = "it has no post-quantum key exchange: decision 50")]
         let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let tls = tls.with_safe_default_protocol_versions().unwrap().with_root_certificates(rustls::RootCertStore::empty());
         let transport = GrpcTransport::new(Some(&Arc::new(tls.with_no_client_auth())), None);

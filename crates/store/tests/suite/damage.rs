@@ -2,7 +2,7 @@
 
 use crate::group::{get, put, within};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

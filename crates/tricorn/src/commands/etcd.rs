@@ -336,7 +336,7 @@ async fn tell_systemd(store: &Store) {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     // Without systemd there is nobody to tell.
-    let _nobody = sd_notify::notify(false, &[NotifyState::Ready, NotifyState::Status("")]);
+    let _nobody = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status("")]);
     std::future::pending().await
 }
 
@@ -344,7 +344,7 @@ async fn tell_systemd(store: &Store) {
 async fn ask_systemd_for_time() -> Infallible {
     const MINUTE: u32 = 60_000_000;
     loop {
-        let _nobody = sd_notify::notify(false, &[NotifyState::Status("taking over etcd's data"), NotifyState::ExtendTimeoutUsec(MINUTE)]);
+        let _nobody = sd_notify::notify(&[NotifyState::Status("taking over etcd's data"), NotifyState::ExtendTimeoutUsec(MINUTE)]);
         tokio::time::sleep(Duration::from_micros((MINUTE / 6).into())).await;
     }
 }

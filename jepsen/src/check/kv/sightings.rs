@@ -101,7 +101,7 @@ impl Sightings {
     }
 
     fn add_event(&mut self, event: &Event, index: usize) {
-        self.add(event.kv.mod_revision, &event.kv.key, Some(&event.kv).filter(|_| !event.deleted), index);
+        self.add(event.kv.mod_revision, &event.kv.key, (!event.deleted).then_some(&event.kv), index);
         if let Some(prev) = &event.prev {
             self.add(prev.mod_revision, &prev.key, Some(prev), index);
         }

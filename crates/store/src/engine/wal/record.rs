@@ -109,8 +109,8 @@ impl Batch {
     pub fn finish(&mut self, mark: u32, synced: u32) -> io::Result<&[u8]> {
         let length = u32::try_from(self.bytes.len() - HEADER);
         let length = length.map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "more than the log can write at once"))?;
-        for (place, word) in self.bytes.chunks_exact_mut(4).zip([mark, synced, length]) {
-            place.copy_from_slice(&word.to_le_bytes());
+        for (place, word) in self.bytes.as_chunks_mut().0.iter_mut().zip([mark, synced, length]) {
+            *place = u32::to_le_bytes(word);
         }
         let sum = sum(&self.bytes);
         self.bytes[12..HEADER].copy_from_slice(&sum.to_le_bytes());

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tricorn_mvcc::Table;
 
 /// Lies in the tree itself: each new entry is compared with dozens of old ones, which would each be fetched from memory.
-pub(super) type Key = SmallVec<[u8; 16]>;
+pub(super) type Key = SmallVec<u8, 16>;
 
 /// A row's value in a file.
 #[derive(Debug, Clone, Copy)]
@@ -84,13 +84,13 @@ impl Rows {
                 Operation::Put { table, key, value } => {
                     let (offset, length) = (offset(base + value.start)?, offset(value.len())?);
                     let place = Place { number, offset, length, sum: crc32c::crc32c(&bytes[value.clone()]) };
-                    let key = Key::from_slice(&bytes[key.clone()]);
+                    let key = Key::from(&bytes[key.clone()]);
                     if *table != Table::LOG.0 {
-                        self.few.insert((*table, key.clone()), Key::from_slice(&bytes[value.clone()]));
+                        self.few.insert((*table, key.clone()), Key::from(&bytes[value.clone()]));
                     }
                     self.put(*table, key, place)?;
                 }
-                Operation::Delete { table, key } => self.delete(*table, Key::from_slice(&bytes[key.clone()]))?,
+                Operation::Delete { table, key } => self.delete(*table, Key::from(&bytes[key.clone()]))?,
                 Operation::DeleteRange { table, start, end } => {
                     let (start, end) = (&bytes[start.clone()], &bytes[end.clone()]);
                     if start >= end {

@@ -47,6 +47,7 @@ pub fn calm() -> Timing {
 }
 
 pub fn tls() -> PeerTls {
+    #[expect(deprecated, reason = "it has no post-quantum key exchange: decision 50")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let ca_key = KeyPair::generate().unwrap();
     let mut ca = CertificateParams::new(Vec::<String>::new()).unwrap();
