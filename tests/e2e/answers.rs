@@ -9,7 +9,7 @@ use tricorn_bench::{EtcdCluster, KubeApiserver};
 use tricorn_e2e::{LoneServer, binary, python, run_within, upstream};
 
 /// Some eighty thousand requests, one after the other, in what time the other tests leave.
-const ALL_QUESTIONS: Duration = Duration::from_secs(2400);
+const ALL_QUESTIONS: Duration = Duration::from_mins(40);
 /// What is on in the release that we follow, and off in the one that is to be had; and CBOR and trust bundles, which we have.
 const GATES: &str = "CBORServingAndStorage ContainerRestartRules DRAConsumableCapacity DRADeviceBindingConditions DRADeviceTaints DRAExtendedResource \
     DRAPartitionableDevices DeploymentReplicaSetTerminatingReplicas EnvFiles HPAConfigurableTolerance HostnameOverride ImageVolume \

@@ -203,7 +203,7 @@ async fn a_configuration_file_of_etcds_is_read_and_the_quota_changed_while_it_ru
 #[tokio::test]
 async fn members_speak_tls_with_certificates_that_are_given_or_their_own() {
     let dir = tempfile::tempdir().unwrap();
-    let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+    let (now, day) = (SystemTime::now(), Duration::from_hours(24));
     let authority = Authority::create("peers", now, day).unwrap();
     files::write_public(&dir.path().join("ca.crt"), authority.certificate_pem()).unwrap();
     files::write_identity(dir.path(), "peer", &authority.issue(&Profile::peer("peer", vec!["127.0.0.1".into()], day), now).unwrap())
@@ -222,7 +222,7 @@ async fn members_speak_tls_with_certificates_that_are_given_or_their_own() {
 #[tokio::test]
 async fn a_members_certificate_is_taken_from_its_own_hosts_alone() {
     let dir = tempfile::tempdir().unwrap();
-    let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+    let (now, day) = (SystemTime::now(), Duration::from_hours(24));
     let authority = Authority::create("peers", now, day).unwrap();
     files::write_public(&dir.path().join("ca.crt"), authority.certificate_pem()).unwrap();
     for (name, host) in [("here", "127.0.0.1"), ("elsewhere", "192.0.2.1")] {
@@ -278,7 +278,7 @@ async fn a_client_needs_a_certificate_that_is_allowed() {
     let _turn = together().await;
     let dir = tempfile::tempdir().unwrap();
     let [client, peer, metrics] = free_ports::<3>().map(|port| format!("https://127.0.0.1:{port}"));
-    let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+    let (now, day) = (SystemTime::now(), Duration::from_hours(24));
     let authority = Authority::create("clients", now, day).unwrap();
     files::write_public(&dir.path().join("ca.crt"), authority.certificate_pem()).unwrap();
     for (name, host) in [("server", "127.0.0.1"), ("known", "known.example"), ("other", "other.example")] {
@@ -323,7 +323,7 @@ async fn kubeadm_has_nothing_to_wonder_about() {
     let _turn = together().await;
     let dir = tempfile::tempdir().unwrap();
     let [client, peer, metrics] = free_ports();
-    let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+    let (now, day) = (SystemTime::now(), Duration::from_hours(24));
     let authority = Authority::create("etcd-ca", now, day).unwrap();
     files::write_public(&dir.path().join("ca.crt"), authority.certificate_pem()).unwrap();
     for name in ["server", "peer"] {

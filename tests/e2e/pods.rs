@@ -388,7 +388,7 @@ async fn alone(lab: &Lab, host: &Path) {
 
 /// A worker whose certificates run out has new ones, without a join token, and its pods do not notice.
 async fn certificates(lab: &Lab) {
-    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const DAY: Duration = Duration::from_hours(24);
     let dir = lab.cluster.dir();
     let pki = dir.join("w1/pki");
     let authority = read_identity(&dir.join("s1/pki"), "ca").unwrap();

@@ -17,7 +17,7 @@ use tricorn_e2e::{LoneServer, Ran, run_within, until, within};
 
 const SOON: Duration = Duration::from_secs(60);
 /// kubectl goes through some hundred objects one by one.
-const RELEASE: Duration = Duration::from_secs(600);
+const RELEASE: Duration = Duration::from_mins(10);
 /// Times the five kinds of a release.
 const PARTS: usize = 60;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::command::run_within;
 
 /// Installing takes a while, the first time.
-const INSTALL: Duration = Duration::from_secs(600);
+const INSTALL: Duration = Duration::from_mins(10);
 
 /// One of the programs that `deploy/upstream` installs. Where it has no means to, that is printed, and the test is to be skipped.
 ///

@@ -12,7 +12,7 @@ use tricorn_pki::{Authority, Credentials, Kubeconfig, Profile, files, new_key, n
 /// How long it may take to be ready.
 const READY: Duration = Duration::from_secs(120);
 /// How long its certificates are good for.
-const LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+const LIFETIME: Duration = Duration::from_hours(24);
 /// What a server of ours does without being told. Files are of its directory; nobody is ever sent to the advertised address.
 const FLAGS: [&str; 12] = [
     "--bind-address=127.0.0.1",

@@ -426,7 +426,7 @@ mod tests {
     /// Where two connections to a server are made at once, the pool keeps one and the other carries a single request. To let go of the pool comes to the same.
     #[tokio::test]
     async fn a_watch_alone_on_a_connection_that_is_in_no_pool_notices_a_silent_server() {
-        let (now, hour) = (std::time::SystemTime::now(), Duration::from_secs(3600));
+        let (now, hour) = (std::time::SystemTime::now(), Duration::from_hours(1));
         let authority = tricorn_pki::Authority::create("ca", now, hour).unwrap();
         let identity = authority.issue(&Profile::server("s1", vec!["kubernetes".into()], hour), now).unwrap();
         let tls = server_config(RotatingIdentity::new(&identity).unwrap(), &ClientAuth::None, &["h2"]).unwrap();

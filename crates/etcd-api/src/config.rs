@@ -104,10 +104,10 @@ impl Default for EtcdApiConfig {
             max_concurrent_streams: 10_000,
             ping_interval: Some(Duration::from_secs(30)),
             ping_timeout: Duration::from_secs(20),
-            idle: Duration::from_secs(600),
+            idle: Duration::from_mins(10),
             max_connections: 20_000,
             max_metrics_connections: 20_000,
-            progress_interval: Duration::from_secs(600),
+            progress_interval: Duration::from_mins(10),
             no_leader_grace: Duration::from_secs(3),
             drain: Duration::from_secs(5),
         }

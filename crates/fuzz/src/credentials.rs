@@ -12,7 +12,7 @@ use tricorn_pki::{
 use tricorn_registry::Continuation;
 
 const NOW: Duration = Duration::from_secs(1_800_000_000);
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 const ISSUER: &str = "https://issuer.example";
 /// A request as openssl makes it, of an elliptic key for a name and an organization.
 const REQUEST: &str = "

@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 
 const QUICK: Duration = Duration::from_secs(30);
 const SLOW: Duration = Duration::from_secs(240);
-const PULL: Duration = Duration::from_secs(900);
+const PULL: Duration = Duration::from_mins(15);
 const MESSAGE_LIMIT_BYTES: usize = 16 << 20;
 
 /// A handle on the runtime. Cheap to clone; it connects when first used and again after the runtime was restarted.

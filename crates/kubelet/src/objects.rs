@@ -17,7 +17,7 @@ use crate::volumes::payload::Objects;
 /// How long an object is used without asking again.
 pub const FRESH: Duration = Duration::from_secs(20);
 /// A token older than this is replaced whatever its lifetime.
-const TOKEN_AGE_MOST: Duration = Duration::from_secs(24 * 3600);
+const TOKEN_AGE_MOST: Duration = Duration::from_hours(24);
 
 type Cache<T> = Mutex<HashMap<(String, String), Kept<T>>>;
 

@@ -14,7 +14,7 @@ use crate::inspect::parse;
 use crate::{Error, sha256_hex};
 
 /// Certificates start this long before "now", so that a peer whose clock lags accepts them, if only by an hour of summer time.
-const CLOCK_SKEW: Duration = Duration::from_secs(3600);
+const CLOCK_SKEW: Duration = Duration::from_hours(1);
 
 /// A certificate and the private key that belongs to it, both as PEM.
 ///

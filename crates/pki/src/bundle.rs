@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn a_bundle_has_authorities_each_once() {
-        let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+        let (now, day) = (SystemTime::now(), Duration::from_hours(24));
         let [one, other] = ["a", "b"].map(|name| Authority::create(name, now, day).unwrap());
         let leaf = one.issue(&Profile::peer("peer", vec!["a".into()], day), now).unwrap().certificate_pem;
         let (a, b) = (one.certificate_pem(), other.certificate_pem());

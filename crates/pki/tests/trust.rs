@@ -13,7 +13,7 @@ use rustls::time_provider::TimeProvider;
 use rustls::{ClientConnection, ServerConnection};
 use tricorn_pki::*;
 
-const YEAR: Duration = Duration::from_secs(365 * 86_400);
+const YEAR: Duration = Duration::from_hours(365 * 24);
 
 fn authority() -> Authority {
     Authority::create("test-ca", SystemTime::now(), 10 * YEAR).unwrap()

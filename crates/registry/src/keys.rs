@@ -7,7 +7,7 @@ use std::time::Duration;
 pub(crate) const ROOT: &str = "/registry/";
 
 /// How long an Event is kept.
-pub(crate) const EVENT_TIME_TO_LIVE: Duration = Duration::from_secs(3600);
+pub(crate) const EVENT_TIME_TO_LIVE: Duration = Duration::from_hours(1);
 
 /// One kind of stored thing: what it is called in errors, and under which keys its objects lie.
 ///

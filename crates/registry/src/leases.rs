@@ -72,7 +72,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn all_who_wait_for_a_grant_fail_with_it_and_the_next_asks_anew() {
         const REQUEST: Duration = Duration::from_secs(7);
-        let (leases, hour, began) = (Leases::default(), Duration::from_secs(3600), Instant::now());
+        let (leases, hour, began) = (Leases::default(), Duration::from_hours(1), Instant::now());
         let without_leader = async |_| {
             tokio::time::sleep(REQUEST).await;
             Err(Error::NoLeader)

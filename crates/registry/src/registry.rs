@@ -551,7 +551,7 @@ mod tests {
     async fn a_lease_is_shared_by_a_thousand() {
         let (store, leases, mut handed) = (alone().await, Leases::default(), Vec::new());
         for _ in 0..1001 {
-            handed.push(leases.get(Duration::from_secs(3600), |request| store.lease_grant(request)).await.unwrap());
+            handed.push(leases.get(Duration::from_hours(1), |request| store.lease_grant(request)).await.unwrap());
         }
         assert_eq!(handed.chunk_by(i64::eq).map(<[_]>::len).collect::<Vec<_>>(), [1000, 1]);
         store.shutdown().await.unwrap();

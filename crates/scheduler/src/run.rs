@@ -232,7 +232,7 @@ impl Scheduler {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let far = Instant::now() + Duration::from_secs(3600);
+            let far = Instant::now() + Duration::from_hours(1);
             tokio::select! {
                 () = shutdown.cancelled() => return writes.shutdown().await,
                 () = self.wake.notified() => {}

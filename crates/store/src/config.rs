@@ -114,7 +114,7 @@ impl StoreConfig {
             quota_bytes: 0,
             auto_compaction: AutoCompaction::Off,
             corruption_checks: CorruptionChecks::default(),
-            scrub_interval: Duration::from_secs(24 * 60 * 60),
+            scrub_interval: Duration::from_hours(24),
             force_new_cluster: false,
             stays_put: false,
             auth: AuthConfig::default(),

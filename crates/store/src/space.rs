@@ -16,7 +16,7 @@ use tricorn_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use tricorn_proto::peer::command::Op;
 
 /// How long it is waited for compacted rows to go: they go slowly, so that nobody else notices.
-const SWEEP: Duration = Duration::from_secs(600);
+const SWEEP: Duration = Duration::from_mins(10);
 /// Is there while an alarm is this member's to take back, also after a restart on a larger disk.
 const RAISED: &str = "nospace";
 /// Bytes that the log keeps on a disk that is nearly full.

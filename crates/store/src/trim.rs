@@ -19,7 +19,7 @@ const SNAPSHOTS: u64 = 4;
 /// Parts in which a log that is found at a start may go.
 const FOUND_PARTS: u64 = 16;
 /// For how long compacted rows may take room because only memory knows that they are gone.
-const SWEPT: Duration = Duration::from_secs(3600);
+const SWEPT: Duration = Duration::from_hours(1);
 /// For how long a member that is being sent the state may be silent before it is no longer waited for: minutes of work would be lost.
 const SILENCE: Duration = Duration::from_secs(60);
 

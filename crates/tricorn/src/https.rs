@@ -263,7 +263,7 @@ mod tests {
         let port = tricorn_bench::Port::reserve().unwrap();
         let nobody = port.address();
         let token = JoinToken { authority_hash: "ab".repeat(32), role: tricorn_pki::Role::Agent, secret: "s".into() };
-        let (stop, later) = (CancellationToken::new(), Duration::from_secs(600));
+        let (stop, later) = (CancellationToken::new(), Duration::from_mins(10));
         let begun = tokio::time::Instant::now();
         let servers = [format!("https://{nobody}")];
         let joined = join::<_, String>(&servers, &token, "/", &(), &stop);

@@ -11,7 +11,7 @@ use tricorn_proto::etcdserverpb::AlarmMember;
 pub const BASE: &str = "/tricorn/v1";
 
 /// With less than this left, servers and workers have a certificate issued anew, while everything runs.
-pub const RENEW_BEFORE: Duration = Duration::from_secs(90 * 24 * 3600);
+pub const RENEW_BEFORE: Duration = Duration::from_hours(90 * 24);
 
 /// A server asks to become a member.
 #[derive(Debug, Serialize, Deserialize)]

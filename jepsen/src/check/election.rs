@@ -99,8 +99,7 @@ fn judge(history: &History) -> Result<Verdict, Malformed> {
 
 /// Leaders come one after the other, and so do the announcements of each.
 fn check_order(judge: &mut Judge, lock: &str, seen: &[Seen], index: usize) {
-    for pair in seen.windows(2) {
-        let [before, after] = pair else { continue };
+    for [before, after] in seen.array_windows() {
         if after.token < before.token {
             judge.wrong(format!("{lock}: {} was told to lead after {}", after.token, before.token), [index]);
         } else if after.token == before.token && after.revision <= before.revision {

@@ -101,8 +101,7 @@ fn judge(history: &History) -> Result<Verdict, Malformed> {
 
 /// In one life finalizers only go, and what is being deleted has been since the same moment ever after.
 fn check_one_way(judge: &mut Judge, uid: &str, seen: &[(&Look, &Call<Named, Look>)]) {
-    for pair in seen.windows(2) {
-        let [(before, one), (after, other)] = pair else { continue };
+    for [(before, one), (after, other)] in seen.array_windows() {
         let indexes = [one.returned.unwrap_or(one.invoked), other.returned.unwrap_or(other.invoked)];
         let name = &other.request.name;
         if before.version == after.version && before != after {

@@ -86,8 +86,7 @@ fn check_alone(judge: &mut Judge, lease: &str, terms: &mut [Term<'_>]) {
     terms.sort_by_key(|term| (term.from, term.until));
     // Who heard of it when its time was over has never led.
     let led: Vec<&Term<'_>> = terms.iter().filter(|term| term.from < term.until).collect();
-    for pair in led.windows(2) {
-        let [before, after] = pair else { continue };
+    for [before, after] in led.array_windows() {
         if after.from < before.until {
             let seconds = (before.until.min(after.until).saturating_sub(after.from)) as f64 / 1e9;
             let what = format!("{lease}: {} and {} both led, for {seconds:.3} s", before.holder, after.holder);
@@ -101,8 +100,7 @@ fn check_counted(judge: &mut Judge, lease: &str, terms: &mut [Term<'_>], takes: 
     terms.sort_by_key(|term| term.taken.version);
     let unknown = takes.iter().filter(|take| take.request.lease == lease && take.answer().is_none()).count();
     let unknown = i64::try_from(unknown).unwrap_or(i64::MAX);
-    for pair in terms.windows(2) {
-        let [before, after] = pair else { continue };
+    for [before, after] in terms.array_windows() {
         let more = after.taken.transitions - before.taken.transitions;
         if more < 1 || more > 1 + unknown {
             let (one, other) = (before.taken.transitions, after.taken.transitions);

@@ -189,10 +189,8 @@ fn check_guarded(judge: &mut Judge, guarded: &[Call<Held, Guarded>], tokens: &To
     }
     for (lock, mut writes) in writes {
         writes.sort_unstable();
-        for pair in writes.windows(2) {
-            if let [(_, before, shows), (revision, token, index)] = pair
-                && token < before
-            {
+        for [(_, before, shows), (revision, token, index)] in writes.array_windows() {
+            if token < before {
                 judge.wrong(format!("{lock}: {token} wrote at revision {revision}, after {before}"), [*shows, *index]);
             }
         }
@@ -216,10 +214,8 @@ fn check_observed(judge: &mut Judge, observed: &[Call<Acquire, Observed>]) {
     }
     for (lock, mut seen) in seen {
         seen.sort_unstable();
-        for pair in seen.windows(2) {
-            if let [(at, before, shows), (revision, token, index)] = pair
-                && (token < before || (at == revision && token != before))
-            {
+        for [(at, before, shows), (revision, token, index)] in seen.array_windows() {
+            if token < before || (at == revision && token != before) {
                 judge.wrong(format!("{lock}: {token} led at revision {revision}, and {before} at {at}"), [*shows, *index]);
             }
         }

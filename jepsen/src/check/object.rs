@@ -135,8 +135,7 @@ fn check_lives(judge: &mut Judge, creates: &[Call<Create, Written>], deletes: &[
             .map(|call| (done_by(call), call.begun))
             .collect();
         ends.sort_unstable();
-        for (pair, window) in lives.windows(2).zip(windows.windows(2)) {
-            let ([(before, shows), (after, index)], [made, again]) = (pair, window) else { continue };
+        for ([(before, shows), (after, index)], [made, again]) in lives.array_windows().zip(windows.array_windows()) {
             match ends.iter().position(|(ended, begun)| *ended >= made.0 && *begun < again.1) {
                 Some(place) => _ = ends.remove(place),
                 None => judge.wrong(

@@ -229,7 +229,7 @@ mod tests {
         // They are not longer than they must be: where no fault stays, all is well between two.
         let (_, recorder) = played(&FAULTS[2..], 20, false, 1).await;
         let told = faults(&recorder.history());
-        assert!(told.windows(2).all(|two| two[0].end.unwrap() < two[1].begin), "{told:?}");
+        assert!(told.array_windows().all(|[one, next]| one.end.unwrap() < next.begin), "{told:?}");
     }
 
     #[tokio::test]

@@ -113,8 +113,7 @@ fn cut(text: &str) -> String {
     if text.len() <= TOLD_BYTES {
         return text.to_owned();
     }
-    let end = (0..=TOLD_BYTES).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-    format!("{}...", &text[..end])
+    format!("{}...", &text[..text.floor_char_boundary(TOLD_BYTES)])
 }
 
 /// Whether all of `part` is in `whole`; lists must be equal.

@@ -1,4 +1,4 @@
-// What people do with the official JavaScript client; run by tests/clients.rs with KUBECONFIG set.
+// What people do with the official JavaScript client; run by tests/e2e/clients.rs with KUBECONFIG set.
 
 import assert from "node:assert/strict";
 import { Writable } from "node:stream";

@@ -17,7 +17,7 @@ struct Memory(Option<Arc<Mutex<Vec<Value>>>>);
 
 impl Sink for Memory {
     const NAME: &'static str = "memory";
-    const GATHERING: Duration = Duration::from_secs(3600);
+    const GATHERING: Duration = Duration::from_hours(1);
 
     async fn keep(&mut self, events: Vec<Bytes>) -> Result<(), String> {
         self.0.as_ref().ok_or("broken")?.lock().extend(events.iter().map(|event| serde_json::from_slice::<Value>(event).unwrap()));

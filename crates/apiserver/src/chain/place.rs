@@ -138,7 +138,7 @@ mod tests {
     #[tokio::test]
     async fn a_long_answer_is_taken_in_pieces() {
         let places = Arc::new(Semaphore::new(1));
-        let mut long = kept(&places, LONG, Duration::from_secs(3600));
+        let mut long = kept(&places, LONG, Duration::from_hours(1));
         let mut taken = 0;
         while let Some(piece) = within(long.frame()).await {
             taken += piece.unwrap().into_data().unwrap().len();

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// A connection is idle when nothing has been asked on it for so long, as upstream has it.
 pub(super) const IDLE_DEADLINE: Duration = Duration::from_secs(90);
 /// A client of HTTP/1 is frozen when there has been no room for more of its answer for so long. It has no pings, and a full socket is how it reads slowly.
-pub(super) const FROZEN_DEADLINE: Duration = Duration::from_secs(600);
+pub(super) const FROZEN_DEADLINE: Duration = Duration::from_mins(10);
 /// An answer that is no longer is given to the connection at once.
 const SHORT_BYTES: u64 = 64 << 10;
 

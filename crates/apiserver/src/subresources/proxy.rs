@@ -315,7 +315,7 @@ pub(super) mod tests {
 
     /// Answers one request, over TLS by an authority that nobody knows, with a redirect to `/login`; what was asked.
     pub(in crate::subresources) async fn redirect_one(listener: TcpListener) -> String {
-        let (now, day) = (SystemTime::now(), Duration::from_secs(86400));
+        let (now, day) = (SystemTime::now(), Duration::from_hours(24));
         let authority = Authority::create("nobody", now, day).unwrap();
         let identity = authority.issue(&Profile::server("pod", vec!["pod".to_owned()], day), now).unwrap();
         let clients = ClientAuth::Optional(Authorities::new(authority.certificate_pem()).unwrap());

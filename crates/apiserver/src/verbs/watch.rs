@@ -31,7 +31,7 @@ use tricorn_meta::Status;
 use tricorn_registry::{Batch, Object, Watch, WatchEvent};
 
 /// A watch without a timeout of its own ends after this long, or up to twice as long: so that watches do not all end at once.
-const MIN_WATCH: Duration = Duration::from_secs(1800);
+const MIN_WATCH: Duration = Duration::from_mins(30);
 /// An idle watch is told this often how far the store has come.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
 /// This many objects of an initial list are written at once.

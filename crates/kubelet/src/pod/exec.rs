@@ -368,7 +368,7 @@ impl Start<'_> {
 /// Runs a postStart hook. An error is an event and the container's end.
 pub async fn post_start(context: &Context, pod: &Pod, member: &Member, id: &str, address: Option<IpAddr>) -> bool {
     let Some(hook) = member.post_start() else { return true };
-    let limit = Duration::from_secs(600);
+    let limit = Duration::from_mins(10);
     let result = match HookAction::of_hook(hook, &member.container, address.unwrap_or(context.config.node_ip)) {
         Ok(action) => action.run(&context.cri, id, limit).await,
         Err(error) => Err(error),

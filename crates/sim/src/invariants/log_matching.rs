@@ -17,8 +17,7 @@ impl Invariant for LogMatching {
 
     fn before(&mut self, event: &Event, ledger: &Ledger, _now_ms: u64) -> Result<(), String> {
         if let Event::Started { member, log } = event {
-            for pair in log.windows(2) {
-                let [(before, older), (index, newer)] = pair else { continue };
+            for [(before, older), (index, newer)] in log.array_windows() {
                 if before + 1 != *index || older > newer {
                     return Err(format!("s{member} starts on entry {index} of term {newer} behind entry {before} of term {older}"));
                 }

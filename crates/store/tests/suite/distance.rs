@@ -27,7 +27,7 @@ async fn a_group_works_though_a_round_trip_takes_longer_than_from_one_heartbeat_
         });
         let mut revisions = within(try_join_all(writes)).await.unwrap();
         revisions.sort_unstable();
-        assert!(revisions.windows(2).all(|two| two[0] + 1 == two[1]), "each is written once: {revisions:?}");
+        assert!(revisions.array_windows().all(|[one, next]| one + 1 == *next), "each is written once: {revisions:?}");
         let lease = within(store.lease_grant(LeaseGrantRequest { ttl: 60, id: 0 })).await.unwrap();
         assert_eq!(within(store.lease_keep_alive(lease.id)).await.unwrap().ttl, 60);
         assert_eq!(store.status().term, term);

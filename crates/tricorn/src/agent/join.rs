@@ -19,7 +19,7 @@ use crate::protocol::{AgentKit, JoinAgent, RENEW_BEFORE, Settings};
 
 const FILE: &str = "agent.json";
 /// A running worker looks this often whether its certificates run out, if not sooner.
-const LOOK: Duration = Duration::from_secs(3600);
+const LOOK: Duration = Duration::from_hours(1);
 /// The first pause after a renewal that has failed; it doubles.
 const RETRY: Duration = Duration::from_secs(2);
 /// It asks this often which servers there are.
@@ -274,7 +274,7 @@ mod tests {
 
     #[test]
     fn certificates_are_due_before_they_end_and_when_they_do_not_fit() {
-        let (dir, now, year) = (tempfile::tempdir().unwrap(), SystemTime::now(), Duration::from_secs(365 * 24 * 3600));
+        let (dir, now, year) = (tempfile::tempdir().unwrap(), SystemTime::now(), Duration::from_hours(365 * 24));
         let address = IpAddr::from([10, 0, 0, 1]);
         let authority = Authority::create("ca", now, year).unwrap();
         let issue = |name: &str, lifetime: Duration| {
@@ -291,7 +291,7 @@ mod tests {
         known.pki = dir.path().to_owned();
         assert!(until_due(address, &known).is_zero());
         known.name_is_kept = true;
-        assert!(until_due(address, &known) > Duration::from_secs(270 * 24 * 3600));
+        assert!(until_due(address, &known) > Duration::from_hours(270 * 24));
         assert!(until_due(IpAddr::from([10, 0, 0, 2]), &known).is_zero());
         issue("proxy", RENEW_BEFORE);
         assert!(until_due(address, &known).is_zero());

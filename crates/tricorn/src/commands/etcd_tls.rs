@@ -18,7 +18,7 @@ use super::etcd::callers;
 
 /// Files of certificates, authorities and revocation lists are looked at again this often.
 const RENEWED: Duration = Duration::from_secs(10);
-const YEAR: Duration = Duration::from_secs(365 * 86_400);
+const YEAR: Duration = Duration::from_hours(365 * 24);
 /// Where a certificate of the member's own making lies, as etcd calls it.
 const CERTIFICATE: &str = "cert.pem";
 const KEY: &str = "key.pem";

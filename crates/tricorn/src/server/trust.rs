@@ -11,13 +11,13 @@ use tricorn_pki::{Authority, Credentials, Identity, Kubeconfig, Profile, Rotatin
 
 use crate::protocol::{RENEW_BEFORE, ServerKit};
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 /// So long after its start a server looks at its certificates again.
 const FIRST_LOOK: Duration = Duration::from_secs(15);
 /// How long an authority is good for.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// How long what it issues is good for.
-pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+pub const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(365 * 24);
 
 /// The secrets of a cluster; the same on every server.
 pub struct Trust {

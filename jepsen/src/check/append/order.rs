@@ -123,7 +123,7 @@ impl<'a> Orders<'a> {
     pub(super) fn edges(&self, calls: &'a [TxnCall], graph: &mut Graph) {
         for (key, values) in &self.longest {
             let writers = values.iter().map(|value| self.writers.get(&(*key, *value)).copied()).collect::<Vec<_>>();
-            for pair in writers.windows(2) {
+            for pair in writers.array_windows() {
                 if let [Some(before), Some(after)] = pair {
                     graph.add(*before, *after, Why::WriteWrite);
                 }

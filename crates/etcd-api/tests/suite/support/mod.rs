@@ -26,7 +26,7 @@ use tricorn_store::{Bootstrap, MemoryDisk, PeerListen, Storage, Store, StoreConf
 
 /// Nothing in these tests may take longer.
 pub const DEADLINE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// Our server, on a free port.
 pub struct Ours {

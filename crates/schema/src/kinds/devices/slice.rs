@@ -267,8 +267,8 @@ fn policy(at: &At<'_>, capacity: Quantity, errors: &mut Errors) {
 fn options(list: &At<'_>, default: Quantity, capacity: Quantity, errors: &mut Errors) {
     let amount = |at: &At<'_>| Quantity::from_json(at.value).unwrap_or(Quantity::ZERO);
     let all: Vec<At<'_>> = list.items().collect();
-    for pair in all.windows(2).filter(|pair| amount(&pair[0]) > amount(&pair[1])) {
-        pair[1].invalid_as(amount(&pair[1]).to_string(), "values must be sorted in ascending order", errors);
+    for [_, next] in all.array_windows().filter(|[one, next]| amount(one) > amount(next)) {
+        next.invalid_as(amount(next).to_string(), "values must be sorted in ascending order", errors);
     }
     let options = bounded(list, OPTIONS_MAX, errors);
     for option in options.iter().filter(|option| amount(option) > capacity) {

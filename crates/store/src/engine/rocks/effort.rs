@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn neither_work_in_a_hurry_nor_a_long_pause_is_remembered() {
-        let (mut effort, hour) = (Effort::default(), Duration::from_secs(3600));
+        let (mut effort, hour) = (Effort::default(), Duration::from_hours(1));
         assert!(effort.due(hour).is_some_and(|rest| rest <= LONGEST));
         effort.rested(hour);
         assert_eq!([effort.due(hour), effort.due(hour + STRETCH)], [None, Some(STRETCH * REST)]);

@@ -91,7 +91,7 @@ fn tables_keep_to_the_pace_for_as_long_as_their_engine_is_open() {
     let engine = opened(&disk);
     engine.write(past(0..6000), false).unwrap();
     // As if a little were written all the time.
-    disk.hooks.pace.lock().written(Instant::now() + Duration::from_secs(3600), 0);
+    disk.hooks.pace.lock().written(Instant::now() + Duration::from_hours(1), 0);
     let begun = Instant::now();
     engine.flush().unwrap();
     assert!(begun.elapsed() >= Duration::from_millis(200), "{:?}", begun.elapsed());
@@ -103,7 +103,7 @@ fn tables_keep_to_the_pace_for_as_long_as_their_engine_is_open() {
 fn a_large_value_makes_no_long_rest() {
     let hooks = Hooks::new();
     // As if a little were written all the time.
-    hooks.pace.lock().written(Instant::now() + Duration::from_secs(3600), 0);
+    hooks.pace.lock().written(Instant::now() + Duration::from_hours(1), 0);
     let begun = Instant::now();
     hooks.wait(1 << 20);
     let (taken, left) = (begun.elapsed(), hooks.pace.lock().rest(Instant::now(), 0));
@@ -130,7 +130,7 @@ fn who_writes_few_bytes_for_much_work_may_rest_often_and_a_reader_never() {
     let engine = opened(&disk);
     let chances = |work: &dyn Fn()| {
         // As if a little were written all the time.
-        disk.hooks.pace.lock().written(Instant::now() + Duration::from_secs(3600), 0);
+        disk.hooks.pace.lock().written(Instant::now() + Duration::from_hours(1), 0);
         *disk.hooks.eased.lock() = 0;
         work();
         *disk.hooks.eased.lock()
@@ -158,7 +158,7 @@ async fn who_waits_for_a_flush_goes_on_behind_it_or_is_told_that_it_has_found_no
             std::os::unix::fs::symlink("/dev/full", engine.db.path().join(format!("{number:06}.sst"))).unwrap();
         }
         // A flush that is at leisure counts its rests, and so stands still while this is held.
-        disk.hooks.pace.lock().written(Instant::now() + Duration::from_secs(3600), 0);
+        disk.hooks.pace.lock().written(Instant::now() + Duration::from_hours(1), 0);
         let held = disk.hooks.eased.lock();
         let writer = engine.clone();
         let writing = std::thread::spawn(move || (0..80).try_for_each(|n| writer.keep_house(past(n * 100..n * 100 + 100))));
@@ -448,7 +448,7 @@ async fn dead_values_give_their_room_back_behind_old_files_in_which_all_live() {
     let (lasting, brief) = (large(0..400), large(400..1300));
     engine.write(lasting.clone(), true).unwrap();
     // One in each file lives on. Nobody has looked whether that is to be moved before all is known to be dead.
-    *engine.looked.lock() = Some(Instant::now() + Duration::from_secs(3600));
+    *engine.looked.lock() = Some(Instant::now() + Duration::from_hours(1));
     for some in brief.chunks(100) {
         engine.write(some.to_vec(), true).unwrap();
         engine.write(some[1..].iter().map(|row| Change { value: None, ..row.clone() }).collect(), true).unwrap();

@@ -17,7 +17,7 @@ use crate::protocol::{BASE, NewCertificates};
 /// Another server takes at most this long.
 const DEADLINE: Duration = Duration::from_secs(20);
 /// How long the certificate is good for that this server shows to another one. It is used at once, but clocks differ.
-const PASS_LIFETIME: Duration = Duration::from_secs(3600);
+const PASS_LIFETIME: Duration = Duration::from_hours(1);
 const WHAT: &str = "have certificates issued anew";
 
 /// Those of the server that is asked.
