@@ -99,7 +99,7 @@ impl Authority {
     /// Makes a new authority with a new key, good from `now` (less a little for clocks that lag) for `lifetime`.
     pub fn create(common_name: &str, now: SystemTime, lifetime: Duration) -> Result<Self, Error> {
         let what = || format!("certificate authority {common_name:?}");
-        let key = KeyPair::generate().map_err(|error| Error::make(what(), error))?;
+        let key = key_pair().map_err(|error| Error::make(what(), error))?;
         let mut params = CertificateParams::default();
         params.distinguished_name = distinguished_name(common_name, &[])?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -147,7 +147,7 @@ impl Authority {
     /// Issues a certificate with a new key.
     pub fn issue(&self, profile: &Profile, now: SystemTime) -> Result<Identity, Error> {
         let what = || format!("certificate for {:?}", profile.common_name);
-        let key = KeyPair::generate().map_err(|error| Error::make(what(), error))?;
+        let key = key_pair().map_err(|error| Error::make(what(), error))?;
         let certificate = self.params(profile, now)?.signed_by(&key, &self.issuer).map_err(|error| Error::make(what(), error))?;
         Ok(Identity { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
     }
@@ -196,9 +196,14 @@ impl Authority {
     }
 }
 
+/// Every key that is made here is on P-256: tokens are signed with ES256, and a handshake with P-384 costs many times as much.
+pub(crate) fn key_pair() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 /// A new key pair, both halves as PEM: the private one (PKCS#8), and the public one for [`Authority::certify`].
 pub fn new_key() -> Result<(String, String), Error> {
-    let key = KeyPair::generate().map_err(|error| Error::make("key".to_owned(), error))?;
+    let key = key_pair().map_err(|error| Error::make("key".to_owned(), error))?;
     Ok((key.serialize_pem(), key.public_key_pem()))
 }
 

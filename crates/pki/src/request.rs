@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn no_request_hides_beside_another() {
-        let plain = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap();
+        let plain = CertificateParams::default().serialize_request(&crate::authority::key_pair().unwrap()).unwrap().pem().unwrap();
         let only_go_reads = plain.replacen("-----\n", "-----\nComment: a\n\n", 1);
         let only_go_skips = plain.replace("END CERTIFICATE REQUEST", "END OTHER");
         for first in [only_go_reads, only_go_skips] {

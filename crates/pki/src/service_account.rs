@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::Error;
+use crate::authority::key_pair;
 
 /// How far the clocks of issuer and checker may be apart: a token may seem to come from this many seconds ahead.
 const LEEWAY_SECONDS: i64 = 60;
@@ -114,7 +115,7 @@ impl std::fmt::Debug for ServiceAccountKey {
 impl ServiceAccountKey {
     /// Makes a new key.
     pub fn create() -> Result<Self, Error> {
-        Self::from_pair(KeyPair::generate().map_err(|error| Error::make("service account key", error))?)
+        Self::from_pair(key_pair().map_err(|error| Error::make("service account key", error))?)
     }
 
     /// Takes up a key from the PEM that [`Self::private_pem`] gave.

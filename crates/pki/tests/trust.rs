@@ -317,7 +317,7 @@ fn an_authority_survives_its_files() {
 #[test]
 fn a_signing_request_gets_its_subject_but_not_its_wishes() {
     let authority = authority();
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut wish = rcgen::CertificateParams::new(vec!["w1".to_owned(), "10.0.0.1".to_owned()]).unwrap();
     wish.distinguished_name.push(rcgen::DnType::CommonName, "system:node:w1");
     wish.distinguished_name.push(rcgen::DnType::OrganizationName, "system:nodes");
@@ -346,6 +346,15 @@ fn claims() -> Claims {
             pod: Some(Reference { name: "p".into(), uid: "u2".into() }),
             ..KubernetesClaims::default()
         },
+    }
+}
+
+#[test]
+fn all_keys_that_are_made_are_on_p256() {
+    let authority = authority();
+    let issued = authority.issue(&Profile::client("alice", &[], YEAR), SystemTime::now()).unwrap();
+    for key in [authority.key_pem(), issued.key_pem, new_key().unwrap().0, ServiceAccountKey::create().unwrap().private_pem()] {
+        assert_eq!(rcgen::KeyPair::from_pem(&key).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
     }
 }
 

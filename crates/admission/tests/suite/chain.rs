@@ -509,7 +509,7 @@ fn certificates_need_permission_for_the_signer() {
 
 fn signing(signer: &str, part: rcgen::DnType, value: rcgen::DnValue) -> Ask<'static> {
     use base64::Engine;
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(part, value);
     let pem = params.serialize_request(&key).unwrap().pem().unwrap();

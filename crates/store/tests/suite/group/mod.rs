@@ -49,12 +49,12 @@ pub fn calm() -> Timing {
 pub fn tls() -> PeerTls {
     #[expect(deprecated, reason = "it has no post-quantum key exchange: decision 50")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let ca_key = KeyPair::generate().unwrap();
+    let ca_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut ca = CertificateParams::new(Vec::<String>::new()).unwrap();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca_cert = ca.self_signed(&ca_key).unwrap();
     let issuer = Issuer::new(ca, ca_key);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let cert = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap().signed_by(&key, &issuer).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(ca_cert.der().clone()).unwrap();
