@@ -116,7 +116,12 @@ async fn what_is_too_long_is_cut_and_says_so() {
     let (long, addresses) = ("é".repeat(100_000), "10.0.0.1,".repeat(10_000));
     audited
         .world
-        .request(Request::get(format!("{MAPS}?{}", "a".repeat(60_000))).header("user-agent", long).header("x-forwarded-for", addresses), "")
+        .request(
+            Request::get(format!("{MAPS}?{}", "a".repeat(60_000)))
+                .header("user-agent", long.as_bytes())
+                .header("x-forwarded-for", addresses),
+            "",
+        )
         .await;
     let [event] = &audited.events().await[..] else { panic!("one request, one event") };
     assert!(event["annotations"]["audit.k8s.io/truncated"] == "true" && event.to_string().len() < 8000, "{event}");

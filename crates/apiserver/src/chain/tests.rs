@@ -215,7 +215,7 @@ async fn paths_options_and_wishes_by_chance_are_no_error_of_the_servers() {
             0..=3,
         );
         let uri = format!("{root}{path}?{query}");
-        let code = world.request(Request::get(&uri).header("accept", &accept), "").await.status().as_u16();
+        let code = world.request(Request::get(&uri).header("accept", accept.as_bytes()), "").await.status().as_u16();
         assert!(code < 500, "{code}: {uri} for {accept}");
         codes.insert(code);
     }

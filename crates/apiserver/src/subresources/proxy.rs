@@ -59,7 +59,7 @@ pub(super) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     if rest.is_empty() && is_read && !request.headers().contains_key(UPGRADE) {
         // Without its slash, the links of the page would lead away from the proxy.
-        let moved = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(LOCATION, format!("{path}/{query}"));
+        let moved = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(LOCATION, format!("{path}/{query}").into_bytes());
         return moved.body(Body::empty()).map_err(Status::internal);
     }
     let (prefix, authority) = (path.strip_suffix(rest).unwrap_or(path), format!("//{}:{}", upstream.host, upstream.port));
@@ -372,7 +372,8 @@ pub(super) mod tests {
             [("10.42.0.2", 301), ("fd00::2", 301), ("127.0.0.1", 400), ("169.254.169.254", 400), ("0.0.0.0", 400), ("::1", 400)];
         for (name, (address, expected)) in addresses.into_iter().enumerate() {
             world.create_pod(&format!("p{name}"), &json!({"podIP": address})).await;
-            let answer = world.request(Request::get(format!("/api/v1/namespaces/default/pods/p{name}/proxy")), Body::empty()).await;
+            let answer =
+                world.request(Request::get(format!("/api/v1/namespaces/default/pods/p{name}/proxy?town=Zürich")), Body::empty()).await;
             assert_eq!(answer.status(), expected, "{address}");
         }
         let pods = world.server.any_version("", "pods").unwrap();

@@ -215,7 +215,7 @@ where
 {
     let text = |error: &dyn std::fmt::Display| error.to_string();
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| text(&error))?;
-    let mut request = http::Request::get(path).header("host", host);
+    let mut request = http::Request::get(path).header("host", host.as_bytes());
     let has = |name: &str| headers.iter().any(|(known, _)| known.eq_ignore_ascii_case(name));
     if !has("user-agent") {
         request = request.header("user-agent", "kube-probe/1.36");
@@ -224,7 +224,8 @@ where
         request = request.header("accept", "*/*");
     }
     for (name, value) in headers.iter().filter(|(name, _)| !name.eq_ignore_ascii_case("host")) {
-        request = request.header(name, value);
+        // As text it would have to be ASCII.
+        request = request.header(name, value.as_bytes());
     }
     let request = request.header("connection", "close").body(Empty::<Bytes>::new()).map_err(|error| text(&error))?;
     let exchange = async {
@@ -272,5 +273,27 @@ async fn grpc(address: SocketAddr, service: &str) -> Result<(), String> {
     match answer.into_inner().status {
         SERVING => Ok(()),
         status => Err(format!("service unhealthy (responded with \"{status}\")")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_header_need_not_be_ascii() {
+        let (near, far) = tokio::io::duplex(1024);
+        let container = async {
+            let (mut far, mut head) = (BufReader::new(far), String::new());
+            while !head.ends_with("\r\n\r\n") && far.read_line(&mut head).await.unwrap() > 0 {}
+            far.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+            head
+        };
+        let headers = [("X-Town".to_owned(), "Zürich".to_owned())];
+        let (answer, head) = tokio::join!(request(near, "/", "pod", &headers), container);
+        assert_eq!(answer, Ok((204, Bytes::new())));
+        assert!(head.contains("x-town: Zürich\r\n"), "{head}");
     }
 }
