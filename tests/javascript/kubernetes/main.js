@@ -37,6 +37,13 @@ async function refusal(asked) {
   assert.fail("what is wrong was taken");
 }
 
+/** The end that was asked for is told as an error too. */
+function throwUnlessAborted(error) {
+  if (error.name !== "AbortError") {
+    throw error;
+  }
+}
+
 /** A stream that keeps what it is given. */
 function kept() {
   const chunks = [];
@@ -51,12 +58,7 @@ const selector = `app=${name}`;
 const told = [];
 const list = () => core.listNamespacedConfigMap({ namespace, labelSelector: selector });
 const informer = k8s.makeInformer(config, `/api/v1/namespaces/${namespace}/configmaps`, list, selector);
-informer.on("error", (error) => {
-  // Its end is told as an error too.
-  if (error.name !== "AbortError") {
-    throw error;
-  }
-});
+informer.on("error", throwUnlessAborted);
 for (const verb of ["add", "update", "delete"]) {
   informer.on(verb, (object) => told.push([verb, object.metadata.name, object.data.greeting]));
 }
@@ -152,7 +154,7 @@ assert.equal(pods.length, 2);
 const pod = pods[0].metadata.name;
 // A container runs before it has said anything.
 await until("the pod writes its log", async () => (await core.readNamespacedPodLog({ name: pod, namespace }))?.trim() === "ready");
-const followed = kept();
+const followed = kept().on("pipe", (log) => log.on("error", throwUnlessAborted));
 const following = await new k8s.Log(config).log(namespace, pod, "c", followed, { follow: true });
 await until("the log is followed", () => followed.text().trim() === "ready");
 following.abort();
