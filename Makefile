@@ -34,7 +34,7 @@ $(DIST): $(shell find Cargo.toml Cargo.lock .cargo crates proto deploy/dist depl
 # The simulation wants the store with its planted bugs; beside it everything that stands on the store would be built a second time.
 test: setup-build setup-run setup-test ## Install what the tests need and run all of them
 	$(CARGO) build --release --package tricorn
-	node=$$(deploy/node) && PATH=$${node:+$$node:}$$PATH TRICORN_BINARY=$(abspath $(TRICORN)) $(CARGO) test --release --workspace --exclude tricorn-sim
+	node=$$(deploy/node) && PATH=$${node:+$$node:}$$PATH $(CARGO) test --release --workspace --exclude tricorn-sim
 	$(CARGO) test --release --workspace --test seeds
 
 lint: setup-build ## Check formatting, clippy, licences and the house's layers; writes nothing

@@ -58,7 +58,7 @@ impl Ran {
     }
 }
 
-/// The binary under test: `TRICORN_BINARY`, or the one that lies beside the tests.
+/// The binary under test: `TRICORN_BINARY`, or the one of the build that the tests are of. How deep they lie in that is Cargo's affair.
 ///
 /// # Panics
 /// When there is none.
@@ -67,9 +67,9 @@ pub fn binary() -> PathBuf {
         return path.into();
     }
     let tests = std::env::current_exe().expect("the test's own path");
-    let beside = tests.ancestors().nth(2).expect("a target directory").join("tricorn");
-    assert!(beside.is_file(), "no binary at {}: run `make test`, or set TRICORN_BINARY", beside.display());
-    beside
+    let built = tests.ancestors().find(|dir| dir.ends_with("release")).expect("tests are run with --release").join("tricorn");
+    assert!(built.is_file(), "no binary at {}: run `make test`, or set TRICORN_BINARY", built.display());
+    built
 }
 
 /// Runs a program with arguments and further variables.

@@ -5,12 +5,12 @@ mod hanging;
 mod histories;
 mod short;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The binary that is to be tested.
 fn binary() -> PathBuf {
     let named = std::env::var_os("TRICORN_BINARY").map(PathBuf::from);
-    let beside = || std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("tricorn");
+    let beside = || Path::new(env!("CARGO_BIN_EXE_jepsen")).with_file_name("tricorn");
     let path = named.unwrap_or_else(beside);
     assert!(path.is_file(), "{} is not there: cargo build --release -p tricorn", path.display());
     path.canonicalize().unwrap()
