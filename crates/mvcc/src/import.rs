@@ -4,7 +4,7 @@ use crate::auth::{AuthState, rows};
 use crate::lease::Lease;
 use crate::machine::ALARMS;
 use crate::pending::Pending;
-use crate::read::{COMPACTED, REVISION, counter};
+use crate::read::{COMPACTED, REVISION, newest};
 use crate::record::{Record, Revision, lease_key};
 use crate::table::{Table, View};
 use crate::write::Writer;
@@ -94,7 +94,7 @@ impl Import {
 /// whoever has watched a state that a backup does not have must begin anew, and does when its revision is too old. The newest revision
 /// is returned.
 pub fn bump(pending: &mut Pending<'_>, by: i64, compacted: bool) -> Result<i64> {
-    let revision = counter(pending, REVISION, 1)?.saturating_add(by.max(0));
+    let revision = newest(pending)?.saturating_add(by.max(0));
     pending.count(REVISION, revision);
     if compacted {
         pending.count(COMPACTED, revision);

@@ -3,7 +3,7 @@
 use crate::auth::{self, Access, AuthState, RightsCache, TokenChange};
 use crate::lease::{self, Lease};
 use crate::pending::Pending;
-use crate::read::{COMPACTED, REVISION, counter, header};
+use crate::read::{COMPACTED, REVISION, counter, header, newest};
 use crate::table::{Table, View};
 use crate::write::Writer;
 use crate::{Error, Result};
@@ -87,7 +87,7 @@ impl Machine {
             Some(row) => Some(SetQuota::decode(row).map_err(|error| Error::State(format!("quota: {error}")))?.bytes),
             None => None,
         };
-        let (revision, compacted) = (counter(view, REVISION, 1)?, counter(view, COMPACTED, -1)?);
+        let (revision, compacted) = (newest(view)?, counter(view, COMPACTED, -1)?);
         Ok(Self { revision, compacted, alarms, quota, auth: AuthState::read(view)?, rights: RightsCache::default() })
     }
 

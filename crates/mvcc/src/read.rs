@@ -80,6 +80,12 @@ pub(crate) fn counter(view: &dyn View, name: &[u8], unset: i64) -> Result<i64> {
     }
 }
 
+/// The newest revision, which always has a next one. A snapshot that was made elsewhere may hold any number.
+pub(crate) fn newest(view: &dyn View) -> Result<i64> {
+    let revision = counter(view, REVISION, 1)?;
+    if (1..i64::MAX).contains(&revision) { Ok(revision) } else { Err(Error::State(format!("the newest revision cannot be {revision}"))) }
+}
+
 /// The header inside a transaction's answers: only the revision; the host fills in the rest on the outermost.
 pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
@@ -103,7 +109,7 @@ impl<'v> Reader<'v> {
 
     /// Reads the counters that belong to `view`.
     pub fn open(view: &'v dyn View) -> Result<Self> {
-        Ok(Self::new(view, counter(view, REVISION, 1)?, counter(view, COMPACTED, -1)?))
+        Ok(Self::new(view, newest(view)?, counter(view, COMPACTED, -1)?))
     }
 
     /// Holds no more than so many bytes of rows in memory while it puts history in order.

@@ -773,3 +773,15 @@ fn conditions_within_conditions_are_not_judged_by_an_old_state() {
     let inner = TxnRequest { compare: vec![Compare::default()], ..TxnRequest::default() };
     assert!(!is_serializable(&TxnRequest { success: vec![op(Request::RequestTxn(inner))], ..TxnRequest::default() }));
 }
+
+/// A snapshot can hold any number there, and watches go on from the revision after it.
+#[test]
+fn a_state_is_refused_whose_revision_cannot_be_or_has_no_next() {
+    for (revision, is_sound) in [(i64::MIN, false), (0, false), (1, true), (i64::MAX - 1, true), (i64::MAX, false)] {
+        let mut rows = Rows::default();
+        rows.take(vec![Change { table: Table::META, key: bytes("revision"), value: Some(revision.to_be_bytes().to_vec().into()) }]);
+        let refusal = (!is_sound).then(|| Error::State(format!("the newest revision cannot be {revision}")));
+        let bumped = tricorn_mvcc::bump(&mut Pending::new(&rows), 0, false);
+        assert_eq!([Reader::open(&rows).err(), Machine::load(&rows).err(), bumped.err()], [(); 3].map(|()| refusal.clone()));
+    }
+}
