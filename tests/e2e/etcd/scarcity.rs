@@ -39,7 +39,7 @@ impl Alone {
     #[allow(clippy::print_stderr)]
     async fn mounting(script: &str) -> Option<Self> {
         if run("unshare", &["--mount", "true"], &[]).await.code != Some(0) {
-            eprintln!("skipped a disk that fills: to mount one needs root");
+            eprintln!("skipped a disk of its own: to mount one needs root");
             return None;
         }
         Some(Self::behind(&["unshare", "--mount", "sh"], script).await)
@@ -82,6 +82,23 @@ async fn a_log_stays_short_on_a_small_disk_of_its_own() {
         if written > 230 { Ok(()) } else { Err(written) }
     })
     .await;
+}
+
+/// `ramfs` has no `fallocate`, as NFS before 4.2 has none.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_batches_get_whole_files_where_no_room_can_be_reserved() {
+    let _turn = together().await;
+    let script = r#"export ETCD_WAL_DIR="$0/own" && mkdir "$0/own" && mount -t ramfs ramfs "$0/own" && ! fallocate -l 1 "$0/own/try""#;
+    let Some(mut member) = Alone::mounting(script).await else { return };
+    for _ in 0..100 {
+        member.put().await.unwrap();
+    }
+    // A start refuses a file that is shorter than it says. Only the member sees its mounts.
+    let log = format!("/proc/{}/root{}/own/raft", member.process.id().unwrap(), member.dir.path().display());
+    let files =
+        std::fs::read_dir(log).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.extension().is_some_and(|e| e == "wal"));
+    let sizes: Vec<u64> = files.map(|path| path.metadata().unwrap().len()).collect();
+    assert!(sizes.len() >= 4 && sizes.iter().all(|size| *size == 8 << 20), "{sizes:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
