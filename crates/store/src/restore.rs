@@ -19,6 +19,8 @@ use std::sync::Arc;
 use tricorn_mvcc::Pending;
 
 const CHUNK: usize = 1 << 20;
+/// The most with which a restored group may begin. What is left lasts two thousand years at a million writes a second.
+const HIGHEST_REVISION: i64 = i64::MAX - (1 << 56);
 /// Files that say something of a state or a log, and would say it of the next one.
 pub(crate) const NOTES: [&str; 5] = [current::FILE, current::COMING, crate::damage::FILE, log::LOST, crate::mend::PEERS];
 /// The engines that a restore makes.
@@ -199,8 +201,7 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
     let (info, applied) = content(&engine)?;
     // Never the id of the group that the snapshot is of, whatever the token: its members would take this log for theirs.
     let mut token = format!("{} {:x} {} {}", config.token, info.cluster_id, info.applied_index, info.revision);
-    let is_bumped = config.bump_revision > 0 || config.mark_compacted;
-    if is_bumped {
+    if config.bump_revision > 0 || config.mark_compacted {
         // Members that begin with different revisions would make different things of the same log.
         token = format!("{token} {} {}", config.bump_revision, config.mark_compacted);
     }
@@ -215,9 +216,14 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
     let view = engine.view().map_err(written)?;
     let mut pending = Pending::new(view.as_ref());
     tricorn_mvcc::drop_alarms(&mut pending);
-    if is_bumped {
-        info.revision = tricorn_mvcc::bump(&mut pending, config.bump_revision, config.mark_compacted)
-            .map_err(|error| Error::Snapshot(error.to_string()))?;
+    // Also by nothing: it is the rows' revision that counts on, whatever a snapshot's head says.
+    info.revision = tricorn_mvcc::bump(&mut pending, config.bump_revision, config.mark_compacted)
+        .map_err(|error| Error::Snapshot(error.to_string()))?;
+    if info.revision > HIGHEST_REVISION {
+        let revision = info.revision;
+        return Err(Error::Snapshot(format!(
+            "it would begin at revision {revision}, and above {HIGHEST_REVISION} too few are left: restore an earlier snapshot, or bump less"
+        )));
     }
     pending.store(|changes| engine.write(changes, false)).map_err(written)?;
     let position = Position::behind(applied, members.keys().copied().collect(), members).map_err(written)?;

@@ -157,6 +157,23 @@ async fn a_raised_revision_is_told_though_nothing_has_been_written_at_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_group_is_restored_that_could_run_out_of_revisions() {
+    const HIGHEST: i64 = i64::MAX - (1 << 56);
+    let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
+    within(store.bump_revision(HIGHEST - 1)).await.unwrap();
+    let highest = collect(store.snapshot().await.unwrap()).await;
+    within(store.put(put("a", "1"), None)).await.unwrap();
+    let beyond = collect(store.snapshot().await.unwrap()).await;
+    within(store.shutdown()).await.unwrap();
+    let restored = |bytes: &[u8], bump_revision| restore(bytes, RestoreConfig { bump_revision, ..plan(&MemoryDisk::default()) });
+    assert_eq!(restored(&highest, 0).unwrap().revision, HIGHEST);
+    for (bytes, by) in [(&beyond, 0), (&highest, 1), (&highest, i64::MAX)] {
+        let refusal = restored(bytes, by).unwrap_err().to_string();
+        assert!(refusal.contains("too few are left"), "{refusal}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn newer_and_damaged_directories_are_refused() {
     use tricorn_store::Disk;
     let disk = MemoryDisk::default();
