@@ -1,11 +1,11 @@
-//! Compiles the classes that RocksDB wants in C++: see `hooks.rs`, `haste.rs` and `scrub.rs` in `src/engine/rocks`.
+//! Compiles the classes that RocksDB wants in C++: see `hooks.rs`, `files.rs` and `scrub.rs` in `src/engine/rocks`.
 
 use std::path::PathBuf;
 
 // For its features alone: see `Cargo.toml`.
 use syn as _;
 
-const SOURCES: [&str; 3] = ["src/engine/rocks/hooks.cc", "src/engine/rocks/haste.cc", "src/engine/rocks/scrub.cc"];
+const SOURCES: [&str; 3] = ["src/engine/rocks/hooks.cc", "src/engine/rocks/files.cc", "src/engine/rocks/scrub.cc"];
 const HEADER: &str = "src/engine/rocks/handles.h";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -1,9 +1,15 @@
-//! Members in memory, for tests that look inside of them.
+//! For tests that look inside: members in memory, and what the kernel has counted.
 #![allow(clippy::unwrap_used)]
 
 use crate::{Bootstrap, CorruptionChecks, InitialMember, MemoryDisk, PeerListen, Storage, Store, StoreConfig};
 use std::sync::Arc;
 use tokio::net::TcpSocket;
+
+/// One of the counts of what the calling thread has read and written (proc_pid_io(5)).
+pub fn counted_of_thread(name: &str) -> usize {
+    let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    counts.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap().parse().unwrap()
+}
 
 /// A group of one.
 pub async fn alone() -> Store {

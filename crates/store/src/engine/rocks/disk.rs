@@ -2,7 +2,7 @@
 
 use super::brake::MOST_FILES;
 use super::hooks::Hooks;
-use super::{RocksEngine, failed, haste, is_lost, scrub};
+use super::{RocksEngine, failed, files, is_lost, scrub};
 use crate::engine::wal::Wal;
 use crate::engine::{Disk, Engine, Purpose, private_dir, sync_dir};
 use rocksdb::{
@@ -55,7 +55,7 @@ const VALUE_KEYS_BYTES: u64 = 512 << 10;
 const UNCACHE: &str = "uncache_aggressiveness=10000";
 
 /// Bytes of a table that go to the disk at once; the next wait until it has taken these. A sync of the log waits for all that the disk has been
-/// given. How soon they follow is for [`super::pace`] to say.
+/// given. How soon they follow, and whether several go together, is for [`super::pace`] to say.
 pub(super) const BURST_BYTES: u64 = 256 << 10;
 /// Bytes that a merge asks of the disk at once, for the same reason.
 const AHEAD_BYTES: usize = 256 << 10;
@@ -176,7 +176,7 @@ impl RocksDisk {
         // Room that was set aside for a file and is not needed would be given back as that of a removed one is. For the other, see `BURST_BYTES`.
         let mut options = Options::default().get_options_from_string("allow_fallocate=false;strict_bytes_per_sync=true").map_err(failed)?;
         merging_gives_way()?;
-        haste::allow(&mut options);
+        files::set(&mut options);
         scrub::seal(&mut options);
         options.create_if_missing(true);
         options.create_missing_column_families(true);

@@ -2,6 +2,7 @@
 
 use super::disk::BURST_BYTES;
 use super::effort::Effort;
+use super::files;
 use super::pace::Pace;
 use crate::engine::trash::Trash;
 use librocksdb_sys as ffi;
@@ -49,7 +50,7 @@ impl Hooks {
         unsafe { tricorn_set_hooks(options.as_raw_ptr(), Arc::into_raw(self).cast(), wait, remove, release) }
     }
 
-    /// Rests before so many bytes are written; with none, only for the processor's sake.
+    /// Rests before so many bytes are written, and sets how they go to the disk. With none, it only rests for the processor's sake.
     pub fn wait(&self, mut bytes: u64) {
         if self.pace.lock().is_leisurely(Instant::now()) {
             EFFORT.with_borrow_mut(Effort::ease);
@@ -57,6 +58,9 @@ impl Hooks {
             {
                 *self.eased.lock() += 1;
             }
+        }
+        if bytes > 0 {
+            files::write_together(self.pace.lock().bursts_together(Instant::now()));
         }
         // A large value comes in one piece. One rest for all of it could outlast the calm, and a flood of writes would wait for its end.
         while bytes > 0 {

@@ -4,8 +4,8 @@ mod blobs;
 mod brake;
 mod disk;
 mod effort;
+mod files;
 mod gaps;
-mod haste;
 mod headroom;
 mod hooks;
 mod litter;
@@ -286,7 +286,7 @@ impl Engine for RocksEngine {
     fn peek(&self, table: Table, key: &[u8]) -> io::Result<Option<Bytes>> {
         let family = self.family(table)?;
         self.thrift.read(1);
-        Ok(haste::without_waiting(|| self.db.get_cf(family, key)).map_err(failed)?.map(Bytes::from))
+        Ok(files::without_waiting(|| self.db.get_cf(family, key)).map_err(failed)?.map(Bytes::from))
     }
 
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {

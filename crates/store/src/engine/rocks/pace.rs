@@ -5,6 +5,7 @@
 //! writes and rises as merging falls behind; there is none when nobody would be disturbed, or when merging is far behind all the same
 //! (`docs/decisions/0022-tables-at-the-pace-of-writes.md`, and `0048-the-pace-begins-low.md` there).
 
+use super::disk::BURST_BYTES;
 use std::time::{Duration, Instant};
 
 /// Bytes a second, however little is written: a memory card, or a cloud's smallest disk, takes so many beside the log.
@@ -23,6 +24,9 @@ const SHORTEST: Duration = Duration::from_millis(2);
 const BEHIND_FILES: u64 = 4;
 /// Nor for a defragmentation that has taken so long: tens of gigabytes would take hours.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// Bursts that are due within so long go to the disk as one request, up to so many: a disk may count requests, and not bytes.
+const TOGETHER: Duration = Duration::from_millis(16);
+const MOST_TOGETHER: u64 = 4;
 
 /// When bytes last came, and how many a second up to then.
 #[derive(Debug, Default)]
@@ -82,6 +86,12 @@ impl Pace {
     fn speed(&self, now: Instant) -> f64 {
         let slowest = if self.defragmenting.is_some() { SLOWEST_DEFRAGMENTING } else { SLOWEST };
         slowest.max(AHEAD * (self.writes.rate(now) + self.housekeeping.rate(now))) * (self.overdue as f64).exp2()
+    }
+
+    /// How many bursts the disk is handed at once: the most where tables do not give way.
+    pub fn bursts_together(&self, now: Instant) -> u64 {
+        let due = if self.gives_way(now) { (self.speed(now) * TOGETHER.as_secs_f64()) as u64 } else { u64::MAX };
+        (due / BURST_BYTES).clamp(1, MOST_TOGETHER)
     }
 
     /// How long to rest before so many bytes of a table are written. Who is slower than the pace by itself never does.
@@ -162,6 +172,24 @@ mod tests {
         };
         assert!(is_leisurely(BURST, 0, MS));
         assert_eq!([is_leisurely(MIB, 0, MS), is_leisurely(BURST, BEHIND_FILES, MS), is_leisurely(BURST, 0, MEMORY)], [false; 3]);
+    }
+
+    #[test]
+    fn bursts_go_one_by_one_unless_many_are_due_or_nobody_writes() {
+        let now = Instant::now();
+        // Bytes a second that are written, whether in a defragmentation, how long ago.
+        for (rate, defragments, ago, wanted) in [
+            (1000, false, MS, 1),
+            (1000, true, MS, 1),
+            (4 * MIB, false, MS, 1),
+            (10 * MIB, false, MS, 2),
+            (60 * MIB, false, MS, MOST_TOGETHER),
+            (1000, false, MEMORY, MOST_TOGETHER),
+        ] {
+            let mut pace = Pace { defragmenting: defragments.then_some(now), ..Pace::default() };
+            pace.written(now, rate / 4);
+            assert_eq!(pace.bursts_together(now + ago), wanted, "{rate} bytes a second, {defragments}, {ago:?} ago");
+        }
     }
 
     /// Were it by the rate alone, writes that wait for a table would slow that table down.

@@ -1,7 +1,7 @@
 //! What merging keeps, gives back and costs, on real files.
 #![allow(clippy::unwrap_used)]
 
-use super::disk::{FILE_BYTES, MANY_DEAD, MERGING_NICE, PAST_RUNS, listed, removable};
+use super::disk::{BURST_BYTES, FILE_BYTES, MANY_DEAD, MERGING_NICE, PAST_RUNS, listed, removable};
 use super::*;
 use crate::engine::{Disk, Purpose, trash};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
@@ -9,6 +9,7 @@ use nix::sys::statfs::{EXT4_SUPER_MAGIC, fstatfs};
 use rocksdb::{ColumnFamilyDescriptor, DBCompactionStyle, InfoLogger, LogLevel, Options};
 use std::fs;
 use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 trait Rows: Engine {
@@ -97,6 +98,39 @@ fn tables_keep_to_the_pace_for_as_long_as_their_engine_is_open() {
     assert!(begun.elapsed() >= Duration::from_millis(200), "{:?}", begun.elapsed());
     drop(engine);
     assert_eq!(Arc::strong_count(&disk.hooks), 1);
+}
+
+/// Bytes that have been written to a file and not handed to the disk; none where the kernel is older than cachestat(2).
+fn held_back(file: &fs::File) -> Option<u64> {
+    const CACHESTAT: libc::c_long = 451;
+    let (whole, mut pages) = ([0_u64; 2], [0_u64; 5]);
+    // SAFETY: it reads two numbers and writes five, of which the second is that of dirty pages. The other call touches no memory.
+    let (result, page) =
+        unsafe { (libc::syscall(CACHESTAT, file.as_raw_fd(), &raw const whole, &raw mut pages, 0), libc::sysconf(libc::_SC_PAGESIZE)) };
+    (result == 0).then(|| pages[1] * page.unsigned_abs())
+}
+
+/// The last megabyte of each went at once, and every sync of the log waited for it.
+#[test]
+fn no_more_than_a_burst_of_a_table_waits_for_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let probe = tempfile::tempfile_in(dir.path()).unwrap();
+    if fstatfs(&probe).unwrap().filesystem_type() != EXT4_SUPER_MAGIC || held_back(&probe).is_none() {
+        return eprintln!("skipped: it takes ext4 and Linux 6.5 to see what waits for the disk");
+    }
+    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let engine = opened(&disk);
+    let rows = past(0..3000);
+    engine.write(rows.clone(), false).unwrap();
+    // As if a little were written all the time: there is a rest after each burst, in which to look.
+    disk.hooks.pace.lock().written(Instant::now() + Duration::from_hours(1), 0);
+    let most = std::thread::scope(|scope| {
+        let flush = scope.spawn(|| engine.flush().unwrap());
+        let look = || files_of(dir.path(), "sst").find_map(|path| held_back(&fs::File::open(path).ok()?));
+        std::iter::from_fn(|| (!flush.is_finished()).then(look)).flatten().max()
+    });
+    assert!(most.is_some_and(|most| most <= 2 * BURST_BYTES), "{most:?} bytes");
+    assert!(rows.iter().all(|row| engine.row(row.table, &row.key) == row.value));
 }
 
 #[test]

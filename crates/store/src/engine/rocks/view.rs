@@ -1,7 +1,7 @@
 //! Reading RocksDB as it stood at one moment.
 
 use super::gaps::{self, Gaps};
-use super::{RocksEngine, haste, is_lost};
+use super::{RocksEngine, files, is_lost};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
@@ -78,7 +78,7 @@ impl View for RocksView<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
         let family = self.engine.family(table)?;
         let get = || self.engine.db.get_pinned_cf_opt(family, key, &self.for_one_row);
-        let found = if self.reach == Reach::Memory { haste::without_waiting(get) } else { get() }.map_err(unreadable)?;
+        let found = if self.reach == Reach::Memory { files::without_waiting(get) } else { get() }.map_err(unreadable)?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 

@@ -5,12 +5,12 @@
 //! file is made ready, on a thread of its own, while the current one fills: in small steps with rests between them, as long as that keeps it ahead.
 //! Long batches gain nothing by that, and get the next file as far as it has come (`docs/decisions/0049-no-zeros-under-long-batches.md`).
 
-use crate::engine::readback::{damaged, judged};
+use crate::engine::readback::{damaged, judged, read_in_steps};
 use crate::engine::sync_dir;
 use crate::engine::trash::Trash;
 use nix::fcntl::{FallocateFlags, fallocate};
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Read};
+use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -129,11 +129,13 @@ fn opened(dir: &Path, number: u32, file: Arc<File>) -> io::Result<Ready> {
 /// Opens a file that is there, and reads it whole into `bytes`: the kernel would have to clear new memory for each.
 pub(super) fn open(dir: &Path, number: u32, bytes: &mut Vec<u8>) -> io::Result<Ready> {
     let path = path(dir, number);
-    let mut file = File::options().read(true).write(true).open(&path)?;
-    bytes.clear();
-    file.read_to_end(bytes).map_err(|error| judged(&path, error))?;
+    let file = File::options().read(true).write(true).open(&path)?;
+    let length = u32::try_from(file.metadata()?.len()).map_err(|_| damaged(&path, "it is longer than any log file"))?;
+    bytes.resize(length as usize, 0);
+    // Before anything else is read of it: a kernel that has begun to read ahead goes on with that.
+    read_in_steps(&file, bytes).map_err(|error| judged(&path, error))?;
     let ready = opened(dir, number, Arc::new(file))?;
-    check_size(&path, bytes.len() as u64, ready.size).map(|()| ready)
+    check_size(&path, length.into(), ready.size).map(|()| ready)
 }
 
 /// A file that has so many `bytes` keeps the size with which it was `made`.
@@ -327,10 +329,7 @@ mod tests {
 
     #[test]
     fn a_file_of_which_only_the_room_is_due_has_it_and_reads_as_zeros_that_were_never_written() {
-        let written = || {
-            let counts = fs::read_to_string("/proc/thread-self/io").unwrap();
-            counts.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse::<usize>().unwrap()
-        };
+        let written = || crate::fixtures::counted_of_thread("wchar");
         let dir = tempfile::tempdir().unwrap();
         for (number, due, zeros) in [(1, ALL, SIZE as usize), (2, ROOM, 0)] {
             let before = written();
