@@ -1,0 +1,6 @@
+//! Controllers of the `policy` group.
+
+use crate::framework::Manager;
+
+/// Registers this group's controllers.
+pub(crate) fn register(_manager: &mut Manager) {}
