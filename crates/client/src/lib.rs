@@ -14,6 +14,7 @@ mod queue;
 mod remote;
 mod shared;
 pub mod streams;
+pub mod volumes;
 
 pub use error::{Context, RequestError, is_gone};
 pub use events::{EventKind, Recorder};
