@@ -15,7 +15,7 @@ use std::time::Duration;
 use tricorn_meta::UserInfo;
 use tricorn_pki::ServiceAccountKey;
 use tricorn_registry::{Encryption, Registry, Store};
-use tricorn_store::{MemoryDisk, Storage, StoreConfig};
+use tricorn_store::{MemoryDisk, StoreConfig};
 
 /// What takes longer than this has failed.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -41,9 +41,7 @@ impl World {
 
     /// The same with other settings.
     pub(crate) async fn with(change: impl FnOnce(&mut ApiServerConfig)) -> Self {
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
-        let store = Store::start(config).await.unwrap();
+        let store = Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap();
         within(store.leadership().wait_for(|now| now.is_leader)).await.unwrap();
         let key = Arc::new(ServiceAccountKey::create().unwrap());
         let mut config = ApiServerConfig::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 6443, key);

@@ -348,14 +348,12 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use std::sync::Arc;
-    use tricorn_store::{MemoryDisk, Storage, StoreConfig};
+    use tricorn_store::{MemoryDisk, StoreConfig};
 
     /// The call that was given up may end after the one that took its place has been answered.
     #[tokio::test(flavor = "multi_thread")]
     async fn who_gives_up_leaves_the_queue_but_not_a_turn_that_has_come() {
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
-        let store = Store::start(config).await.unwrap();
+        let store = Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap();
         let shared = Shared::new(store.clone(), Arc::default(), Default::default());
         for id in [1, 2] {
             store.lease_grant(LeaseGrantRequest { id, ttl: 100 }).await.unwrap();

@@ -17,7 +17,8 @@ use tricorn_proto::etcdserverpb::{
 use tricorn_proto::peer::command::Op;
 use tricorn_proto::peer::{AppendRequest, Entry, LogId, SetQuota, Vote, entry};
 use tricorn_proto::takeover;
-use tricorn_store::{Disk, MemoryDisk, Purpose, RocksDisk, RocksOptions, SnapshotStream, Storage, Store, StoreConfig};
+use tricorn_store::{Disk, MemoryDisk, Purpose, SnapshotStream, Store, StoreConfig};
+use tricorn_store_rocksdb::RocksDisk;
 
 fn put() -> PutRequest {
     PutRequest { key: "key".into(), value: "value".into(), prev_kv: true, ..PutRequest::default() }
@@ -75,9 +76,7 @@ pub fn snapshots() -> Result<Vec<Vec<u8>>> {
 fn small_store(save: impl AsyncFnOnce(&Store) -> tricorn_store::Result<SnapshotStream>) -> Result<Vec<u8>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("start a runtime")?;
     runtime.block_on(async {
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(std::sync::Arc::new(MemoryDisk::default()));
-        let store = Store::start(config).await?;
+        let store = Store::start(StoreConfig::new("a", MemoryDisk::default())).await?;
         for key in ["a", "b", "c"] {
             store.put(PutRequest { key: key.into(), value: "some value".into(), ..PutRequest::default() }, None).await?;
         }
@@ -97,7 +96,7 @@ pub const LOG_FILE: u32 = 1;
 /// The file of a log with entries, a vote, and a part that has been cut off again.
 pub fn log_files() -> Result<Vec<Vec<u8>>> {
     let dir = tempfile::tempdir().context("make a directory for a log")?;
-    let log = RocksDisk::new(dir.path(), RocksOptions::default()).open("raft", Purpose::Log)?;
+    let log = RocksDisk::at(dir.path()).open("raft", Purpose::Log)?;
     let row = |table, key: &[u8]| Change { table, key: Bytes::copy_from_slice(key), value: Some(Bytes::from_static(b"some value")) };
     log.write(vec![row(Table::META, b"vote")], true)?;
     for index in 0..5_u64 {

@@ -18,8 +18,7 @@ use tricorn_proto::takeover::Record;
 use tricorn_registry::Continuation;
 use tricorn_schema::{Node, Resource, catalog, protobuf};
 use tricorn_store::{
-    Disk, InitialMember, MemoryDisk, Purpose, RestoreConfig, Storage, inspect, inspect_etcd, inspect_etcd_log, inspect_log, is_etcd,
-    restore_etcd,
+    Disk, InitialMember, MemoryDisk, Purpose, RestoreConfig, inspect, inspect_etcd, inspect_etcd_log, inspect_log, is_etcd, restore_etcd,
 };
 
 use crate::{credentials, custom, door, history, kinds, seeds};
@@ -105,7 +104,7 @@ fn etcd_snapshot(bytes: &[u8]) -> bool {
     let written = file.write_all(bytes).and_then(|()| file.seek(SeekFrom::Start(0)));
     let config = RestoreConfig {
         name: "a".into(),
-        storage: Storage::Disk(Arc::new(MemoryDisk::default())),
+        disk: Arc::new(MemoryDisk::default()),
         members: vec![InitialMember { name: "a".into(), peer_urls: vec!["http://a:2380".into()] }],
         token: String::new(),
         bump_revision: 1,

@@ -356,11 +356,10 @@ mod tests {
     use crate::{ChangeKind, Step, WriteOptions};
     use serde_json::json;
     use tricorn_proto::etcdserverpb::{CompactionRequest, PutRequest};
-    use tricorn_store::{MemoryDisk, Storage, StoreConfig};
+    use tricorn_store::{MemoryDisk, StoreConfig};
 
     async fn alone() -> Store {
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+        let mut config = StoreConfig::new("a", MemoryDisk::default());
         Store::start(config).await.unwrap()
     }
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
-use tricorn_store::{Bootstrap, End, Host, InitialMember, PeerListen, Storage, Store, StoreConfig};
+use tricorn_store::{Bootstrap, End, Host, InitialMember, PeerListen, Store, StoreConfig};
 
 /// How long a client waits for a member that says nothing.
 const PATIENCE: Duration = Duration::from_secs(9);
@@ -203,10 +203,10 @@ impl World {
     }
 
     fn config(&self, member: usize) -> StoreConfig {
-        let mut config = StoreConfig::new(format!("s{member}"), "");
+        let mut config = StoreConfig::new(format!("s{member}"), MemoryDisk::default());
         let seats = self.seats.lock();
         if let Some(seat) = seats.get(member) {
-            config.storage = Storage::Disk(Arc::new(seat.disk.clone()));
+            config.disk = Arc::new(seat.disk.clone());
             config.bootstrap = if seat.joined {
                 Bootstrap::Join { peers: (0..seats.len()).map(url).collect() }
             } else {

@@ -1,6 +1,6 @@
 //! How a store is set up.
 
-use crate::engine::{Disk, RocksOptions};
+use crate::engine::Disk;
 use crate::passwords::DEFAULT_COST;
 use crate::types::Member;
 use futures::future::BoxFuture;
@@ -16,7 +16,7 @@ pub struct StoreConfig {
     /// Its name, unique in the group.
     pub name: String,
     /// Where its data lives.
-    pub storage: Storage,
+    pub disk: Arc<dyn Disk>,
     /// How its group comes about, when the data directory is empty; otherwise what is there counts.
     pub bootstrap: Bootstrap,
     /// Where other members reach it, as `https://HOST:PORT` or `http://HOST:PORT`.
@@ -97,12 +97,12 @@ impl Default for AuthConfig {
 }
 
 impl StoreConfig {
-    /// A member called `name` with its data in `dir`, alone in its group and reachable by no other.
+    /// A member called `name` with its data on `disk`, alone in its group and reachable by no other.
     #[must_use]
-    pub fn new(name: impl Into<String>, dir: impl Into<PathBuf>) -> Self {
+    pub fn new(name: impl Into<String>, disk: impl Disk) -> Self {
         Self {
             name: name.into(),
-            storage: Storage::Dir { path: dir.into(), options: RocksOptions::default() },
+            disk: Arc::new(disk),
             bootstrap: Bootstrap::Alone,
             peer_urls: Vec::new(),
             client_urls: Vec::new(),
@@ -122,20 +122,6 @@ impl StoreConfig {
             give_up: CancellationToken::new(),
         }
     }
-}
-
-/// Where data lives.
-#[derive(Clone)]
-pub enum Storage {
-    /// RocksDB in a directory.
-    Dir {
-        /// The directory: `raft`, `state-N` and a few small files are made in it.
-        path: PathBuf,
-        /// How much memory it may use.
-        options: RocksOptions,
-    },
-    /// A disk given by the caller.
-    Disk(Arc<dyn Disk>),
 }
 
 /// How a group comes about.

@@ -235,7 +235,7 @@ mod tests {
     use super::*;
     use crate::fixtures::group;
     use crate::link::LinkError;
-    use crate::{CorruptionChecks, Disk, InitialMember, MemoryDisk, Purpose, Storage, Store, StoreConfig, current};
+    use crate::{CorruptionChecks, Disk, InitialMember, MemoryDisk, Purpose, Store, StoreConfig, current};
     use bytes::Bytes;
     use futures::StreamExt;
     use tricorn_mvcc::{Change, Table};
@@ -362,8 +362,7 @@ mod tests {
         odd.shutdown().await.unwrap();
         let last = odd.node().state.applied.borrow().index;
         all_apply(&group, last).await;
-        let mut config = StoreConfig::new(member.name, "");
-        config.storage = Storage::Disk(Arc::new(disk));
+        let mut config = StoreConfig::new(member.name, disk);
         config.corruption_checks.at_start = true;
         let refused = Store::start(config).await.err().unwrap().to_string();
         assert!(refused.contains("found data inconsistency with peers"), "{refused}");

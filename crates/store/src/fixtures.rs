@@ -1,7 +1,7 @@
 //! For tests that look inside: members in memory, and what the kernel has counted.
 #![allow(clippy::unwrap_used)]
 
-use crate::{Bootstrap, CorruptionChecks, InitialMember, MemoryDisk, PeerListen, Storage, Store, StoreConfig};
+use crate::{Bootstrap, CorruptionChecks, InitialMember, MemoryDisk, PeerListen, Store, StoreConfig};
 use std::sync::Arc;
 use tokio::net::TcpSocket;
 
@@ -13,8 +13,7 @@ pub fn counted_of_thread(name: &str) -> usize {
 
 /// A group of one.
 pub async fn alone() -> Store {
-    let mut config = StoreConfig::new("a", "");
-    config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+    let mut config = StoreConfig::new("a", MemoryDisk::default());
     Store::start(config).await.unwrap()
 }
 
@@ -32,8 +31,7 @@ pub async fn group(checks: CorruptionChecks) -> Vec<(Store, MemoryDisk, InitialM
     let mut group = Vec::new();
     for (socket, member) in sockets.into_iter().zip(&members) {
         let disk = MemoryDisk::default();
-        let mut config = StoreConfig::new(member.name.clone(), "");
-        config.storage = Storage::Disk(Arc::new(disk.clone()));
+        let mut config = StoreConfig::new(member.name.clone(), disk.clone());
         config.peer_urls.clone_from(&member.peer_urls);
         config.bootstrap = Bootstrap::Group { members: members.clone(), token: "test".into() };
         config.peer_listen = PeerListen::Listener(socket.listen(128).unwrap().into_std().unwrap());

@@ -284,7 +284,7 @@ pub(crate) async fn blocking_io<T: Send + 'static>(work: impl FnOnce() -> std::i
 
 /// Leaves the processor and the disk to others for a moment. A thread sleeps; the task of a simulated host goes on.
 #[allow(clippy::disallowed_methods)] // a thread of the store's own, that nobody awaits meanwhile
-pub(crate) fn nap(time: Duration) {
+pub fn nap(time: Duration) {
     if Host::current().is_none() {
         std::thread::sleep(time);
     }

@@ -115,14 +115,14 @@ impl Identity {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::{MemoryDisk, Storage, Store, StoreConfig};
+    use crate::{MemoryDisk, Store, StoreConfig};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_directory_of_an_earlier_format_is_taken_over_so_that_earlier_builds_refuse_it() {
         let disk = MemoryDisk::default();
         let earlier = Identity { format: OLDEST, cluster_id: 7, member_id: 1, name: "a".into(), has_log: false };
         earlier.write(&disk).unwrap();
-        let config = StoreConfig { storage: Storage::Disk(Arc::new(disk.clone())), ..StoreConfig::new("a", "") };
+        let config = StoreConfig::new("a", disk.clone());
         let store = Store::start(config).await.unwrap();
         assert_eq!(Identity::read(&disk).unwrap().unwrap().format, FORMAT);
         let noted = Some(Identity { format: FORMAT, has_log: true, ..earlier });

@@ -1,8 +1,8 @@
 //! The replicated store: etcd's state machine on Raft. Any member takes any request; writes are durable on a quorum before
 //! they are answered, and reads are linearizable unless they say otherwise.
 //!
-//! Requests and answers are etcd's own messages. openraft and RocksDB are named here and nowhere else, and their types stay
-//! inside. This crate must never know what the keys mean: no Kubernetes, no HTTP for clients, no command line.
+//! Requests and answers are etcd's own messages. openraft is named here and nowhere else, and its types stay
+//! inside; RocksDB is in `tricorn-store-rocksdb`. This crate must never know what the keys mean: no Kubernetes, no HTTP for clients, no command line.
 
 mod auth;
 mod bolt;
@@ -14,7 +14,7 @@ mod counters;
 mod current;
 mod damage;
 mod divergence;
-mod engine;
+pub mod engine;
 mod error;
 mod events;
 mod export;
@@ -80,10 +80,10 @@ mod worker;
 
 pub use auth::Credential;
 pub use config::{
-    AuthConfig, AutoCompaction, Bootstrap, CallerCheck, CorruptionChecks, InitialMember, PeerListen, PeerTls, Storage, StoreConfig, Timing,
+    AuthConfig, AutoCompaction, Bootstrap, CallerCheck, CorruptionChecks, InitialMember, PeerListen, PeerTls, StoreConfig, Timing,
 };
 pub use counters::{Counter, Counters, TimingSnapshot};
-pub use engine::{Disk, Engine, MemoryDisk, Purpose, RocksDisk, RocksOptions, Steps, inspect_log};
+pub use engine::{Disk, Engine, MemoryDisk, Purpose, Steps, inspect_log};
 pub use error::{Error, Result};
 pub use events::Events;
 pub use failure::End;

@@ -408,7 +408,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::link::{Link, Transport};
-    use crate::{Bootstrap, InitialMember, MemoryDisk, Storage, Store, StoreConfig};
+    use crate::{Bootstrap, InitialMember, MemoryDisk, Store, StoreConfig};
     use openraft::ReadPolicy;
     use tokio::sync::Semaphore;
     use tricorn_proto::etcdserverpb::PutRequest;
@@ -505,8 +505,7 @@ mod tests {
     #[tokio::test]
     async fn an_answer_that_was_held_up_does_not_vouch_for_a_reader_who_came_later() {
         let members = ["a", "b", "c"].map(|name| InitialMember { name: name.into(), peer_urls: vec![format!("http://{name}:2380")] });
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+        let mut config = StoreConfig::new("a", MemoryDisk::default());
         config.peer_urls.clone_from(&members[0].peer_urls);
         config.bootstrap = Bootstrap::Group { members: members.into(), token: "test".into() };
         let ((acts, act), held) = (watch::channel(Act::Well), Arc::new(Semaphore::new(0)));

@@ -1,15 +1,15 @@
 //! Backups: looking at a snapshot, and making a data directory from one.
 
-use crate::config::{InitialMember, Storage};
+use crate::config::InitialMember;
 use crate::current;
-use crate::engine::{Engine, Purpose, RocksOptions};
+use crate::engine::{Disk, Engine, Purpose};
 use crate::error::{Error, Result};
 use crate::foreign::Foreign;
 use crate::identity::{self, FORMAT, Identity};
 use crate::log;
 use crate::position::Position;
 use crate::snapshot::{Decoder, Loader};
-use crate::start::{disk_of, founded_cluster, founder_id};
+use crate::start::{founded_cluster, founder_id};
 use crate::types::{LogId, Member};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -48,7 +48,7 @@ pub struct RestoreConfig {
     /// The member's name.
     pub name: String,
     /// Where its data will live; must be empty.
-    pub storage: Storage,
+    pub disk: Arc<dyn Disk>,
     /// All members of the group that begins anew, this one too. Each restores the same snapshot with the same list, and all that follows alike.
     pub members: Vec<InitialMember>,
     /// As in [`crate::Bootstrap::Group`].
@@ -153,8 +153,9 @@ pub fn restore_etcd(file: &File, copied: bool, config: RestoreConfig) -> Result<
 
 /// Moves what a stopped member's directory holds of it into `aside`, so that a snapshot can be restored in its place. Where that fails
 /// half way, it is moved back.
-pub fn set_aside(dir: &Path, aside: &Path) -> io::Result<()> {
-    let engines = disk_of(&Storage::Dir { path: dir.to_owned(), options: RocksOptions::default() }).engines()?;
+pub fn set_aside(disk: &dyn Disk, aside: &Path) -> io::Result<()> {
+    let dir = dir_of(disk)?;
+    let engines = disk.engines()?;
     std::fs::create_dir_all(aside)?;
     // The identity goes first: with it and without its log, a member that is alone would begin anew.
     for name in [identity::FILE, identity::DISOWNED].into_iter().chain(NOTES).chain(FILLED).chain(engines.iter().map(String::as_str)) {
@@ -169,11 +170,16 @@ pub fn set_aside(dir: &Path, aside: &Path) -> io::Result<()> {
 }
 
 /// Takes back a [`set_aside`] that has succeeded, and removes what a restore that failed has left.
-pub fn put_back(dir: &Path, aside: &Path) -> io::Result<()> {
-    disk_of(&Storage::Dir { path: dir.to_owned(), options: RocksOptions::default() }).replace(identity::FILE, &[])?;
+pub fn put_back(disk: &dyn Disk, aside: &Path) -> io::Result<()> {
+    let dir = dir_of(disk)?;
+    disk.replace(identity::FILE, &[])?;
     let left = FILLED.map(|name| dir.join(name));
     left.iter().filter(|path| path.exists()).try_for_each(std::fs::remove_dir_all)?;
     move_back(dir, aside)
+}
+
+fn dir_of(disk: &dyn Disk) -> io::Result<&Path> {
+    disk.dir().ok_or_else(|| io::Error::other(format!("{} is not a directory", disk.location())))
 }
 
 /// The identity comes last.
@@ -186,7 +192,7 @@ fn move_back(dir: &Path, aside: &Path) -> io::Result<()> {
 
 /// Makes a member's directory, with what `content` puts into its engine and tells of it: the log entry that it goes up to.
 fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<(SnapshotInfo, Option<LogId>)>) -> Result<SnapshotInfo> {
-    let disk = disk_of(&config.storage);
+    let disk = config.disk.clone();
     if Identity::read(disk.as_ref())?.is_some() {
         let reason = "is not empty; restore into a fresh directory".to_owned();
         return Err(Error::DataDir { path: disk.location(), reason });

@@ -1,10 +1,10 @@
 //! Bringing a member up: who it is, what it has, whom it talks to.
 
-use crate::config::{AutoCompaction, Bootstrap, InitialMember, PeerListen, Storage, StoreConfig, Timing};
+use crate::config::{AutoCompaction, Bootstrap, InitialMember, PeerListen, StoreConfig, Timing};
 use crate::corruption::Moment;
 use crate::counters::Counters;
 use crate::damage::Damage;
-use crate::engine::{Disk, RocksDisk};
+use crate::engine::Disk;
 use crate::error::{Error, Result};
 use crate::grpc::{self, GrpcTransport, Spares};
 use crate::handler::Handler;
@@ -115,13 +115,6 @@ fn raft_config(config: &StoreConfig) -> Result<Config> {
         ..Config::default()
     };
     raft.validate().map_err(|error| Error::Config(error.to_string()))
-}
-
-pub(crate) fn disk_of(storage: &Storage) -> Arc<dyn Disk> {
-    match storage {
-        Storage::Dir { path, options } => Arc::new(RocksDisk::new(path.clone(), *options)),
-        Storage::Disk(disk) => disk.clone(),
-    }
 }
 
 pub(crate) async fn listen(listen: &PeerListen) -> Result<Vec<TcpListener>> {
@@ -330,7 +323,7 @@ async fn start_here(config: StoreConfig) -> Result<Store> {
 
 /// Starts a member on a transport, which uses `spares` or not.
 pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transport>, spares: Arc<Spares>) -> Result<Store> {
-    let disk = disk_of(&config.storage);
+    let disk = config.disk.clone();
     let raft_config = Arc::new(raft_config(&config)?);
     if config.force_new_cluster {
         let mine = Member { name: config.name.clone(), peer_urls: config.peer_urls.clone(), ..Member::default() };

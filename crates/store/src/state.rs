@@ -666,8 +666,7 @@ mod tests {
 
     #[test]
     fn a_replaced_state_goes_when_its_last_reader_has() {
-        let dir = tempfile::tempdir().unwrap();
-        let disk = Arc::new(crate::engine::RocksDisk::new(dir.path(), crate::engine::RocksOptions::default()));
+        let disk = Arc::new(MemoryDisk::default());
         let (state, mut to_remove) = open_on(disk.clone());
         let (mut applier, read) = (Applier::new(state.clone()).unwrap(), state.engine());
         applier.install(state.stage().unwrap()).unwrap();
@@ -811,20 +810,5 @@ mod tests {
             applier.apply(batch_of(index, op)).unwrap();
         }
         assert_eq!(*state.swept.borrow(), 1000);
-    }
-
-    #[test]
-    fn under_a_cache_smaller_values_lie_apart_and_are_read_all_the_same() {
-        use crate::engine::{RocksDisk, RocksOptions};
-        use tricorn_proto::etcdserverpb::PutRequest;
-        for (is_thrifty, bytes, is_apart) in [(true, 1023, false), (true, 1024, true), (false, 1024, false), (false, 4096, true)] {
-            let dir = tempfile::tempdir().unwrap();
-            let (state, _) = open_on(Arc::new(RocksDisk::new(dir.path(), RocksOptions { is_thrifty, ..RocksOptions::default() })));
-            let put = Op::Put(PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..PutRequest::default() });
-            Applier::new(state.clone()).unwrap().apply(batch_of(0, put)).unwrap();
-            let record = state.engine().peek(Table::CURRENT, b"k").unwrap().unwrap();
-            let found = state.read(|reader| reader.range(&RangeRequest { key: "k".into(), ..RangeRequest::default() })).unwrap();
-            assert_eq!((record.len() < bytes, found.kvs[0].value.len()), (is_apart, bytes), "{is_thrifty}");
-        }
     }
 }

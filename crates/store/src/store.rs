@@ -122,13 +122,12 @@ impl Store {
         dir.join(identity::FILE).exists()
     }
 
-    /// The ids of the cluster and of the member that is in a directory, if there is one. Blocks.
-    pub fn ids_in(dir: &Path) -> Result<Option<(u64, u64)>> {
-        if !Self::has_begun(dir) {
+    /// The ids of the cluster and of the member that is on a disk, if there is one. Blocks.
+    pub fn ids_in(disk: &dyn crate::Disk) -> Result<Option<(u64, u64)>> {
+        if !disk.dir().is_none_or(Self::has_begun) {
             return Ok(None);
         }
-        let disk = crate::RocksDisk::new(dir.to_owned(), crate::RocksOptions::default());
-        Ok(identity::Identity::read(&disk)?.map(|identity| (identity.cluster_id, identity.member_id)))
+        Ok(identity::Identity::read(disk)?.map(|identity| (identity.cluster_id, identity.member_id)))
     }
 
     /// Whether it has begun, and not before `file` was last written.

@@ -10,7 +10,7 @@ use serde::Deserialize;
 const LAYERS: &[(&str, &[&str])] = &[
     ("words", &["meta", "proto", "pki"]),
     ("minds", &["mvcc", "schema", "patch", "authz"]),
-    ("organs", &["store", "registry", "admission", "controllers", "scheduler", "kubelet", "proxy", "dns", "client"]),
+    ("organs", &["store", "store-rocksdb", "registry", "admission", "controllers", "scheduler", "kubelet", "proxy", "dns", "client"]),
     ("doors", &["etcd-api", "apiserver"]),
     ("beside", &["testbed", "sim", "bench", "xtask"]),
     ("house", &["tricorn"]),
@@ -20,6 +20,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 /// Arrows inside one layer that the architecture draws.
 const SAME_LAYER: &[(&str, &str)] = &[
     ("patch", "schema"),
+    ("store-rocksdb", "store"),
     ("registry", "store"),
     ("controllers", "client"),
     ("scheduler", "client"),
@@ -34,8 +35,8 @@ const API_CLIENTS: &[&str] = &["controllers", "scheduler", "kubelet", "proxy", "
 /// Libraries that may be named only in the rooms beside them.
 const LIBRARIES: &[(&str, &[&str])] = &[
     ("openraft", &["store"]),
-    ("rocksdb", &["store"]),
-    ("librocksdb-sys", &["store"]),
+    ("rocksdb", &["store-rocksdb"]),
+    ("librocksdb-sys", &["store-rocksdb"]),
     ("axum", &["apiserver", "etcd-api", "tricorn"]),
     ("containerd-client", &["kubelet"]),
 ];
@@ -83,7 +84,8 @@ pub fn check() -> anyhow::Result<()> {
     }
     let metadata: Metadata = serde_json::from_slice(&output.stdout).context("read cargo metadata")?;
     let mut broken = Vec::new();
-    for package in &metadata.packages {
+    // The workspace hack has no code, and names every library on purpose.
+    for package in metadata.packages.iter().filter(|package| package.name != "workspace-hack") {
         check_package(package, &mut broken);
     }
     if broken.is_empty() {
@@ -170,7 +172,7 @@ mod tests {
 
     #[test]
     fn libraries_stay_in_their_rooms() {
-        assert_eq!(broken("registry", &["rocksdb"]), ["registry names rocksdb, which belongs to store only"]);
+        assert_eq!(broken("registry", &["rocksdb"]), ["registry names rocksdb, which belongs to store-rocksdb only"]);
         assert_eq!(broken("mvcc", &["tokio"]), ["mvcc is pure and may not name tokio"]);
         assert_eq!(broken("controllers", &["tricorn-store"]).len(), 2);
     }

@@ -12,7 +12,8 @@ use futures::StreamExt;
 use tonic::Request;
 use tricorn_proto::authpb::Permission;
 use tricorn_proto::etcdserverpb::*;
-use tricorn_store::{Error, InitialMember, RestoreConfig, Storage, Store, StoreConfig, inspect_etcd, is_etcd, restore_etcd};
+use tricorn_store::{Error, InitialMember, RestoreConfig, Store, StoreConfig, inspect_etcd, is_etcd, restore_etcd};
+use tricorn_store_rocksdb::RocksDisk;
 
 /// Enough for several levels of pages.
 const WRITES: usize = 3000;
@@ -77,7 +78,7 @@ async fn save_by(c: &mut Clients, request: Request<SnapshotRequest>, path: &Path
 fn plan(dir: &Path) -> RestoreConfig {
     RestoreConfig {
         name: "a".into(),
-        storage: Storage::Dir { path: dir.to_owned(), options: tricorn_store::RocksOptions::default() },
+        disk: Arc::new(RocksDisk::at(dir)),
         members: vec![InitialMember { name: "a".into(), peer_urls: vec!["http://127.0.0.1:2380".into()] }],
         token: "again".into(),
         bump_revision: 0,
@@ -155,7 +156,7 @@ async fn a_snapshot_of_etcd_becomes_ours() {
     let data = dir.path().join("data");
     let told = restore_etcd(&file, false, plan(&data)).unwrap();
     assert_eq!((told.revision, told.rows), (seen.revision, seen.rows));
-    let store = within(Store::start(StoreConfig::new("a", &data))).await.unwrap();
+    let store = within(Store::start(StoreConfig::new("a", RocksDisk::at(&data)))).await.unwrap();
     assert_eq!(store.revision(), seen.revision);
     the_same(&mut c, &store).await;
     let status = c.auth.auth_status(AuthStatusRequest {}).await.map(|status| status.into_inner().auth_revision);
@@ -205,7 +206,7 @@ async fn authentication_stays_on_there_and_back() {
     let mut c = theirs.clients().await;
     is_guarded(&mut c).await;
     restore_etcd(&save_as_root(&mut c).await, false, plan(&data)).unwrap();
-    let store = within(Store::start(StoreConfig::new("a", &data))).await.unwrap();
+    let store = within(Store::start(StoreConfig::new("a", RocksDisk::at(&data)))).await.unwrap();
     within(store.settled()).await;
     let back = Ours::before(store, |_| {}).await;
     is_guarded(&mut Clients::at(&format!("http://{}", back.address)).await).await;

@@ -13,6 +13,7 @@ use tricorn_proto::authpb::Permission;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::*;
 use tricorn_store::{Bootstrap, Result, Store, StoreConfig};
+use tricorn_store_rocksdb::RocksDisk;
 
 /// What a crash would leave now, with a database that has come only as far as `db`.
 fn copy(theirs: &Theirs, db: &Path) -> TempDir {
@@ -26,7 +27,8 @@ fn copy(theirs: &Theirs, db: &Path) -> TempDir {
 
 async fn take_over(dir: &Path) -> Result<Store> {
     assert!(Store::takes_over(dir));
-    within(Store::start(StoreConfig { bootstrap: Bootstrap::Takeover { wal_dir: None }, ..StoreConfig::new("a", dir) })).await
+    within(Store::start(StoreConfig { bootstrap: Bootstrap::Takeover { wal_dir: None }, ..StoreConfig::new("a", RocksDisk::at(dir)) }))
+        .await
 }
 
 fn put(key: &'static str) -> PutRequest {
@@ -146,7 +148,7 @@ async fn what_is_refused_stays_etcds() {
 
     // A member of ours that has lost `store.json` may be far ahead of what an etcd has left beside it.
     let dir = copy(&theirs, saved.path());
-    within(within(Store::start(StoreConfig::new("a", dir.path()))).await.unwrap().shutdown()).await.unwrap();
+    within(within(Store::start(StoreConfig::new("a", RocksDisk::at(dir.path())))).await.unwrap().shutdown()).await.unwrap();
     fs::remove_file(dir.path().join("store.json")).unwrap();
     refused(dir.path(), "away, if that is of no more use").await;
 

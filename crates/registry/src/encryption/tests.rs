@@ -3,7 +3,7 @@ use super::*;
 use crate::{ListQuery, Predicate, Registry, Step, WriteOptions};
 use serde_json::{Value, json};
 use tricorn_proto::etcdserverpb::RangeRequest;
-use tricorn_store::{MemoryDisk, Storage, Store, StoreConfig};
+use tricorn_store::{MemoryDisk, Store, StoreConfig};
 
 const SECRET: &str = "c2VjcmV0IGlzIHNlY3VyZSwgb3IgaXMgaXQgbm90Pz8=";
 
@@ -97,8 +97,7 @@ struct World {
 
 impl World {
     async fn start() -> Self {
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+        let mut config = StoreConfig::new("a", MemoryDisk::default());
         Self { store: Store::start(config).await.unwrap(), secrets: StoredResource::builtin("", "secrets", true) }
     }
 

@@ -2,14 +2,13 @@
 //! what would survive a crash.
 
 mod memory;
-mod readback;
-mod rocks;
-mod space;
-mod trash;
-mod wal;
+pub mod readback;
+pub mod space;
+pub mod trash;
+pub mod wal;
 
+pub use crate::host::nap;
 pub use memory::MemoryDisk;
-pub use rocks::{RocksDisk, RocksOptions};
 pub use wal::inspect_log;
 
 use bytes::Bytes;
@@ -127,10 +126,15 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Where it is, for people.
     fn location(&self) -> String;
+
+    /// Its directory, if it is on a file system.
+    fn dir(&self) -> Option<&Path> {
+        None
+    }
 }
 
 /// Makes an engine's directory, which nobody else may look into: what clients keep is in it, secrets too.
-fn private_dir(path: &Path) -> io::Result<()> {
+pub fn private_dir(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)?;
     if fs::metadata(path)?.mode() & 0o077 != 0
         && let Err(error) = fs::set_permissions(path, Permissions::from_mode(0o700))
@@ -141,6 +145,6 @@ fn private_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Makes what was made, renamed or removed in a directory survive a crash.
-pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
+pub fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }

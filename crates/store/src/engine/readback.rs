@@ -13,7 +13,7 @@ const PAGE: usize = 4 << 10;
 
 /// A file that is being read from its beginning, and from the disk itself. What the kernel has cached of it says nothing of the disk, and is
 /// wanted by others.
-pub(super) struct Readback {
+pub struct Readback {
     file: File,
     room: Vec<u8>,
 }
@@ -50,14 +50,14 @@ pub(super) fn read_in_steps(file: &File, bytes: &mut [u8]) -> io::Result<()> {
 }
 
 /// An error in reading a file that should be there: as damage, if it says that the file is lost.
-pub(super) fn judged(path: &Path, error: io::Error) -> io::Error {
+pub fn judged(path: &Path, error: io::Error) -> io::Error {
     let is_lost =
         error.kind() == io::ErrorKind::NotFound || matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN));
     if is_lost { damaged(path, &error.to_string()) } else { error }
 }
 
 /// What is said of a file that is not as it was written.
-pub(super) fn damaged(path: &Path, what: &str) -> io::Error {
+pub fn damaged(path: &Path, what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("Corruption: {}: {what}", path.display()))
 }
 

@@ -8,8 +8,9 @@ const RESERVE: u64 = 256 << 20;
 
 /// A file system, in bytes.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Space {
+pub struct Space {
     total: u64,
+    /// Bytes that an ordinary user can still write.
     pub free: u64,
 }
 
@@ -22,6 +23,7 @@ impl Space {
         Some(Self { total: bytes(disk.blocks()), free: bytes(disk.blocks_available()) }).filter(|space| space.total > 0)
     }
 
+    /// Bytes that are to stay free.
     pub fn reserve(self) -> u64 {
         RESERVE.min(self.total / 4)
     }

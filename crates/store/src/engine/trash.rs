@@ -27,7 +27,7 @@ const MOST_FILES: usize = 128;
 
 /// Where the large files of one disk go. All their room is back when it has been dropped.
 #[derive(Debug)]
-pub(super) struct Trash {
+pub struct Trash {
     // Dropped in this order: the thread hurries without the first, and ends without the second.
     /// Bytes that have not been given back yet.
     waiting: Arc<AtomicU64>,
@@ -54,6 +54,7 @@ struct Nameless {
 
 impl Trash {
     /// An empty one. If there is no thread to be had for it, it takes nothing, and files go as they would without it.
+    #[allow(clippy::new_without_default)] // it starts a thread
     pub fn new() -> Self {
         let (waiting, (files, mut taken)) = (Arc::<AtomicU64>::default(), mpsc::channel(MOST_FILES));
         let of_all = Arc::downgrade(&waiting);

@@ -50,15 +50,14 @@ fn written(id: u64) -> Option<MetadataValue<Ascii>> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::{Lane, MemoryDisk, PeerListen, Storage, Store, StoreConfig, Transport};
+    use crate::{Lane, MemoryDisk, PeerListen, Store, StoreConfig, Transport};
     use std::sync::Arc;
 
     /// A group of one, and where others would reach it.
     pub(super) async fn member() -> (Store, String) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+        let mut config = StoreConfig::new("a", MemoryDisk::default());
         config.peer_urls = vec![url.clone()];
         config.peer_listen = PeerListen::Listener(listener);
         (Store::start(config).await.unwrap(), url)

@@ -2,15 +2,21 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::engine::{Disk, MemoryDisk, Purpose, RocksDisk, RocksOptions};
+use crate::engine::trash::Trash;
+use crate::engine::wal::Wal;
+use crate::engine::{Disk, MemoryDisk, Purpose};
 use crate::types::{Proposal, log_id};
 use openraft::storage::RaftLogStorageExt;
 use proptest::prelude::*;
 use std::path::Path;
 
+fn open(dir: &Path) -> Arc<dyn Engine> {
+    Arc::new(Wal::open(&dir.join("raft"), Arc::new(Trash::new())).unwrap())
+}
+
 /// A log that is purged up to entry 9 and has these entries, each of a third of what is kept at hand.
 fn written(dir: &Path, indices: impl IntoIterator<Item = u64>) -> Arc<dyn Engine> {
-    let engine = RocksDisk::new(dir, RocksOptions::default()).open("raft", Purpose::Log).unwrap();
+    let engine = open(dir);
     seed(engine.as_ref(), log_id(1, 9), 1).unwrap();
     let row = |index| {
         let payload = openraft::EntryPayload::Normal(Proposal { bytes: vec![7; READ_BYTES / 3].into() });
@@ -53,7 +59,7 @@ fn a_log_goes_on_from_any_state_and_keeps_all_that_may_be_committed() {
         }
         assert_eq!(read_rows(engine.as_ref(), 0, u64::MAX, usize::MAX).unwrap().is_empty(), expected.0 == expected.1, "{applied}");
         drop(engine);
-        let log = load(RocksDisk::new(dir.path(), RocksOptions::default()).open("raft", Purpose::Log).unwrap().as_ref()).unwrap();
+        let log = load(open(dir.path()).as_ref()).unwrap();
         assert_eq!((log.purged.unwrap(), log.last.unwrap(), log.vote.unwrap().leader_id.term), expected, "{applied}");
     }
 }

@@ -15,7 +15,7 @@ pub(crate) use dir::is_due;
 pub use dir::shut_out_etcd;
 pub use wal::inspect_etcd_log;
 
-use crate::config::{Storage, StoreConfig};
+use crate::config::StoreConfig;
 use crate::damage::Damage;
 use crate::engine::{Disk, Purpose};
 use crate::error::{Error, Result};
@@ -48,8 +48,8 @@ const REST: Duration = Duration::from_secs(3);
 
 /// Makes the directory this member's, unless it is. A start that has ended half way is done again.
 pub(crate) async fn run(config: &StoreConfig, wal_dir: Option<&Path>, transport: &GrpcTransport) -> Result<()> {
-    let Storage::Dir { path, .. } = &config.storage else { return Err(Error::Config("an etcd's data are in a directory".into())) };
-    let dir = Dir::new(path, wal_dir, start::disk_of(&config.storage));
+    let Some(path) = config.disk.dir() else { return Err(Error::Config("an etcd's data are in a directory".into())) };
+    let dir = Dir::new(path, wal_dir, config.disk.clone());
     let refuse =
         |error| Error::DataDir { path: path.display().to_string(), reason: format!("the data of an etcd are not taken over: {error}") };
     if !Store::has_begun(path) {

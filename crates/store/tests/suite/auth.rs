@@ -11,7 +11,7 @@ use std::time::Duration;
 use tricorn_proto::authpb::Permission;
 use tricorn_proto::authpb::permission::Type;
 use tricorn_proto::etcdserverpb::*;
-use tricorn_store::{Caller, Credential, Error, MemoryDisk, Storage, Store, StoreConfig, Timing, mvcc};
+use tricorn_store::{Caller, Credential, Error, MemoryDisk, Store, StoreConfig, Timing, mvcc};
 
 fn user(name: &str, password: &str) -> AuthUserAddRequest {
     AuthUserAddRequest { name: name.into(), password: password.into(), ..AuthUserAddRequest::default() }
@@ -258,7 +258,7 @@ async fn a_member_that_is_behind_tells_nothing_old_of_keys_leases_and_users() {
 async fn tokens_that_are_waited_for_keep_no_range_waiting() {
     // So long are they waited for.
     let timing = Timing { election: (Duration::from_secs(30), Duration::from_secs(60)), ..Timing::default() };
-    let config = StoreConfig { storage: Storage::Disk(Arc::new(MemoryDisk::default())), timing, ..StoreConfig::new("a", "") };
+    let config = StoreConfig { timing, ..StoreConfig::new("a", MemoryDisk::default()) };
     let store = within(Store::start(config)).await.unwrap();
     guard(&store).await;
     let all = RangeRequest { range_end: "z".into(), serializable: true, ..get("a") };

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, RangeRequest};
 use tricorn_store::{
-    Bootstrap, Error, InitialMember, MemoryDisk, RestoreConfig, SnapshotStream, Storage, Store, StoreConfig, inspect, restore, restore_etcd,
+    Bootstrap, Error, InitialMember, MemoryDisk, RestoreConfig, SnapshotStream, Store, StoreConfig, inspect, restore, restore_etcd,
 };
+use tricorn_store_rocksdb::RocksDisk;
 
 async fn collect(mut stream: SnapshotStream) -> Vec<u8> {
     let mut all = Vec::new();
@@ -19,15 +20,14 @@ async fn collect(mut stream: SnapshotStream) -> Vec<u8> {
 }
 
 fn config(disk: &MemoryDisk) -> StoreConfig {
-    let mut config = StoreConfig::new("a", "");
-    config.storage = Storage::Disk(Arc::new(disk.clone()));
+    let mut config = StoreConfig::new("a", disk.clone());
     config
 }
 
 fn plan(disk: &MemoryDisk) -> RestoreConfig {
     RestoreConfig {
         name: "a".into(),
-        storage: Storage::Disk(Arc::new(disk.clone())),
+        disk: Arc::new(disk.clone()),
         members: vec![InitialMember { name: "a".into(), peer_urls: vec!["http://127.0.0.1:1".into()] }],
         token: "again".into(),
         bump_revision: 0,
@@ -118,7 +118,7 @@ async fn a_snapshot_is_not_blamed_for_a_full_disk() {
     within(store.shutdown()).await.unwrap();
     let hands = Hands::default();
     hands.state.set(Some(Trouble::Fails(std::io::ErrorKind::StorageFull)));
-    let full = || RestoreConfig { storage: hands.on(&MemoryDisk::default()), ..plan(&MemoryDisk::default()) };
+    let full = || RestoreConfig { disk: hands.on(&MemoryDisk::default()), ..plan(&MemoryDisk::default()) };
     for failed in [restore(ours.as_slice(), full()), restore_etcd(&etcds, false, full())] {
         assert_eq!(failed.unwrap_err().to_string(), "copy the snapshot into the data directory: no storage space");
     }
@@ -230,28 +230,30 @@ async fn so_is_one_that_is_restored_from_a_database_of_a_restored_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_is_set_aside_though_its_lock_was_removed() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::start(StoreConfig::new("a", dir.path())).await.unwrap();
+    let store = Store::start(StoreConfig::new("a", RocksDisk::at(dir.path()))).await.unwrap();
     within(store.shutdown()).await.unwrap();
     std::fs::remove_file(dir.path().join("raft/LOCK")).unwrap();
-    tricorn_store::set_aside(dir.path(), &dir.path().join("aside")).unwrap();
+    tricorn_store::set_aside(&RocksDisk::at(dir.path()), &dir.path().join("aside")).unwrap();
     assert!(!dir.path().join("raft").exists() && dir.path().join("aside/raft").exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_set_aside_for_a_restore_that_fails_is_put_back() {
     let dir = tempfile::tempdir().unwrap();
-    let (start, aside) = (async || Store::start(StoreConfig::new("a", dir.path())).await.unwrap(), dir.path().join("aside"));
+    let (start, aside) = (async || Store::start(StoreConfig::new("a", RocksDisk::at(dir.path()))).await.unwrap(), dir.path().join("aside"));
     let store = start().await;
     let bytes = collect(store.snapshot().await.unwrap()).await;
     within(store.put(put("k", "later"), None)).await.unwrap();
     within(store.shutdown()).await.unwrap();
     drop(store);
     // The log cannot be moved into itself, which shows when the state has gone already.
-    assert!(tricorn_store::set_aside(dir.path(), &dir.path().join("raft/aside")).unwrap_err().to_string().starts_with("raft: "));
-    tricorn_store::set_aside(dir.path(), &aside).unwrap();
-    let storage = Storage::Dir { path: dir.path().to_owned(), options: tricorn_store::RocksOptions::default() };
-    assert!(restore(&bytes[..bytes.len() - 1], RestoreConfig { storage, ..plan(&MemoryDisk::default()) }).is_err());
-    tricorn_store::put_back(dir.path(), &aside).unwrap();
+    assert!(
+        tricorn_store::set_aside(&RocksDisk::at(dir.path()), &dir.path().join("raft/aside")).unwrap_err().to_string().starts_with("raft: ")
+    );
+    tricorn_store::set_aside(&RocksDisk::at(dir.path()), &aside).unwrap();
+    let storage = Arc::new(RocksDisk::at(dir.path()));
+    assert!(restore(&bytes[..bytes.len() - 1], RestoreConfig { disk: storage, ..plan(&MemoryDisk::default()) }).is_err());
+    tricorn_store::put_back(&RocksDisk::at(dir.path()), &aside).unwrap();
     let store = start().await;
     assert!(value(&store, "k").await.unwrap() == "later" && !aside.exists());
     within(store.shutdown()).await.unwrap();

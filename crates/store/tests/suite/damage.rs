@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tricorn_store::{End, Store, StoreConfig, WatchMessage, WatchOptions};
+use tricorn_store_rocksdb::RocksDisk;
 
 /// One blow to one file.
 #[derive(Debug, Clone, Copy)]
@@ -77,7 +78,7 @@ fn value_of(round: usize, n: usize) -> String {
 
 /// A member's directory, with writes in files of its state and of its log.
 async fn written(dir: &Path) {
-    let store = Store::start(StoreConfig::new("a", dir)).await.unwrap();
+    let store = Store::start(StoreConfig::new("a", RocksDisk::at(dir))).await.unwrap();
     for round in 0..3 {
         for n in 0..KEYS {
             within(store.put(put(&format!("k{n}"), &value_of(round, n)), None)).await.unwrap();
@@ -91,7 +92,7 @@ async fn written(dir: &Path) {
 
 /// Starts on what is there. Right answers, or errors: the count of those that were right.
 async fn serves(dir: &Path, what: &str) -> usize {
-    let store = match within(Store::start(StoreConfig::new("a", dir))).await {
+    let store = match within(Store::start(StoreConfig::new("a", RocksDisk::at(dir)))).await {
         Ok(store) => store,
         Err(error) => {
             // Whoever reads it must find out where, and what is wrong.
@@ -157,7 +158,7 @@ async fn damage_is_refused_or_does_not_matter() {
 /// The same with nothing left to merge; and its files of some kinds, as they lie in it.
 async fn tidied(dir: &Path, extensions: &[&str]) -> Vec<PathBuf> {
     written(dir).await;
-    let store = Store::start(StoreConfig::new("a", dir)).await.unwrap();
+    let store = Store::start(StoreConfig::new("a", RocksDisk::at(dir))).await.unwrap();
     within(store.defragment()).await.unwrap();
     store.shutdown().await.unwrap();
     let of_kind =
@@ -183,7 +184,7 @@ async fn no_damaged_table_outlasts_a_defragmentation() {
             let place = tempfile::tempdir().unwrap();
             copy(origin.path(), place.path());
             flip(&place.path().join(&table), sixteenths);
-            let Ok(store) = within(Store::start(StoreConfig::new("a", place.path()))).await else { continue };
+            let Ok(store) = within(Store::start(StoreConfig::new("a", RocksDisk::at(place.path())))).await else { continue };
             let is_well = within(store.defragment()).await.is_ok();
             if !is_well {
                 assert!(within(store.failure()).await.to_string().contains("Corruption"));
@@ -205,7 +206,7 @@ async fn snapshots_and_watches_that_come_upon_damage_end_their_member() {
         let place = tempfile::tempdir().unwrap();
         copy(origin.path(), place.path());
         values.iter().for_each(|file| flip(&place.path().join(file), 8));
-        let store = Store::start(StoreConfig::new("a", place.path())).await.unwrap();
+        let store = Store::start(StoreConfig::new("a", RocksDisk::at(place.path()))).await.unwrap();
         within(store.read_index()).await.unwrap();
         assert!(store.status().errors.is_empty());
         if reader == "watch" {

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use std::io::Write;
 use std::sync::Arc;
 use tricorn_store::mvcc::{Change, Table, View};
-use tricorn_store::{Disk, Engine, MemoryDisk, Purpose, RocksDisk, RocksOptions};
+use tricorn_store::{Disk, Engine, MemoryDisk, Purpose};
+use tricorn_store_rocksdb::{RocksDisk, RocksOptions};
 
 fn row(table: Table, key: &str, value: Option<&str>) -> Change {
     let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
@@ -75,7 +76,7 @@ fn contract(disk: &dyn Disk) {
 #[test]
 fn rocksdb_keeps_the_contract() {
     let dir = tempfile::tempdir().unwrap();
-    contract(&RocksDisk::new(dir.path().join("not/there/yet"), RocksOptions::default()));
+    contract(&RocksDisk::at(dir.path().join("not/there/yet")));
 }
 
 #[test]
@@ -99,11 +100,28 @@ fn a_crash_loses_exactly_what_was_not_synced() {
 fn nobody_else_may_look_into_what_is_stored() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().unwrap();
-    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
+    let disk = RocksDisk::at(dir.path());
     for (name, purpose) in [("raft", Purpose::Log), ("state-1", Purpose::State)] {
         // A build before this one let everybody in.
         std::fs::create_dir(dir.path().join(name)).unwrap();
         drop(disk.open(name, purpose).unwrap());
         assert_eq!(std::fs::metadata(dir.path().join(name)).unwrap().permissions().mode() & 0o777, 0o700, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn the_low_memory_profile_stores_smaller_values_apart_from_their_records() {
+    use tricorn_proto::etcdserverpb::{PutRequest, RangeRequest};
+    use tricorn_store::{Store, StoreConfig};
+    for (is_thrifty, bytes, is_apart) in [(true, 1023, false), (true, 1024, true), (false, 1024, false), (false, 4096, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = || RocksDisk::new(dir.path(), RocksOptions { is_thrifty, ..RocksOptions::default() });
+        let store = Store::start(StoreConfig::new("a", disk())).await.unwrap();
+        store.leadership().wait_for(|now| now.is_leader).await.unwrap();
+        store.put(PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..PutRequest::default() }, None).await.unwrap();
+        let found = store.range(RangeRequest { key: "k".into(), ..RangeRequest::default() }).await.unwrap();
+        store.shutdown().await.unwrap();
+        let record = disk().open("state-1", Purpose::State).unwrap().peek(Table::CURRENT, b"k").unwrap().unwrap();
+        assert_eq!((record.len() < bytes, found.kvs[0].value.len()), (is_apart, bytes), "{is_thrifty}");
     }
 }

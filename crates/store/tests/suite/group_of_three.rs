@@ -8,7 +8,8 @@ use tokio::time::Instant;
 use tricorn_proto::etcdserverpb::RangeRequest;
 use tricorn_proto::peer::append_reply::Result as Answer;
 use tricorn_proto::peer::{AppendRequest, Entry, LogId, Matched, ReadIndexRequest, Vote};
-use tricorn_store::{Bootstrap, Error, PeerListen, RocksOptions, Storage, Store, Timing, WatchMessage, WatchOptions};
+use tricorn_store::{Bootstrap, Error, PeerListen, Store, Timing, WatchMessage, WatchOptions};
+use tricorn_store_rocksdb::RocksDisk;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_member_takes_every_request() {
@@ -165,7 +166,7 @@ async fn a_member_that_has_lost_its_disk_is_not_let_back_as_who_it_was() {
     // Neither as a founder nor as one who joins: its votes and what it acknowledged would be forgotten.
     for bootstrap in [founds, Bootstrap::Join { peers: vec![group.url(0)] }] {
         let mut config = group.config(2, PeerListen::Nowhere);
-        config.storage = Storage::Dir { path: empty.path().into(), options: RocksOptions::default() };
+        config.disk = Arc::new(RocksDisk::at(empty.path()));
         config.bootstrap = bootstrap;
         let refused = within(Store::start(config)).await.err().unwrap().to_string();
         assert!(refused.contains("has already been bootstrapped"), "{refused}");

@@ -14,7 +14,7 @@ use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use tricorn_proto::peer::Entry;
 use tricorn_store::mvcc::{Change, Table};
-use tricorn_store::{Disk, End, Error, MemoryDisk, PeerListen, Purpose, Storage, Store, Timing};
+use tricorn_store::{Disk, End, Error, MemoryDisk, PeerListen, Purpose, Store, Timing};
 
 /// Three members that hold the same, in tables and in files of large values, and whose logs no longer reach back to the beginning.
 async fn written() -> Group {
@@ -35,7 +35,7 @@ async fn written() -> Group {
 }
 
 fn dir(group: &Group, n: usize) -> PathBuf {
-    let Storage::Dir { path, .. } = &group.seats[n].storage else { panic!("its disk is in memory") };
+    let path = group.seats[n].storage.dir().expect("a disk in a directory");
     path.clone()
 }
 

@@ -20,8 +20,8 @@ const LONG: u64 = 30;
 
 /// A member alone, on a disk in memory.
 async fn alone(hands: &Hands, timing: Timing) -> Store {
-    let mut config = StoreConfig::new("a", "");
-    (config.storage, config.timing) = (hands.on(&MemoryDisk::default()), timing);
+    let mut config = StoreConfig::new("a", MemoryDisk::default());
+    (config.disk, config.timing) = (hands.on(&MemoryDisk::default()), timing);
     within(Store::start(config)).await.unwrap()
 }
 
@@ -107,8 +107,8 @@ async fn whoever_asks_while_all_places_are_taken_is_told_so_and_nothing_that_wai
 async fn a_member_that_lags_behind_with_applying_takes_no_writes_until_it_has_caught_up() {
     const BEHIND: u64 = 501;
     let hands = Hands::default();
-    let mut config = StoreConfig::new("a", "");
-    config.storage = hands.on(&MemoryDisk::default());
+    let mut config = StoreConfig::new("a", MemoryDisk::default());
+    config.disk = hands.on(&MemoryDisk::default());
     config.timing.request = Duration::from_millis(300);
     config.timing.max_apply_gap = BEHIND - 1;
     // Nobody listens there.
@@ -376,8 +376,8 @@ async fn a_member_is_stalled_only_while_another_is_further() {
 /// Such a write would stand in the leader's log for ever, and all others behind it.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_may_be_larger_than_members_can_pass_on() {
-    let mut config = StoreConfig::new("a", "");
-    (config.storage, config.limits.request_bytes) = (Hands::default().on(&MemoryDisk::default()), 64 << 20);
+    let mut config = StoreConfig::new("a", MemoryDisk::default());
+    (config.disk, config.limits.request_bytes) = (Hands::default().on(&MemoryDisk::default()), 64 << 20);
     assert!(matches!(Store::start(config).await, Err(Error::Config(_))));
 }
 

@@ -11,7 +11,8 @@ use tricorn_proto::etcdserverpb::request_op::Request;
 use tricorn_proto::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use tricorn_store::{AutoCompaction, Disk, Error, Host, MemoryDisk, PeerListen, Purpose, Storage, Store, StoreConfig, Timing, mvcc};
+use tricorn_store::{AutoCompaction, Disk, Error, Host, MemoryDisk, PeerListen, Purpose, Store, StoreConfig, Timing, mvcc};
+use tricorn_store_rocksdb::RocksDisk;
 
 /// Much more than RocksDB takes for its own good.
 const QUOTA: u64 = 16 << 20;
@@ -169,7 +170,7 @@ async fn no_alarm_is_raised_for_room_that_is_about_to_come_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_larger_quota_makes_room_at_once() {
     let dir = tempfile::tempdir().unwrap();
-    let mut config = StoreConfig::new("a", dir.path());
+    let mut config = StoreConfig::new("a", RocksDisk::at(dir.path()));
     config.quota_bytes = QUOTA;
     let store = Store::start(config).await.unwrap();
     fill(&store).await;
@@ -193,7 +194,7 @@ async fn a_larger_quota_makes_room_at_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_past_goes_by_itself() {
     let dir = tempfile::tempdir().unwrap();
-    let mut config = StoreConfig::new("a", dir.path());
+    let mut config = StoreConfig::new("a", RocksDisk::at(dir.path()));
     config.auto_compaction = AutoCompaction::Age(Duration::from_millis(300));
     let store = Store::start(config).await.unwrap();
     for n in 0..20 {
@@ -211,8 +212,7 @@ async fn the_past_goes_by_itself() {
 #[tokio::test(start_paused = true)]
 async fn all_but_so_many_of_the_newest_revisions_go_by_themselves() {
     const KEPT: i64 = 10;
-    let mut config = StoreConfig::new("a", "");
-    config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+    let mut config = StoreConfig::new("a", MemoryDisk::default());
     config.auto_compaction = AutoCompaction::Revisions(KEPT);
     let host = Host::new(1);
     let store = host.spawn(Store::start(config)).await.unwrap().unwrap();
@@ -232,8 +232,8 @@ async fn all_but_so_many_of_the_newest_revisions_go_by_themselves() {
 #[tokio::test(start_paused = true)]
 async fn the_log_is_kept_short_in_bytes() {
     const KEPT: u64 = 1 << 20;
-    let (disk, mut config) = (MemoryDisk::default(), StoreConfig::new("a", ""));
-    config.storage = Storage::Disk(Arc::new(disk.clone()));
+    let disk = MemoryDisk::default();
+    let mut config = StoreConfig::new("a", disk.clone());
     config.timing.keep_bytes = KEPT;
     let host = Host::new(1);
     let store = host.spawn(Store::start(config)).await.unwrap().unwrap();
@@ -252,7 +252,7 @@ async fn a_log_that_is_found_at_a_start_counts() {
     const KEPT: u64 = 1 << 20;
     let dir = tempfile::tempdir().unwrap();
     let start = async |keep_bytes| {
-        let config = StoreConfig::new("a", dir.path());
+        let config = StoreConfig::new("a", RocksDisk::at(dir.path()));
         Store::start(StoreConfig { timing: Timing { keep_bytes, ..config.timing }, ..config }).await.unwrap()
     };
     let store = start(100 * KEPT).await;

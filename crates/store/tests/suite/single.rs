@@ -9,7 +9,8 @@ use tricorn_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
     RequestOp, TxnRequest, compare,
 };
-use tricorn_store::{Error, MemoryDisk, Storage, Store, StoreConfig, WatchMessage, WatchOptions, Watcher};
+use tricorn_store::{Error, MemoryDisk, Store, StoreConfig, WatchMessage, WatchOptions, Watcher};
+use tricorn_store_rocksdb::RocksDisk;
 
 fn put(key: &str, value: &str) -> PutRequest {
     PutRequest { key: Bytes::copy_from_slice(key.as_bytes()), value: Bytes::copy_from_slice(value.as_bytes()), ..PutRequest::default() }
@@ -30,7 +31,7 @@ async fn within<T>(what: impl Future<Output = T>) -> T {
 #[tokio::test(flavor = "multi_thread")]
 async fn puts_reads_transactions_and_watches() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::start(StoreConfig::new("a", dir.path())).await.unwrap();
+    let store = Store::start(StoreConfig::new("a", RocksDisk::at(dir.path()))).await.unwrap();
     let mut watch = store.watch(WatchOptions { key: "k".into(), range_end: "l".into(), prev_kv: true, ..WatchOptions::default() });
     let first = within(store.put(put("k1", "one"), None)).await.unwrap();
     assert_eq!(first.header.as_ref().unwrap().revision, 2);
@@ -89,9 +90,7 @@ async fn glance(watch: &mut Watcher) -> Option<WatchMessage> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_wants_to_know_what_was_before_is_told_however_much_goes_at_once() {
-    let mut config = StoreConfig::new("a", "");
-    config.storage = Storage::Disk(std::sync::Arc::new(MemoryDisk::default()));
-    let store = Store::start(config).await.unwrap();
+    let store = Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap();
     let large = "x".repeat(1 << 20);
     for n in 10..50 {
         within(store.put(put(&format!("k{n}"), &large), None)).await.unwrap();
@@ -115,8 +114,7 @@ async fn whoever_wants_to_know_what_was_before_is_told_however_much_goes_at_once
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_database_raises_the_alarm_and_lets_room_be_made() {
-    let mut config = StoreConfig::new("a", "");
-    config.storage = Storage::Disk(std::sync::Arc::new(MemoryDisk::default()));
+    let mut config = StoreConfig::new("a", MemoryDisk::default());
     config.quota_bytes = 64 << 10;
     let store = Store::start(config).await.unwrap();
     let large = "x".repeat(1000);
@@ -150,9 +148,7 @@ async fn a_full_database_raises_the_alarm_and_lets_room_be_made() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stale_writer_is_fenced() {
     let disk = MemoryDisk::default();
-    let mut config = StoreConfig::new("a", "");
-    config.storage = Storage::Disk(std::sync::Arc::new(disk));
-    let store = Store::start(config).await.unwrap();
+    let store = Store::start(StoreConfig::new("a", disk)).await.unwrap();
     let mut leadership = store.leadership();
     let term = within(leadership.wait_for(|now| now.is_leader)).await.unwrap().term;
     store.put(put("a", "1"), Some(term)).await.unwrap();
@@ -166,8 +162,7 @@ async fn a_stale_writer_is_fenced() {
 async fn what_was_acknowledged_survives_restart_and_crash() {
     let disk = MemoryDisk::default();
     let open = |disk: &MemoryDisk| {
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(std::sync::Arc::new(disk.clone()));
+        let mut config = StoreConfig::new("a", disk.clone());
         Store::start(config)
     };
     let store = open(&disk).await.unwrap();
@@ -186,9 +181,7 @@ async fn what_was_acknowledged_survives_restart_and_crash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expired_lease_takes_its_keys_along() {
-    let mut config = StoreConfig::new("a", "");
-    config.storage = Storage::Disk(std::sync::Arc::new(MemoryDisk::default()));
-    let store = Store::start(config).await.unwrap();
+    let store = Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap();
     let lease = within(store.lease_grant(LeaseGrantRequest { ttl: 1, id: 7 })).await.unwrap();
     assert_eq!((lease.id, lease.ttl), (7, 2));
     let mut watch = store.watch(WatchOptions { key: "l".into(), ..WatchOptions::default() });
@@ -213,7 +206,7 @@ async fn a_member_that_has_stopped_has_let_go_of_its_disk() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..20 {
         // RocksDB locks its directory for as long as any thread uses it.
-        let store = Store::start(StoreConfig::new("a", dir.path())).await.unwrap();
+        let store = Store::start(StoreConfig::new("a", RocksDisk::at(dir.path()))).await.unwrap();
         let puts = (0..20).map(|n| store.put(put(&format!("k{n}"), &round.to_string()), None));
         within(futures::future::try_join_all(puts)).await.unwrap();
         within(store.shutdown()).await.unwrap();

@@ -20,9 +20,8 @@ use k8s_openapi::jiff::SignedDuration;
 use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
 use tricorn_etcd_api::{Address, EtcdApiConfig, TokenMode};
-use tricorn_store::{
-    AuthConfig, AutoCompaction, Bootstrap, InitialMember, PeerListen, RocksOptions, Storage, Store, StoreConfig, Timing, shut_out_etcd,
-};
+use tricorn_store::{AuthConfig, AutoCompaction, Bootstrap, InitialMember, PeerListen, Store, StoreConfig, Timing, shut_out_etcd};
+use tricorn_store_rocksdb::{RocksDisk, RocksOptions};
 
 use checks::CheckArgs;
 use clients::ClientArgs;
@@ -191,8 +190,7 @@ impl Args {
     }
 
     async fn store_config(&self, dir: &Path) -> Result<StoreConfig> {
-        let mut config = StoreConfig::new(&self.name, dir);
-        config.storage = Storage::Dir { path: dir.to_owned(), options: self.rocks_options()? };
+        let mut config = StoreConfig::new(&self.name, RocksDisk::new(dir, self.rocks_options()?));
         config.bootstrap = self.bootstrap(dir)?;
         config.peer_urls = self.peer_urls(&config.bootstrap)?;
         config.peer_source = callers::source(&config.peer_urls).filter(|_| self.gates.has("SetMemberLocalAddr"));
@@ -456,7 +454,7 @@ mod tests {
     use std::sync::Arc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
-    use tricorn_store::{MemoryDisk, Storage};
+    use tricorn_store::MemoryDisk;
 
     fn members(list: &str) -> Vec<InitialMember> {
         initial_members(&list.split(',').map(str::to_owned).collect::<Vec<_>>()).unwrap()
@@ -488,8 +486,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_member_without_a_quorum_serves_what_it_has() {
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+        let mut config = StoreConfig::new("a", MemoryDisk::default());
         config.bootstrap = Bootstrap::Group { members: members("a=http://127.0.0.1:1,b=http://127.0.0.1:2"), token: String::new() };
         let store = Store::start(config).await.unwrap();
         let port = tricorn_bench::Port::reserve().unwrap();

@@ -8,9 +8,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
 use tricorn_store::{
-    InitialMember, RestoreConfig, RocksOptions, SnapshotInfo, Storage, Store, is_etcd, put_back, restore, restore_etcd, set_aside,
-    shut_out_etcd,
+    InitialMember, RestoreConfig, SnapshotInfo, Store, is_etcd, put_back, restore, restore_etcd, set_aside, shut_out_etcd,
 };
+use tricorn_store_rocksdb::RocksDisk;
 
 use super::etcd::{initial_members, log_dir};
 use super::own_address;
@@ -113,7 +113,7 @@ impl Args {
         let (revision, now) = (super::snapshot::look(&self.file, self.skip_hash_check)?.revision, SystemTime::now());
         let micros = now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros());
         let aside = dir.join(format!("replaced-{micros}"));
-        set_aside(dir, &aside).with_context(|| format!("set the old state aside in {}", aside.display()))?;
+        set_aside(&RocksDisk::at(dir), &aside).with_context(|| format!("set the old state aside in {}", aside.display()))?;
         let peers = match self.initial_advertise_peer_urls.as_slice() {
             // A guess, which the server mends when it starts.
             [] => vec![format!("https://{}", SocketAddr::new(own_address("").unwrap_or(Ipv4Addr::LOCALHOST.into()), 2380))],
@@ -126,12 +126,12 @@ impl Args {
         // Who follows etcd's guide asks for a billion, which is too little after an earlier restore.
         let by = bump(revision, now).max(self.bump_revision.map_or(0, i64::from));
         let restored = self.fill(dir, name, members, by, true).and_then(|info| {
-            let (cluster_id, _) = Store::ids_in(dir)?.context("the restored store is gone")?;
+            let (cluster_id, _) = Store::ids_in(&RocksDisk::at(dir))?.context("the restored store is gone")?;
             // It may be in its place all the same, and would not go with the old store.
             server.clone().founding(cluster_id).write(dir).or_else(|error| server.write(dir).and(Err(error)))?;
             Ok(info)
         });
-        restored.map_err(|error| match put_back(dir, &aside) {
+        restored.map_err(|error| match put_back(&RocksDisk::at(dir), &aside) {
             Ok(()) => error.context("nothing was changed"),
             Err(back) => error.context(format!("the old state is in {} and could not be put back ({back})", aside.display())),
         })
@@ -147,7 +147,7 @@ impl Args {
     ) -> Result<SnapshotInfo> {
         let config = RestoreConfig {
             name,
-            storage: Storage::Dir { path: dir.to_owned(), options: RocksOptions::default() },
+            disk: Arc::new(RocksDisk::at(dir)),
             members,
             token: self.initial_cluster_token.clone(),
             bump_revision,

@@ -213,7 +213,7 @@ mod tests {
 
     use serde_json::json;
     use tricorn_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
-    use tricorn_store::{MemoryDisk, Storage, StoreConfig};
+    use tricorn_store::{MemoryDisk, StoreConfig};
 
     use super::*;
 
@@ -261,9 +261,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn an_object_has_a_past_until_it_is_compacted() {
         const WEB: &str = "/registry/configmaps/shop/web";
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
-        let store = Store::start(config).await.unwrap();
+        let store = Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap();
         tokio::time::timeout(Duration::from_secs(20), store.leadership().wait_for(|now| now.is_leader)).await.unwrap().unwrap();
         let put = async |key: &'static str, value: Value| {
             let put = PutRequest { key: key.into(), value: value.to_string().into(), ..PutRequest::default() };

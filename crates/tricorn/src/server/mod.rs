@@ -26,7 +26,8 @@ use tricorn_etcd_api::{EtcdApi, EtcdApiConfig};
 use tricorn_meta::ServiceAddresses;
 use tricorn_pki::{Allowed, Authorities, ClientAuth, Handshake, JoinToken, Role, client_config, server_config};
 use tricorn_registry::Registry;
-use tricorn_store::{AutoCompaction, Bootstrap, End, PeerListen, PeerTls, RocksOptions, Storage, Store, StoreConfig, Timing};
+use tricorn_store::{AutoCompaction, Bootstrap, End, PeerListen, PeerTls, Store, StoreConfig, Timing};
+use tricorn_store_rocksdb::{RocksDisk, RocksOptions};
 
 use crate::https::{check_directory, join, read_token};
 use crate::protocol::{JoinServer, ServerKit, Settings};
@@ -294,7 +295,7 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
             );
         };
         // Its founder would begin an empty cluster, which workers and clients trust as they do the real one.
-        let Some((stored, _)) = Store::ids_in(&config.data_dir)? else {
+        let Some((stored, _)) = Store::ids_in(&RocksDisk::at(&config.data_dir))? else {
             bail!(
                 "the data directory {} is a server's and has lost its store. If a restore was cut off, repeat it: the old store is in replaced-… there. \
                  Else {JOIN_ANEW}. {OR_RESTORE}",
@@ -320,7 +321,7 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
             bail!("the join token is for workers: a server needs one of `tricorn token create --role server`");
         }
         // Its keys would be replaced, and its data served to the other cluster's clients.
-        let member_id = Store::ids_in(&config.data_dir)?.map(|(_, member_id)| member_id);
+        let member_id = Store::ids_in(&RocksDisk::at(&config.data_dir))?.map(|(_, member_id)| member_id);
         if member_id.is_some() {
             let authority = Trust::load(&pki)?.map(|trust| trust.ca.hash()).unwrap_or_default();
             check_directory(&config.data_dir, &authority, config.token.as_deref(), config.token_file.as_deref())?;
@@ -390,8 +391,7 @@ fn store_config(config: &Config, trust: &Trust, certificates: &Certificates, boo
         callers: None,
     };
     let options = RocksOptions { cache_bytes: config.cache_bytes, is_thrifty: true, ..RocksOptions::default() };
-    let mut store = StoreConfig::new(&config.name, &config.data_dir);
-    store.storage = Storage::Dir { path: config.data_dir.clone(), options };
+    let mut store = StoreConfig::new(&config.name, RocksDisk::new(&config.data_dir, options));
     store.bootstrap = bootstrap;
     store.peer_urls = vec![config.peer_url()];
     store.client_urls = vec![config.client_url()];

@@ -91,7 +91,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use tricorn_store::{MemoryDisk, Storage, StoreConfig};
+    use tricorn_store::{MemoryDisk, StoreConfig};
 
     use super::*;
 
@@ -121,9 +121,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn of_two_that_join_at_once_one_has_the_name() {
-        let mut config = StoreConfig::new("a", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
-        let store = Store::start(config).await.unwrap();
+        let store = Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap();
         tokio::time::timeout(Duration::from_secs(20), store.leadership().wait_for(|now| now.is_leader)).await.unwrap().unwrap();
         let join = async |keys: &str, now: i64| claim(&store, "w1", &[keys.to_owned()], false, now).await.unwrap();
 

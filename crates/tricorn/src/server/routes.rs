@@ -453,15 +453,14 @@ mod tests {
     use tonic::codegen::Service;
     use tricorn_pki::new_key;
     use tricorn_proto::etcdserverpb::PutRequest;
-    use tricorn_store::{MemoryDisk, Storage, StoreConfig};
+    use tricorn_store::{MemoryDisk, StoreConfig};
 
     use super::super::trust::Names;
     use super::*;
 
     /// The store whose only member is `b`.
     pub(super) async fn store_of_one() -> Store {
-        let mut config = StoreConfig::new("b", "");
-        config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+        let mut config = StoreConfig::new("b", MemoryDisk::default());
         config.peer_urls = vec!["https://10.0.0.12:2380".into()];
         let store = Store::start(config).await.unwrap();
         tokio::time::timeout(Duration::from_secs(20), store.leadership().wait_for(|now| now.is_leader)).await.unwrap().unwrap();

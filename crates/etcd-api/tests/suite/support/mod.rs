@@ -22,7 +22,8 @@ use tricorn_proto::etcdserverpb::kv_client::KvClient;
 use tricorn_proto::etcdserverpb::lease_client::LeaseClient;
 use tricorn_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use tricorn_proto::etcdserverpb::watch_client::WatchClient;
-use tricorn_store::{Bootstrap, MemoryDisk, PeerListen, Storage, Store, StoreConfig};
+use tricorn_store::{Bootstrap, MemoryDisk, PeerListen, Store, StoreConfig};
+use tricorn_store_rocksdb::RocksDisk;
 
 /// Nothing in these tests may take longer.
 pub const DEADLINE: Duration = Duration::from_secs(60);
@@ -40,7 +41,7 @@ pub struct Ours {
 impl Ours {
     pub async fn start(change: impl FnOnce(&mut EtcdApiConfig)) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut config = StoreConfig::new("t", dir.path());
+        let mut config = StoreConfig::new("t", RocksDisk::at(dir.path()));
         config.client_urls = vec!["http://127.0.0.1:2379".into()];
         let store = within(Store::start(config)).await.unwrap();
         within(store.settled()).await;
@@ -74,8 +75,7 @@ impl Ours {
 
 /// The settings of a member of a group, which has its data in memory.
 pub fn member(name: &str, listener: TcpListener, bootstrap: Bootstrap) -> StoreConfig {
-    let mut config = StoreConfig::new(name, "");
-    config.storage = Storage::Disk(Arc::new(MemoryDisk::default()));
+    let mut config = StoreConfig::new(name, MemoryDisk::default());
     config.peer_urls = vec![url(&listener)];
     config.bootstrap = bootstrap;
     config.peer_listen = PeerListen::Listener(listener);

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
 
 /// An open log.
-pub(super) struct Wal {
+pub struct Wal {
     writer: Mutex<Writer>,
     dir: PathBuf,
     rows: Arc<Mutex<Arc<Rows>>>,

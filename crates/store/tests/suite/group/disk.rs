@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tricorn_store::mvcc::{Change, Table, View};
-use tricorn_store::{Disk, Engine, MemoryDisk, Purpose, Storage};
+use tricorn_store::{Disk, Engine, MemoryDisk, Purpose};
 
 /// What is wrong with writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,8 +105,8 @@ pub struct Hands {
 
 impl Hands {
     /// The disk with these hands on it.
-    pub fn on(&self, disk: &MemoryDisk) -> Storage {
-        Storage::Disk(Arc::new(HeldDisk { disk: disk.clone(), hands: self.clone() }))
+    pub fn on(&self, disk: &MemoryDisk) -> Arc<dyn Disk> {
+        Arc::new(HeldDisk { disk: disk.clone(), hands: self.clone() })
     }
 
     /// Nothing is wrong any more.

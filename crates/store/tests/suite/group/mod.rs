@@ -14,7 +14,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tricorn_bench::{Detour, Port};
 use tricorn_proto::etcdserverpb::{PutRequest, RangeRequest};
-use tricorn_store::{Bootstrap, Error, InitialMember, MemoryDisk, PeerListen, PeerTls, RocksOptions, Storage, Store, StoreConfig, Timing};
+use tricorn_store::{Bootstrap, Error, InitialMember, MemoryDisk, PeerListen, PeerTls, Store, StoreConfig, Timing};
+use tricorn_store_rocksdb::RocksDisk;
 
 pub fn put(key: &str, value: &str) -> PutRequest {
     PutRequest { key: Bytes::copy_from_slice(key.as_bytes()), value: Bytes::copy_from_slice(value.as_bytes()), ..PutRequest::default() }
@@ -83,7 +84,7 @@ pub struct Seat {
     pub port: Port,
     /// How the others get there, if they are far away.
     detour: Option<Detour>,
-    pub storage: Storage,
+    pub storage: Arc<dyn tricorn_store::Disk>,
     pub memory: Option<MemoryDisk>,
     /// On its disk, when that is in memory.
     pub hands: Hands,
@@ -147,7 +148,7 @@ impl Group {
         let (name, hands) = (format!("s{}", self.seats.len() + 1), Hands::default());
         let memory = self.dir.is_none().then(MemoryDisk::default);
         let storage = match (&self.dir, &memory) {
-            (Some(dir), _) => Storage::Dir { path: dir.path().join(&name), options: RocksOptions::default() },
+            (Some(dir), _) => Arc::new(RocksDisk::at(dir.path().join(&name))),
             (None, Some(memory)) => hands.on(memory),
             (None, None) => unreachable!(),
         };
@@ -168,8 +169,10 @@ impl Group {
 
     pub fn config(&self, n: usize, listen: PeerListen) -> StoreConfig {
         let all = (0..self.seats.len()).map(|n| InitialMember { name: self.seats[n].name.clone(), peer_urls: vec![self.url(n)] });
-        let mut config = StoreConfig::new(self.seats[n].name.clone(), "");
-        config.storage = self.seats[n].storage.clone();
+        let mut config = StoreConfig::new(self.seats[n].name.clone(), MemoryDisk::default());
+        // A directory is opened anew at each start, as a new process would.
+        let storage = &self.seats[n].storage;
+        config.disk = storage.dir().map_or_else(|| storage.clone(), |dir| Arc::new(RocksDisk::at(dir)));
         config.peer_urls = vec![self.url(n)];
         config.client_urls = vec![format!("https://127.0.0.1:1{n}")];
         config.bootstrap = if n < self.founders {

@@ -3,7 +3,6 @@
 
 use super::disk::{BURST_BYTES, FILE_BYTES, MANY_DEAD, MERGING_NICE, PAST_RUNS, listed, removable};
 use super::*;
-use crate::engine::{Disk, Purpose, trash};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, fstatfs};
 use rocksdb::{ColumnFamilyDescriptor, DBCompactionStyle, InfoLogger, LogLevel, Options};
@@ -11,6 +10,7 @@ use std::fs;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use tricorn_store::engine::{Disk, Purpose};
 
 trait Rows: Engine {
     /// A row as it stands now, from the disk if need be.
@@ -227,7 +227,12 @@ fn tables_that_have_been_merged_go_to_the_trash() {
     let table = fs::File::open(files_of(dir.path(), "sst").next().unwrap()).unwrap();
     engine.write(past(0..3000), true).unwrap();
     engine.reclaim().unwrap();
-    trash::cut_to_nothing(&table);
+    // A file that is only unlinked keeps its length for a process that has it open.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while table.metadata().unwrap().len() > 0 {
+        assert!(Instant::now() < deadline, "the file was not truncated; is a gigabyte free?");
+        std::thread::park_timeout(Duration::from_millis(1));
+    }
 }
 
 #[test]

@@ -4,7 +4,6 @@ use super::disk::BURST_BYTES;
 use super::effort::Effort;
 use super::files;
 use super::pace::Pace;
-use crate::engine::trash::Trash;
 use librocksdb_sys as ffi;
 use parking_lot::Mutex;
 use rocksdb::{AsRawPtr, Options};
@@ -13,6 +12,7 @@ use std::ffi::{CStr, OsStr, c_char, c_void};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::time::Instant;
+use tricorn_store::engine::trash::Trash;
 
 /// What all engines of one disk ask.
 pub(super) struct Hooks {

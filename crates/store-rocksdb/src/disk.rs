@@ -3,8 +3,6 @@
 use super::brake::MOST_FILES;
 use super::hooks::Hooks;
 use super::{RocksEngine, failed, files, is_lost, scrub};
-use crate::engine::wal::Wal;
-use crate::engine::{Disk, Engine, Purpose, private_dir, sync_dir};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompactionStyle, DBCompressionType, Env, ErrorKind, InfoLogger, LogLevel,
     Options, UniversalCompactOptions,
@@ -15,6 +13,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tricorn_mvcc::Table;
+use tricorn_store::engine::wal::Wal;
+use tricorn_store::engine::{Disk, Engine, Purpose, private_dir, sync_dir};
 
 /// How much memory RocksDB may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub(super) const BURST_BYTES: u64 = 256 << 10;
 /// Bytes that a merge asks of the disk at once, for the same reason.
 const AHEAD_BYTES: usize = 256 << 10;
 
-/// Bytes of a file. Where [`crate::engine::trash`] has no time for steps, a sync of the log waits while one is removed: the longer the larger it is.
+/// Bytes of a file. Where [`tricorn_store::engine::trash`] has no time for steps, a sync of the log waits while one is removed: the longer the larger it is.
 pub(super) const FILE_BYTES: u64 = 8 << 20;
 /// Steps in which memory is taken for what is not on disk yet: small, so that buffers of nearly the same size are full at different times.
 const BUFFER_STEP: usize = 256 << 10;
@@ -162,6 +162,12 @@ fn like_with_like() -> UniversalCompactOptions {
 }
 
 impl RocksDisk {
+    /// A disk in `root` with the default options.
+    #[must_use]
+    pub fn at(root: impl Into<PathBuf>) -> Self {
+        Self::new(root, RocksOptions::default())
+    }
+
     /// A disk in `root`; nothing is made before the first engine or file is.
     #[must_use]
     pub fn new(root: impl Into<PathBuf>, options: RocksOptions) -> Self {
@@ -334,5 +340,9 @@ impl Disk for RocksDisk {
 
     fn location(&self) -> String {
         self.root.display().to_string()
+    }
+
+    fn dir(&self) -> Option<&Path> {
+        Some(&self.root)
     }
 }

@@ -1,12 +1,9 @@
-//! Compiles the classes that RocksDB wants in C++: see `hooks.rs`, `files.rs` and `scrub.rs` in `src/engine/rocks`.
+//! Compiles the classes that RocksDB wants in C++: see `hooks.rs`, `files.rs` and `scrub.rs` in `src`.
 
 use std::path::PathBuf;
 
-// For its features alone: see `Cargo.toml`.
-use syn as _;
-
-const SOURCES: [&str; 3] = ["src/engine/rocks/hooks.cc", "src/engine/rocks/files.cc", "src/engine/rocks/scrub.cc"];
-const HEADER: &str = "src/engine/rocks/handles.h";
+const SOURCES: [&str; 3] = ["src/hooks.cc", "src/files.cc", "src/scrub.cc"];
+const HEADER: &str = "src/handles.h";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     SOURCES.iter().chain([&HEADER]).for_each(|source| println!("cargo::rerun-if-changed={source}"));

@@ -1,4 +1,6 @@
-//! RocksDB behind the engine trait.
+//! The store's data directory: the state in RocksDB, behind the store's [`Engine`] and `Disk` traits.
+//!
+//! It is a crate of its own so that only the binary and the store's tests compile C++. It must not know Raft or what the keys mean.
 
 mod blobs;
 mod brake;
@@ -20,7 +22,6 @@ mod view;
 
 pub use disk::{RocksDisk, RocksOptions};
 
-use super::{Engine, Steps};
 use brake::Brake;
 use bytes::Bytes;
 use disk::merged_together;
@@ -38,6 +39,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use thrift::Thrift;
 use tricorn_mvcc::{Change, Error, Result, Table, View};
+use tricorn_store::engine::{Engine, Steps};
 use view::{Reach, RocksView};
 
 /// So often it is looked whether what merges move and the buffers still suit, as long as anything is written.
@@ -253,7 +255,7 @@ impl RocksEngine {
             self.mover.goes_on()?;
             // Not while the pace is held.
             let rest = self.hooks.pace.lock().rest(Instant::now(), bytes?);
-            crate::host::nap(rest);
+            tricorn_store::engine::nap(rest);
         }
         Ok(())
     }

@@ -3,9 +3,9 @@
 //! A write wakes a dozen threads in turn, and the kernel may let each of them wait for milliseconds behind one that is busy. A lower priority only makes
 //! that rarer; the lowest starves a thread on a full machine, with whatever lock it holds (`docs/decisions/0024-housekeeping-in-short-stretches.md`).
 
-use crate::host;
 use nix::time::ClockId;
 use std::time::{Duration, Instant};
+use tricorn_store::engine::nap;
 
 /// Processor time after which a rest is due.
 const STRETCH: Duration = Duration::from_micros(200);
@@ -27,7 +27,7 @@ impl Effort {
         let Ok(worked) = ClockId::CLOCK_THREAD_CPUTIME_ID.now() else { return };
         if let Some(rest) = self.due(worked.into()) {
             let begun = Instant::now();
-            host::nap(rest);
+            nap(rest);
             self.rested(begun.elapsed());
         }
     }

@@ -2,12 +2,12 @@
 
 use super::disk::listed;
 use super::{BLOB_BYTES, TABLE_BYTES, of_table};
-use crate::engine::space::Space;
 use rocksdb::{AsRawPtr, DB};
 use std::io;
 use std::time::Duration;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tricorn_mvcc::Table;
+use tricorn_store::engine::space::Space;
 
 /// Between two looks beside a defragmentation.
 const LOOK: Duration = Duration::from_millis(20);
@@ -40,7 +40,7 @@ pub(super) fn sparing(db: &DB, merges: impl FnOnce() -> io::Result<()>) -> io::R
                 unsafe { librocksdb_sys::rocksdb_disable_manual_compaction(db.as_raw_ptr()) };
                 return true;
             }
-            crate::host::nap(LOOK);
+            tricorn_store::engine::nap(LOOK);
         }
         false
     };

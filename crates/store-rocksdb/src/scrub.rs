@@ -1,7 +1,6 @@
 //! Reads files of tables and of large values back from the disk, and holds each to the CRC-32C that RocksDB has noted of it. No other read goes over
 //! all of them: ranges pass filters by, and a get passes by a whole file when a newer one has its key.
 
-use crate::engine::readback::{Readback, damaged, judged};
 use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, DB, Options};
 use std::collections::BTreeMap;
@@ -9,6 +8,7 @@ use std::ffi::{CStr, c_char, c_void};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use tricorn_store::engine::readback::{Readback, damaged, judged};
 
 /// Names of files, each with its checksum.
 pub(super) type Sealed = BTreeMap<String, u32>;
@@ -43,7 +43,7 @@ pub(super) fn sealed(db: &DB) -> Sealed {
     files
 }
 
-/// See [`crate::engine::Engine::scrub`]. It keeps neither the database open nor its files from going.
+/// See [`tricorn_store::engine::Engine::scrub`]. It keeps neither the database open nor its files from going.
 pub(super) struct Scrub {
     db: Weak<DB>,
     dir: PathBuf,
