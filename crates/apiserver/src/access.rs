@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tricorn_authz::Authorizer;
-use tricorn_meta::Status;
+use tricorn_authz::{Attributes, Authorizer, Decision};
+use tricorn_meta::{Reason, Status, StatusDetails};
 use tricorn_registry::{ChangeKind, Object, Predicate, StoredResource, Version, WatchEvent};
 
 /// What decisions depend on: group, resource, whether it is namespaced.
@@ -36,6 +36,36 @@ pub(crate) struct Readiness(AtomicUsize);
 impl Readiness {
     pub(crate) fn is_ready(&self) -> bool {
         self.0.load(Ordering::Relaxed) >= SOURCES.len()
+    }
+
+    /// Fails with 503 while roles and bindings are not loaded.
+    pub(crate) fn require(&self) -> Result<(), Status> {
+        if self.is_ready() {
+            return Ok(());
+        }
+        let why = "this server has not loaded its authorization rules yet; retry, or use another server";
+        Err(Status::custom(
+            503,
+            Reason::ServiceUnavailable,
+            why,
+            Some(StatusDetails { retry_after_seconds: 1, ..StatusDetails::default() }),
+        ))
+    }
+
+    /// For tests that feed the authorizer themselves.
+    #[cfg(test)]
+    pub(crate) fn set(&self, is_ready: bool) {
+        self.0.store(if is_ready { SOURCES.len() } else { 0 }, Ordering::Relaxed);
+    }
+}
+
+impl Server {
+    /// Asks the authorizer. Until it has loaded everything, a refusal may be wrong and becomes a 503: clients retry that, but give up on a 403.
+    pub(crate) fn authorize(&self, attributes: &Attributes<'_>) -> Result<Decision, Status> {
+        // Checked first, since loading may finish right after the decision.
+        let loaded = self.authorizer_ready.require();
+        let decision = self.authorizer.read().authorize(attributes);
+        if decision.allowed() { Ok(decision) } else { loaded.map(|()| decision) }
     }
 }
 
@@ -120,6 +150,23 @@ mod tests {
     use tricorn_proto::etcdserverpb::PutRequest;
 
     #[tokio::test]
+    async fn nothing_is_forbidden_until_the_rules_are_loaded() {
+        let world = World::start().await;
+        let list = || http::Request::get("/api/v1/configmaps");
+        let reviews = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+        let review = json!({"spec": {"user": "eve", "resourceAttributes": {"verb": "list", "resource": "configmaps"}}});
+        for (is_ready, refused, reviewed) in [(false, 503, 503), (true, 403, 201)] {
+            world.server.authorizer_ready.set(is_ready);
+            let answer = world.eve(list(), "").await;
+            assert_eq!((answer.status().as_u16(), answer.headers().contains_key("retry-after")), (refused, !is_ready));
+            assert_eq!(world.eve(list().header("impersonate-user", "bob"), "").await.status(), refused);
+            assert_eq!(world.post(reviews, &review).await.0, reviewed);
+            assert_eq!(world.request(list(), "").await.status(), 200, "system:masters needs no rule");
+        }
+        world.stop().await;
+    }
+
+    #[tokio::test]
     async fn bindings_that_cannot_be_followed_give_no_rights() {
         let (world, mut tasks) = (World::start().await, JoinSet::new());
         let (rbac, metadata) = ("/apis/rbac.authorization.k8s.io/v1", json!({"name": "eve"}));
@@ -131,6 +178,7 @@ mod tests {
             .await;
         let (role, subjects) = (json!({"kind": "ClusterRole", "name": "eve"}), json!([{"kind": "User", "name": "eve"}]));
         world.create(&format!("{rbac}/clusterrolebindings"), &json!({"metadata": metadata, "roleRef": role, "subjects": subjects})).await;
+        world.server.authorizer_ready.set(false);
         spawn(&world.server, &mut tasks);
         let becomes = async |code: u16, is_ready: bool| {
             while world.eve(http::Request::get("/version"), "").await.status() != code
@@ -143,7 +191,7 @@ mod tests {
         let sealed =
             PutRequest { key: "/registry/clusterrolebindings/a".into(), value: "k8s:enc:aesgcm:v1:new:".into(), ..PutRequest::default() };
         world.server.registry.store().put(sealed, None).await.unwrap();
-        within(becomes(403, false)).await;
+        within(becomes(503, false)).await;
         world.stop().await;
     }
 }

@@ -109,7 +109,7 @@ pub struct ApiServer {
 
 impl ApiServer {
     /// Starts the server's own tasks: authorization caches, custom resources, bootstrap objects. It serves as soon as this returns; until the tasks have
-    /// seen the store, `/readyz` says no and only members of `system:masters` are let through. Must be called within a runtime.
+    /// seen the store, `/readyz` says no and all but members of `system:masters` get 503. Must be called within a runtime.
     pub fn start(config: ApiServerConfig, registry: Registry) -> Self {
         let server = Server::new(config, registry);
         let mut tasks = JoinSet::new();

@@ -61,6 +61,7 @@ impl World {
         let server = Server::new(config, Registry::new(store.clone(), Encryption::default()));
         // Nobody follows the definitions, so none is waited for.
         server.published.revision.send_replace(i64::MAX);
+        server.authorizer_ready.set(true);
         Self { server, store }
     }
 

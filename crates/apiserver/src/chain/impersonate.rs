@@ -15,10 +15,9 @@ const EXTRA_PREFIX: &str = "impersonate-extra-";
 /// The user that the request wants to be, if the one it comes from may be that user; `None`: it wants to be nobody else.
 pub(crate) fn impersonated(server: &Server, context: &Context) -> Result<Option<Arc<UserInfo>>, Status> {
     let Some(wanted) = wanted(&context.headers)? else { return Ok(None) };
-    let authorizer = server.authorizer.read();
     let allowed = |group: &str, resource: &str, namespace: &str, subresource: &str, name: &str| {
         let attributes = Attributes { namespace, subresource, name, ..Attributes::resource(&context.user, "impersonate", group, resource) };
-        let decision = authorizer.authorize(&attributes);
+        let decision = server.authorize(&attributes)?;
         if decision.allowed() { Ok(()) } else { Err(attributes.forbidden(decision.reason())) }
     };
     match account_named(&wanted.name) {

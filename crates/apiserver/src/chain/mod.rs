@@ -264,7 +264,7 @@ fn authorize(server: &Server, context: &Context) -> Result<(), Status> {
         return Ok(());
     }
     let attributes = attributes(context);
-    let decision = server.authorizer.read().authorize(&attributes);
+    let decision = server.authorize(&attributes)?;
     context.note(|record| {
         record.annotate("authorization.k8s.io/decision", if decision.allowed() { "allow" } else { "forbid" });
         record.annotate("authorization.k8s.io/reason", decision.reason());
@@ -276,7 +276,7 @@ fn authorize(server: &Server, context: &Context) -> Result<(), Status> {
 /// only reads opens a way to do something.
 pub(crate) fn authorize_creation(server: &Server, context: &Context) -> Result<(), Status> {
     let attributes = Attributes { verb: "create", ..attributes(context) };
-    obey(&attributes, server.authorizer.read().authorize(&attributes))
+    obey(&attributes, server.authorize(&attributes)?)
 }
 
 fn obey(attributes: &Attributes<'_>, decision: Decision) -> Result<(), Status> {

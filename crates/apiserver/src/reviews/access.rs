@@ -58,7 +58,7 @@ pub(super) fn check(kind: &str, namespace: &str, review: &Value) -> Result<(), S
 }
 
 /// SubjectAccessReview, and the local one: about anybody.
-pub(super) fn subject(server: &Server, spec: &Value) -> Value {
+pub(super) fn subject(server: &Server, spec: &Value) -> Result<Value, Status> {
     let extra: BTreeMap<String, Vec<String>> =
         spec["extra"].as_object().into_iter().flatten().map(|(key, values)| (key.to_lowercase(), words(values))).collect();
     let (mut groups, mut seen) = (words(&spec["groups"]), HashSet::new());
@@ -68,7 +68,7 @@ pub(super) fn subject(server: &Server, spec: &Value) -> Value {
 }
 
 /// Whether a user may do what a review asks about.
-pub(super) fn decide(server: &Server, user: &UserInfo, spec: &Value) -> Value {
+pub(super) fn decide(server: &Server, user: &UserInfo, spec: &Value) -> Result<Value, Status> {
     let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
     let attributes = if resource.is_object() {
         Attributes {
@@ -81,7 +81,7 @@ pub(super) fn decide(server: &Server, user: &UserInfo, spec: &Value) -> Value {
     } else {
         Attributes::path(user, text(path, "verb"), text(path, "path"))
     };
-    let decision = server.authorizer.read().authorize(&attributes);
+    let decision = server.authorize(&attributes)?;
     let mut status = json!({"allowed": decision.allowed()});
     if matches!(decision, Decision::Deny(_)) {
         status["denied"] = json!(true);
@@ -89,7 +89,7 @@ pub(super) fn decide(server: &Server, user: &UserInfo, spec: &Value) -> Value {
     if !decision.reason().is_empty() {
         status["reason"] = json!(decision.reason());
     }
-    status
+    Ok(status)
 }
 
 /// SelfSubjectRulesReview: all that the asker may do in a namespace.
@@ -98,6 +98,7 @@ pub(super) fn rules(server: &Server, context: &Context, spec: &Value) -> Result<
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request"));
     }
+    server.authorizer_ready.require()?;
     let rules = server.authorizer.read().rules_for(&context.user, namespace);
     let kept = |rule: &tricorn_authz::Rule, fields: &[&str]| {
         let all = serde_json::to_value(rule).unwrap_or_default();

@@ -37,8 +37,8 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
         access::check(&endpoint.kind, &info.namespace, &review)?;
     }
     let status = match info.resource.as_str() {
-        "subjectaccessreviews" | "localsubjectaccessreviews" => access::subject(server, &review["spec"]),
-        "selfsubjectaccessreviews" => access::decide(server, &context.user, &review["spec"]),
+        "subjectaccessreviews" | "localsubjectaccessreviews" => access::subject(server, &review["spec"])?,
+        "selfsubjectaccessreviews" => access::decide(server, &context.user, &review["spec"])?,
         "selfsubjectrulesreviews" => access::rules(server, context, &review["spec"])?,
         "tokenreviews" => identity::token(server, &review["spec"]).await?,
         _ => {
