@@ -25,6 +25,7 @@ mod kubectl;
 mod operator;
 mod pods;
 mod registries;
+mod released;
 mod scheduling;
 mod up_and_down;
 mod upgrades;
