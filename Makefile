@@ -9,10 +9,10 @@ DATA_DIR ?= tricorn-data
 MINUTES ?= 60
 CARGO := cargo
 
-.PHONY: help up down status build dist test lint fix bench sim jepsen fuzz setup-build setup-dist setup-run setup-test
+.PHONY: help up down status build dist test test-long lint fix bench sim jepsen fuzz setup-build setup-dist setup-run setup-test setup-lint
 
 help: ## List the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-8s %s\n", $$1, $$2}'
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-9s %s\n", $$1, $$2}'
 
 up: setup-run build ## Install what is missing, build, start three servers and two workers on this machine
 	$(TRICORN) up --detach --data-dir $(DATA_DIR)
@@ -31,21 +31,23 @@ dist: $(DIST) ## Build the binary to install on servers: optimized as a whole, a
 $(DIST): $(shell find Cargo.toml Cargo.lock .cargo crates proto deploy/dist deploy/examples/web.yaml -type f) | setup-build setup-dist
 	deploy/dist $(TARGET) $@
 
-# The simulation wants the store with its planted bugs; beside it everything that stands on the store would be built a second time.
-test: setup-build setup-run setup-test ## Install what the tests need and run all of them
-	$(CARGO) build --release --package tricorn
-	node=$$(deploy/node) && PATH=$${node:+$$node:}$$PATH $(CARGO) test --release --workspace --exclude tricorn-sim
-	$(CARGO) test --release --workspace --test seeds
+test: setup-build setup-run setup-test ## Install what the tests need and run all but the long ones
+	deploy/run-tests
 
-lint: setup-build ## Check formatting, clippy, licences and the house's layers; writes nothing
+# Our crates are optimized here; the dependencies are those of `make test`.
+test-long: setup-build setup-run setup-test ## Run the long simulations, fault runs and comparisons: after any change to the store, mvcc or etcd-api
+	CARGO_PROFILE_DEV_OPT_LEVEL=2 deploy/run-tests --ignored
+
+lint: setup-build setup-lint ## Check formatting, clippy, scripts, licences and the crates' layers; writes nothing
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --locked --release --workspace --all-targets --features tricorn-fuzz/guided -- -D warnings
+	$(CARGO) clippy --locked --workspace --all-targets --features tricorn-fuzz/guided -- -D warnings
 	$(CARGO) xtask house
 	$(CARGO) xtask schema-tables --check protobuf
+	deploy/lint-scripts
 	deploy/cargo-deny --log-level error check bans licenses sources
 
 fix: setup-build ## Format, and let clippy mend what it can
-	$(CARGO) clippy --release --workspace --all-targets --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
 bench: setup-run setup-test dist ## Measure, side by side with Debian's etcd and with kube-apiserver in the same run
@@ -72,3 +74,6 @@ setup-run:
 
 setup-test:
 	@deploy/setup test
+
+setup-lint:
+	@deploy/setup lint

@@ -1,6 +1,6 @@
 //! kube-apiserver as the measure of our API: both are asked the same, by `python/upstream`.
 //!
-//! This is the longest test by far. Tests begin in the order of their names, so it begins first and goes on beside the others.
+//! This is the longest test by far, and runs at low priority beside the other long ones.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,6 +16,7 @@ const GATES: &str = "CBORServingAndStorage ContainerRestartRules DRAConsumableCa
     ClusterTrustBundle MutableCSINodeAllocatableCount RelaxedServiceNameValidation ResourceHealthStatus StrictIPCIDRValidation";
 
 #[tokio::test]
+#[ignore = "long: make test-long"]
 async fn our_api_answers_as_kube_apiserver_does() {
     let Some(program) = upstream("kube-apiserver").await else { return };
     let python = python("websocket", &["pyyaml", "websocket-client"]).await;

@@ -67,7 +67,8 @@ pub fn binary() -> PathBuf {
         return path.into();
     }
     let tests = std::env::current_exe().expect("the test's own path");
-    let built = tests.ancestors().find(|dir| dir.ends_with("release")).expect("tests are run with --release").join("tricorn");
+    let profile = tests.ancestors().find(|dir| dir.ends_with("debug") || dir.ends_with("release"));
+    let built = profile.expect("tests are built with the dev or the release profile").join("tricorn");
     assert!(built.is_file(), "no binary at {}: run `make test`, or set TRICORN_BINARY", built.display());
     built
 }

@@ -36,14 +36,14 @@ fn all_hold(seeds: impl IntoIterator<Item = u64>) -> u64 {
 #[test]
 fn a_seed_plays_the_same_in_every_process() {
     let mut said: Vec<(u64, String)> = Vec::new();
-    let seeds = (1..=8).chain(1..=8).chain(1..=8);
+    let seeds = (1..=3).chain(1..=3).chain(1..=3);
     job(None)
         .play(seeds, |Played { seed, said: now, .. }| {
             said.push((*seed, now.clone()));
             true
         })
         .unwrap();
-    assert_eq!(said.len(), 24);
+    assert_eq!(said.len(), 9);
     said.sort();
     for same in said.chunks(3) {
         assert!(same[0].1.contains("hash="), "{}", same[0].1);
@@ -59,6 +59,12 @@ fn what_was_found_stays_mended() {
 }
 
 #[test]
+fn a_few_seeds_hold() {
+    assert_eq!(all_hold(10_000..10_008), 8);
+}
+
+#[test]
+#[ignore = "long: make test-long"]
 fn seeds_hold() {
     // As many as there is time for; `make sim SEEDS=100000` for more.
     let until = Instant::now() + Duration::from_secs(150);
@@ -79,6 +85,7 @@ fn faults_for(mutation: Mutation) -> Option<&'static str> {
 }
 
 #[test]
+#[ignore = "long: make test-long"]
 fn planted_bugs_are_caught() {
     for mutation in MUTATIONS {
         let name = format!("{mutation:?}");

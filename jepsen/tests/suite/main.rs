@@ -12,6 +12,6 @@ fn binary() -> PathBuf {
     let named = std::env::var_os("TRICORN_BINARY").map(PathBuf::from);
     let beside = || Path::new(env!("CARGO_BIN_EXE_jepsen")).with_file_name("tricorn");
     let path = named.unwrap_or_else(beside);
-    assert!(path.is_file(), "{} is not there: cargo build --release -p tricorn", path.display());
+    assert!(path.is_file(), "{} is not there: run `make test`, or set TRICORN_BINARY", path.display());
     path.canonicalize().unwrap()
 }

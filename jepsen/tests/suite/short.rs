@@ -1,4 +1,4 @@
-//! Every workload with every fault that suits it, each once: that a group keeps its word, and that the harness works.
+//! Workloads with faults that suit them, each once: that a group keeps its word, and that the harness works.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use tokio::task::JoinSet;
 use tricorn_jepsen::check::available;
-use tricorn_jepsen::nemesis::{self, Pace};
+use tricorn_jepsen::nemesis::{self, Fault, Pace};
 use tricorn_jepsen::report;
 use tricorn_jepsen::run::{Plan, run};
 use tricorn_jepsen::target::{GroupOptions, Program};
@@ -21,6 +21,8 @@ use crate::binary;
 
 /// Most faults suit a group of three; for the others there is a larger one.
 const MEMBERS: [u8; 2] = [3, 5];
+/// The faults of the short run.
+const COMMON_FAULTS: [&str; 3] = ["kill-leader", "partition-leader", "pause-leader"];
 /// Fewer clients than in `make jepsen`: three groups share the machine, and each is judged by how soon it recovers.
 const PROCESSES: u64 = 3;
 
@@ -36,11 +38,13 @@ fn tell(line: &str) {
     writeln!(terminal, "{line}").unwrap();
 }
 
-/// Plays a workload with all faults that suit it; where the run is kept when something is wrong, the error says.
-async fn keeps_its_word(workload: &Arc<dyn Workload>, subnet: Ipv4Addr) -> Result<()> {
+/// Plays a workload with those of the faults that suit it; where the run is kept when something is wrong, the error says.
+async fn keeps_its_word(workload: &Arc<dyn Workload>, mut left: Vec<Arc<dyn Fault>>, subnet: Ipv4Addr) -> Result<()> {
     let name = workload.name();
-    let mut left = nemesis::all();
     for members in MEMBERS {
+        if left.is_empty() {
+            break;
+        }
         let upgrade_to = std::env::var_os("TRICORN_UPGRADE_TO").map(PathBuf::from);
         let group = GroupOptions { program: Program::tricorn(&binary()), members, subnet, flags: Vec::new(), upgrade_to, own_disks: false };
         let (faults, more) = left.into_iter().partition::<Vec<_>, _>(|fault| nemesis::suits(fault.as_ref(), &group, workload.as_ref()));
@@ -70,8 +74,21 @@ async fn keeps_its_word(workload: &Arc<dyn Workload>, subnet: Ipv4Addr) -> Resul
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn registers_and_controllers_with_the_common_faults() {
+    if !is_root() {
+        return tell("skipped workloads with faults: hosts in network namespaces need root");
+    }
+    for workload in workload::all().iter().filter(|workload| ["register", "controllers"].contains(&workload.name())) {
+        let faults: Vec<_> = nemesis::all().into_iter().filter(|fault| COMMON_FAULTS.contains(&fault.name())).collect();
+        assert_eq!(faults.len(), COMMON_FAULTS.len());
+        keeps_its_word(workload, faults, Ipv4Addr::new(172, 31, 3, 0)).await.unwrap();
+    }
+}
+
 /// Three groups at a time, each on a network of its own: one of API servers, which need as much of the machine as two of the store.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: make test-long"]
 async fn every_workload_with_every_fault_that_suits_it() {
     if !is_root() {
         return tell("skipped workloads with faults: hosts in network namespaces need root");
@@ -86,7 +103,7 @@ async fn every_workload_with_every_fault_that_suits_it() {
         lanes.spawn(async move {
             let mut wrong = Vec::new();
             for workload in workloads {
-                let played = keeps_its_word(&workload, Ipv4Addr::new(172, 31, number, 0)).await;
+                let played = keeps_its_word(&workload, nemesis::all(), Ipv4Addr::new(172, 31, number, 0)).await;
                 wrong.extend(played.err().map(|error| format!("{error:#}")));
             }
             wrong
