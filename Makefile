@@ -9,7 +9,7 @@ DATA_DIR ?= tricorn-data
 MINUTES ?= 60
 CARGO := cargo
 
-.PHONY: help up down status build dist test test-long lint fix bench sim jepsen fuzz setup-build setup-dist setup-run setup-test setup-lint
+.PHONY: help up down status example build dist test test-long lint fix bench sim jepsen fuzz setup-build setup-dist setup-run setup-test setup-lint
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-9s %s\n", $$1, $$2}'
@@ -22,6 +22,9 @@ down: ## Stop the cluster of `make up`; its data stays in DATA_DIR
 
 status: ## Show the cluster of `make up`
 	$(TRICORN) status --data-dir $(DATA_DIR)
+
+example: ## Run a web front end with PostgreSQL on the cluster of `make up`
+	deploy/example $(TRICORN) $(DATA_DIR)
 
 build: setup-build ## Build the release binary
 	$(CARGO) build --release --package tricorn
