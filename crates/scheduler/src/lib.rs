@@ -1,18 +1,20 @@
-//! The scheduler: gives every pod without a node the best one. Placement is pure: a function of the pod and of what is
-//! known of the cluster. Around it stand a queue that wakes pods when something changes for them, and a binder. This
-//! crate must never know the registry, the store, or how pods come to run.
+//! The scheduler: assigns a node to every pod that has none.
+//!
+//! Informers send changes through a channel to one loop (`run`), which owns the cache and the queue. Each pod passes through a static list of
+//! plugins (`plugins`) in upstream's stages (`framework`). Decisions are pure (`scheduler`); API writes run in other tasks (`actions`).
+//! This crate reaches the cluster only through the Kubernetes API. It must not depend on the registry, the store or the kubelet.
 
-mod cluster;
-mod filter;
-mod fit_error;
-mod place;
-mod pod_info;
-mod preempt;
+mod actions;
+mod cache;
+mod framework;
+mod plugins;
 mod queue;
-mod resources;
 mod run;
-mod score;
-mod state;
-mod terms;
+mod scheduler;
+#[cfg(test)]
+mod testing;
 
 pub use run::{Context, run};
+
+/// Pods that name this scheduler, or none, are scheduled here.
+const SCHEDULER_NAME: &str = "default-scheduler";

@@ -1,16 +1,16 @@
-//! Pod affinity terms, read once and then matched often; node terms as all rooms understand them.
+//! Pod affinity terms, parsed once and matched often.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::core::{Selector, SelectorExt};
-pub(crate) use tricorn_client::demands::{matches_demands, matches_term, node_labels as labels, tolerates, untolerated};
 
 /// Labels of namespaces by name.
-pub(crate) type Namespaces = BTreeMap<String, BTreeMap<String, String>>;
+pub(crate) type NamespaceLabels = BTreeMap<String, BTreeMap<String, String>>;
 
-/// A selector that matches nothing, as an absent label selector does.
-pub(crate) fn selector_of(selector: Option<&k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector>) -> Option<Selector> {
+/// Returns `None` for an absent or invalid selector, which matches nothing.
+pub(crate) fn parse_selector(selector: Option<&LabelSelector>) -> Option<Selector> {
     selector.and_then(|selector| Selector::try_from(selector.clone()).ok())
 }
 
@@ -26,21 +26,21 @@ pub(crate) struct AffinityTerm {
 impl AffinityTerm {
     /// Reads a term of `pod`.
     pub(crate) fn of(term: &PodAffinityTerm, pod: &Pod) -> Self {
-        // The server has put `matchLabelKeys` into the selector when the pod was made.
+        // The API server merged `matchLabelKeys` into the selector when the pod was created.
         let mut namespaces: BTreeSet<String> = term.namespaces.iter().flatten().cloned().collect();
         if namespaces.is_empty() && term.namespace_selector.is_none() {
             namespaces.extend(pod.metadata.namespace.clone());
         }
         Self {
-            selector: selector_of(term.label_selector.as_ref()),
+            selector: parse_selector(term.label_selector.as_ref()),
             namespaces,
-            namespace_selector: selector_of(term.namespace_selector.as_ref()),
+            namespace_selector: parse_selector(term.namespace_selector.as_ref()),
             topology_key: term.topology_key.clone(),
         }
     }
 
-    /// Whether the term speaks of `pod`.
-    pub(crate) fn matches(&self, pod: &Pod, namespaces: &Namespaces) -> bool {
+    /// Whether the term selects `pod`.
+    pub(crate) fn matches(&self, pod: &Pod, namespaces: &NamespaceLabels) -> bool {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
         let empty = BTreeMap::new();
         let by_label = || {

@@ -1,9 +1,14 @@
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-use super::*;
-use serde_json::{Value, json};
+use std::sync::Arc;
 
-fn cluster(nodes: Value, pods: Value) -> Cluster {
-    let mut cluster = Cluster::default();
+use serde_json::{Value, json};
+use tricorn_client::Key;
+
+use crate::cache::{Cache, PodInfo};
+use crate::framework::{TieBreak, select_node};
+use crate::testing::delta;
+
+fn cluster(nodes: Value, pods: Value) -> Cache {
+    let mut cluster = Cache::default();
     for node in nodes.as_array().unwrap() {
         let mut node = node.clone();
         let name = node["metadata"]["name"].as_str().unwrap().to_owned();
@@ -15,9 +20,9 @@ fn cluster(nodes: Value, pods: Value) -> Cluster {
     }
     for pod in pods.as_array().unwrap() {
         let node = pod["spec"]["nodeName"].as_str().unwrap().to_owned();
-        cluster.place(Arc::new(info(pod.clone())), &node);
+        cluster.set_pod(Arc::new(info(pod.clone())), &node);
     }
-    Arc::make_mut(&mut cluster.namespaces).insert("default".into(), [("team".to_owned(), "a".to_owned())].into());
+    cluster.namespaces.insert("default".into(), [("team".to_owned(), "a".to_owned())].into());
     cluster
 }
 
@@ -37,8 +42,8 @@ fn zoned(name: &str, zone: &str) -> Value {
     json!({"metadata": {"name": name, "labels": {"zone": zone}}})
 }
 
-fn placed(pod: Value, cluster: &Cluster) -> Result<String, String> {
-    place(&info(pod), cluster, None, Chance::default()).map_err(|no_fit| no_fit.error.to_string())
+fn placed(pod: Value, cluster: &Cache) -> Result<String, String> {
+    select_node(&info(pod), cluster, TieBreak::default()).map_err(|error| error.to_string())
 }
 
 fn asking(cpu: &str) -> Value {
@@ -58,7 +63,7 @@ fn reasons_name_what_is_missing() {
         "0/3 nodes are available: 1 Insufficient cpu, 1 Too many pods, 1 node(s) had untolerated taint \
          {node.kubernetes.io/not-ready: }, 1 node(s) were unschedulable."
     );
-    assert_eq!(placed(asking("1"), &Cluster::default()).unwrap_err(), "no nodes available to schedule pods");
+    assert_eq!(placed(asking("1"), &Cache::default()).unwrap_err(), "no nodes available to schedule pods");
 }
 
 #[test]
@@ -148,12 +153,42 @@ fn soft_spread_counts_no_pods_where_this_one_cannot_go() {
 }
 
 #[test]
-fn siblings_are_spread_by_default() {
-    let cluster = cluster(json!([node("w1"), node("w2")]), json!([web("x", Some("w1"))]));
-    let selector: Selector = [("app", "web")].into_iter().collect();
-    for tie in 0..4 {
-        let chosen = place(&info(web("p", None)), &cluster, Some(&selector), Chance { start: 0, tie }).unwrap();
-        assert_eq!(chosen, "w2");
+fn pods_of_a_service_are_spread_by_default() {
+    let mut cluster = cluster(json!([node("w1"), node("w2")]), json!([web("x", Some("w1")), other("y", "w2")]));
+    cluster.services.apply(&delta(json!({"metadata": {"name": "web", "namespace": "default"}, "spec": {"selector": {"app": "web"}}})));
+    for random in 0..4 {
+        assert_eq!(select_node(&info(web("p", None)), &cluster, TieBreak { start: 0, random }).unwrap(), "w2");
+    }
+}
+
+fn other(name: &str, node: &str) -> Value {
+    json!({"metadata": {"name": name}, "spec": {"nodeName": node}})
+}
+
+#[test]
+fn preferences_decide_between_equal_nodes() {
+    let (mut tainted, mut with_image) = (node("w1"), node("w2"));
+    tainted["spec"] = json!({"taints": [{"key": "busy", "effect": "PreferNoSchedule"}]});
+    assert_eq!(placed(web("p", None), &cluster(json!([tainted, node("w2")]), json!([]))).unwrap(), "w2");
+
+    let images = json!([{"names": ["db:latest"], "sizeBytes": 900_000_000}]);
+    with_image["status"] = json!({"allocatable": {"cpu": "4", "memory": "8Gi", "pods": "110"}, "images": images});
+    let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "a", "image": "db"}]}});
+    assert_eq!(placed(pod, &cluster(json!([node("w1"), with_image]), json!([]))).unwrap(), "w2");
+
+    let zones = cluster(json!([zoned("w1", "a"), zoned("w2", "b")]), json!([other("y", "w1"), web("x", Some("w2"))]));
+    let preference = json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["b"]}]});
+    let term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "web"}}});
+    for (kind, preferred, expected) in [
+        ("nodeAffinity", json!({"weight": 1, "preference": preference}), "w2"),
+        ("podAffinity", json!({"weight": 1, "podAffinityTerm": term}), "w2"),
+        ("podAntiAffinity", json!({"weight": 1, "podAffinityTerm": term}), "w1"),
+    ] {
+        let mut pod = web("p", None);
+        pod["spec"]["affinity"] = json!({kind: {"preferredDuringSchedulingIgnoredDuringExecution": [preferred]}});
+        for random in 0..2 {
+            assert_eq!(select_node(&info(pod.clone()), &zones, TieBreak { start: 0, random }).unwrap(), expected, "{kind}");
+        }
     }
 }
 
@@ -170,7 +205,7 @@ fn affinity_brings_together_and_anti_affinity_keeps_apart() {
     assert_eq!(placed(with("podAffinity", "p"), &cluster).unwrap(), "b1");
     assert_eq!(placed(with("podAntiAffinity", "p"), &cluster).unwrap(), "a1");
     let mut both = cluster.clone();
-    both.place(Arc::new(info(with("podAntiAffinity", "first"))), "a1");
+    both.set_pod(Arc::new(info(with("podAntiAffinity", "first"))), "a1");
     assert_eq!(
         placed(with("podAntiAffinity", "p"), &both).unwrap_err(),
         "0/2 nodes are available: 2 node(s) didn't match pod anti-affinity rules."
@@ -216,25 +251,25 @@ fn removing_a_pod_gives_back_what_it_took() {
     let mut cluster = cluster(json!([node("w1")]), json!([pod]));
     assert!(placed(asking("2"), &cluster).is_err());
     let port = cluster.nodes().next().unwrap().pods[0].ports[0].clone();
-    assert!(cluster.remove_pod(&tricorn_client::Key::new("default", "b")));
+    assert!(cluster.remove_pod(&Key::new("default", "b")).is_some());
     assert_eq!(placed(asking("4"), &cluster).unwrap(), "w1");
     let info = cluster.nodes().next().unwrap();
-    assert!(!info.ports.clash_with(&port) && info.pods.is_empty());
+    assert!(!info.is_port_in_use(&port) && info.pods.is_empty());
     assert_eq!(info.requested.milli_cpu, 0);
 }
 
 #[test]
-fn pods_that_ask_for_more_than_can_be_summed_leave_no_room_behind_that_is_not_there() {
+fn removing_pods_repairs_a_saturated_sum() {
     let bound = |name: &str, memory: &str| json!({"metadata": {"name": name}, "spec": {"nodeName": "w1", "containers": [{"name": "a", "resources": {"requests": {"memory": memory}}}]}});
     let mut cluster = cluster(json!([node("w1")]), json!([bound("a", "1Gi"), bound("b", "7Ei"), bound("c", "7Ei")]));
     for name in ["b", "c"] {
-        assert!(cluster.remove_pod(&tricorn_client::Key::new("default", name)));
+        assert!(cluster.remove_pod(&Key::new("default", name)).is_some());
     }
     assert_eq!(cluster.nodes().next().unwrap().requested.memory, 1 << 30);
 }
 
 #[test]
-fn a_node_that_is_full_beyond_counting_does_not_look_empty() {
+fn a_saturated_node_does_not_score_as_empty() {
     let huge = json!({"metadata": {"name": "a"}, "spec": {"nodeName": "w1", "containers": [{"name": "a", "resources": {"requests": {"memory": "8Ei"}}}]}});
     assert_eq!(placed(web("p", None), &cluster(json!([node("w1"), node("w2")]), json!([huge]))).unwrap(), "w2");
 }

@@ -1,16 +1,17 @@
-//! A pod with everything that placement asks of it, worked out once.
+//! A pod with everything that plugins need of it, computed once.
 
 use std::collections::BTreeMap;
-use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, WeightedPodAffinityTerm};
+use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, Toleration, TopologySpreadConstraint, Volume, WeightedPodAffinityTerm};
+use kube::ResourceExt;
 use kube::core::Selector;
+use tricorn_client::{Key, volumes};
 
-use crate::resources::{Resources, pod_estimate, pod_requests};
-use crate::terms::{AffinityTerm, selector_of};
+use super::resources::{pod_non_zero_requests, pod_requests};
+use super::{AffinityTerm, Resources, parse_selector};
 
-/// A port of the host that a pod takes.
+/// A host port that a pod uses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct HostPort {
     pub(crate) address: String,
@@ -18,31 +19,18 @@ pub(crate) struct HostPort {
     pub(crate) port: i32,
 }
 
-/// The addresses at which ports of a host are taken, by number and protocol.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct TakenPorts(HashMap<(i32, String), HashSet<String>>);
-
-impl TakenPorts {
-    pub(crate) fn take(&mut self, port: &HostPort) {
-        self.0.entry((port.port, port.protocol.clone())).or_default().insert(port.address.clone());
-    }
-
-    /// Whether `port` cannot be had beside them.
-    pub(crate) fn clash_with(&self, port: &HostPort) -> bool {
-        const ANYWHERE: &str = "0.0.0.0";
-        let taken = self.0.get(&(port.port, port.protocol.clone()));
-        taken.is_some_and(|taken| port.address == ANYWHERE || taken.contains(ANYWHERE) || taken.contains(&port.address))
-    }
+impl HostPort {
+    pub(super) const ANY_ADDRESS: &str = "0.0.0.0";
 }
 
 /// One topology spread constraint.
 #[derive(Clone, Debug)]
-pub(crate) struct Spread {
+pub(crate) struct SpreadConstraint {
     pub(crate) topology_key: String,
     pub(crate) max_skew: i64,
     pub(crate) min_domains: Option<usize>,
     pub(crate) selector: Option<Selector>,
-    /// Forbids a node that would skew too much, rather than only disliking it.
+    /// `DoNotSchedule`, as opposed to `ScheduleAnyway`.
     pub(crate) hard: bool,
     /// Only nodes that match the pod's node affinity count.
     pub(crate) honors_affinity: bool,
@@ -50,69 +38,87 @@ pub(crate) struct Spread {
     pub(crate) honors_taints: bool,
 }
 
-/// What placement asks of a pod.
 #[derive(Clone, Debug)]
 pub(crate) struct PodInfo {
     pub(crate) pod: Arc<Pod>,
+    pub(crate) key: Key,
     pub(crate) priority: i32,
     pub(crate) requests: Resources,
-    pub(crate) estimate: Resources,
+    /// The requests that scoring uses, with defaults for containers that have none.
+    pub(crate) non_zero_requests: Resources,
     pub(crate) ports: Vec<HostPort>,
+    /// The claims of its volumes, generic ephemeral ones included, each once.
+    pub(crate) claims: Vec<Key>,
     pub(crate) affinity: Vec<AffinityTerm>,
     pub(crate) anti_affinity: Vec<AffinityTerm>,
+    /// Preferred terms with their weights, which are negative for anti-affinity.
     pub(crate) preferred: Vec<(i64, AffinityTerm)>,
-    pub(crate) spread: Vec<Spread>,
+    pub(crate) spread: Vec<SpreadConstraint>,
 }
 
 impl PodInfo {
-    /// Reads a pod.
     pub(crate) fn new(pod: Arc<Pod>) -> Self {
         let affinity = pod.spec.as_ref().and_then(|spec| spec.affinity.clone()).unwrap_or_default();
-        let together = affinity.pod_affinity.unwrap_or_default();
-        let apart = affinity.pod_anti_affinity.unwrap_or_default();
+        let pod_affinity = affinity.pod_affinity.unwrap_or_default();
+        let anti_affinity = affinity.pod_anti_affinity.unwrap_or_default();
         let terms = |terms: &Option<Vec<PodAffinityTerm>>| terms.iter().flatten().map(|term| AffinityTerm::of(term, &pod)).collect();
         let weighted = |terms: &Option<Vec<WeightedPodAffinityTerm>>, sign: i64| {
             let read = |term: &WeightedPodAffinityTerm| (sign * i64::from(term.weight), AffinityTerm::of(&term.pod_affinity_term, &pod));
             terms.iter().flatten().map(read).collect::<Vec<_>>()
         };
-        let mut preferred = weighted(&together.preferred_during_scheduling_ignored_during_execution, 1);
-        preferred.extend(weighted(&apart.preferred_during_scheduling_ignored_during_execution, -1));
+        let mut preferred = weighted(&pod_affinity.preferred_during_scheduling_ignored_during_execution, 1);
+        preferred.extend(weighted(&anti_affinity.preferred_during_scheduling_ignored_during_execution, -1));
+        let key = Key::of(pod.as_ref());
+        let mut claims: Vec<Key> = volumes::claim_names(&pod).map(|name| Key::new(&key.namespace, name)).collect();
+        claims.sort();
+        claims.dedup();
         Self {
+            key,
+            claims,
             priority: pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0),
             requests: pod_requests(&pod),
-            estimate: pod_estimate(&pod),
+            non_zero_requests: pod_non_zero_requests(&pod),
             ports: host_ports(&pod),
-            affinity: terms(&together.required_during_scheduling_ignored_during_execution),
-            anti_affinity: terms(&apart.required_during_scheduling_ignored_during_execution),
+            affinity: terms(&pod_affinity.required_during_scheduling_ignored_during_execution),
+            anti_affinity: terms(&anti_affinity.required_during_scheduling_ignored_during_execution),
             preferred,
             spread: spread(&pod),
             pod,
         }
     }
 
-    /// The pod's name.
-    pub(crate) fn name(&self) -> &str {
-        self.pod.metadata.name.as_deref().unwrap_or("")
+    /// Whether `other` is a version of this pod, and not another pod with the same name.
+    pub(crate) fn is_same_pod(&self, other: &Self) -> bool {
+        self.pod.metadata.uid == other.pod.metadata.uid
     }
 
-    /// The node on which room is being made for it, as its status tells.
-    pub(crate) fn nominated(&self) -> Option<&str> {
+    /// The node that the pod is bound to. An assumed pod has none.
+    pub(crate) fn node_name(&self) -> Option<&str> {
+        self.pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
+    }
+
+    pub(crate) fn nominated_node(&self) -> Option<&str> {
         self.pod.status.as_ref()?.nominated_node_name.as_deref()
     }
 
-    /// The pod's namespace.
-    pub(crate) fn namespace(&self) -> &str {
-        self.pod.metadata.namespace.as_deref().unwrap_or("")
+    pub(crate) fn is_terminating(&self) -> bool {
+        self.pod.metadata.deletion_timestamp.is_some()
     }
 
-    /// The pod's labels.
     pub(crate) fn labels(&self) -> &BTreeMap<String, String> {
-        static EMPTY: BTreeMap<String, String> = BTreeMap::new();
-        self.pod.metadata.labels.as_ref().unwrap_or(&EMPTY)
+        self.pod.labels()
     }
 
-    /// Whether other pods have to be looked at when a pod like this is placed near it.
-    pub(crate) fn cares_for_others(&self) -> bool {
+    pub(crate) fn tolerations(&self) -> &[Toleration] {
+        self.pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default()
+    }
+
+    pub(crate) fn volumes(&self) -> &[Volume] {
+        self.pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default()
+    }
+
+    /// Whether it has pod affinity or anti-affinity terms of any kind.
+    pub(crate) fn has_affinity(&self) -> bool {
         !(self.affinity.is_empty() && self.anti_affinity.is_empty() && self.preferred.is_empty())
     }
 }
@@ -123,7 +129,7 @@ fn host_ports(pod: &Pod) -> Vec<HostPort> {
     let ports = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
     let taken = ports.filter_map(|port| {
         Some(HostPort {
-            address: port.host_ip.clone().filter(|address| !address.is_empty()).unwrap_or_else(|| "0.0.0.0".to_owned()),
+            address: port.host_ip.clone().filter(|address| !address.is_empty()).unwrap_or_else(|| HostPort::ANY_ADDRESS.to_owned()),
             protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
             port: port.host_port.filter(|port| *port > 0)?,
         })
@@ -131,9 +137,9 @@ fn host_ports(pod: &Pod) -> Vec<HostPort> {
     taken.collect()
 }
 
-fn spread(pod: &Pod) -> Vec<Spread> {
+fn spread(pod: &Pod) -> Vec<SpreadConstraint> {
     let Some(spec) = &pod.spec else { return Vec::new() };
-    let read = |constraint: &k8s_openapi::api::core::v1::TopologySpreadConstraint| {
+    let read = |constraint: &TopologySpreadConstraint| {
         let mut selector = constraint.label_selector.clone();
         for key in constraint.match_label_keys.iter().flatten() {
             let value = pod.metadata.labels.as_ref().and_then(|labels| labels.get(key));
@@ -141,11 +147,11 @@ fn spread(pod: &Pod) -> Vec<Spread> {
                 selector.match_labels.get_or_insert_with(BTreeMap::new).insert(key.clone(), value.clone());
             }
         }
-        Spread {
+        SpreadConstraint {
             topology_key: constraint.topology_key.clone(),
             max_skew: i64::from(constraint.max_skew),
             min_domains: constraint.min_domains.and_then(|count| usize::try_from(count).ok()),
-            selector: selector_of(selector.as_ref()),
+            selector: parse_selector(selector.as_ref()),
             hard: constraint.when_unsatisfiable == "DoNotSchedule",
             honors_affinity: constraint.node_affinity_policy.as_deref() != Some("Ignore"),
             honors_taints: constraint.node_taints_policy.as_deref() == Some("Honor"),

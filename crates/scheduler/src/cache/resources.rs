@@ -1,13 +1,13 @@
-//! Amounts of resources as whole numbers: thousandths of a CPU, bytes, pieces.
+//! Resource amounts as integers: millicores, bytes and counts.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-/// CPU that a container without a request counts with when nodes are compared, in thousandths.
+/// The CPU that scoring assumes for a container without a request, in millicores.
 const DEFAULT_MILLI_CPU: i64 = 100;
-/// Memory that a container without a request counts with when nodes are compared, in bytes.
+/// The memory that scoring assumes for a container without a request, in bytes.
 const DEFAULT_MEMORY_BYTES: i64 = 200 * 1024 * 1024;
 
 /// Amounts of each resource.
@@ -47,9 +47,19 @@ impl Resources {
         }
     }
 
-    /// Adds.
     pub(crate) fn add(&mut self, other: &Self) {
         self.combine(other, i64::saturating_add);
+    }
+
+    /// Subtracts one term of a sum. A sum that has saturated is computed again from the `remaining` terms.
+    pub(crate) fn subtract<'a>(&mut self, term: &Self, remaining: impl Iterator<Item = &'a Self>) {
+        if [self.milli_cpu, self.memory, self.ephemeral].iter().chain(self.others.values()).any(|amount| *amount == i64::MAX) {
+            *self = Self::default();
+            remaining.for_each(|term| self.add(term));
+        } else {
+            self.combine(term, i64::saturating_sub);
+            self.others.retain(|_, amount| *amount != 0);
+        }
     }
 
     /// Raises each amount to at least the other's.
@@ -106,13 +116,13 @@ fn requests(resources: Option<&ResourceRequirements>) -> Resources {
     Resources::of(resources.and_then(|resources| resources.requests.as_ref()))
 }
 
-/// What a pod asks for, as it is fitted to nodes.
+/// The requests that a node must have capacity for.
 pub(crate) fn pod_requests(pod: &Pod) -> Resources {
     total(pod, |container| requests(container.resources.as_ref()))
 }
 
-/// What a pod is taken to use when nodes are compared: containers without a request count with a little.
-pub(crate) fn pod_estimate(pod: &Pod) -> Resources {
+/// The requests for scoring, where a container without a request counts with a small default.
+pub(crate) fn pod_non_zero_requests(pod: &Pod) -> Resources {
     total(pod, |container| {
         let named = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
         let mut amounts = Resources::of(named);
@@ -163,7 +173,6 @@ fn total(pod: &Pod, of_container: impl Fn(&Container) -> Resources) -> Resources
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
     use serde_json::json;
 
@@ -206,9 +215,9 @@ mod tests {
     }
 
     #[test]
-    fn the_estimate_is_never_nothing() {
+    fn scoring_counts_a_pod_without_requests() {
         let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": {"containers": [{"name": "a"}]}})).unwrap();
         assert_eq!(pod_requests(&pod), Resources::default());
-        assert_eq!(pod_estimate(&pod).milli_cpu, DEFAULT_MILLI_CPU);
+        assert_eq!(pod_non_zero_requests(&pod).milli_cpu, DEFAULT_MILLI_CPU);
     }
 }

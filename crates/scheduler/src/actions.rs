@@ -1,0 +1,133 @@
+//! Executes the scheduler's actions against the API, and records events.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use serde_json::json;
+use tracing::{debug, warn};
+use tricorn_client::{Deletion, EventKind, Objects, Recorder, RequestError};
+
+use crate::SCHEDULER_NAME;
+use crate::cache::PodInfo;
+use crate::framework::Preemption;
+use crate::plugins::PLUGINS;
+use crate::scheduler::{Action, Outcome};
+
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) struct Executor {
+    pub(crate) api: Objects,
+    pub(crate) recorder: Recorder,
+}
+
+impl Executor {
+    pub(crate) async fn execute(&self, pod: &PodInfo, action: Action) -> Outcome {
+        match action {
+            Action::PreBind(reservations) => {
+                for (plugin, reservation) in reservations {
+                    if let Err(error) = with_timeout(reservation.pre_bind(&self.api)).await {
+                        return Outcome::PreBindFailed { plugin, error };
+                    }
+                }
+                Outcome::PreBindWritten
+            }
+            Action::Bind { node } => self.bind(pod, &node).await,
+            Action::Preempt { message, preemption } => {
+                let preempted = self.preempt(pod, &preemption).await;
+                self.report(pod, "Unschedulable", &message, preempted.then_some(preemption.node.as_str())).await;
+                if preempted { Outcome::Unschedulable } else { Outcome::Failed }
+            }
+            Action::ReportUnschedulable { message, nominated_node } => {
+                self.report(pod, "Unschedulable", &message, nominated_node.as_deref()).await;
+                Outcome::Unschedulable
+            }
+            Action::ReportError { message } => {
+                self.report(pod, "SchedulerError", &message, None).await;
+                Outcome::Failed
+            }
+        }
+    }
+
+    async fn bind(&self, pod: &PodInfo, node: &str) -> Outcome {
+        let Some(request) = PLUGINS.iter().find_map(|plugin| plugin.bind(pod, node, &self.api)) else { return Outcome::Failed };
+        // After these errors the pod is gone or has a node already, and the watch will show which.
+        let mut is_obsolete = false;
+        let request = async { request.await.inspect_err(|error| is_obsolete = error.is_not_found() || error.is_conflict()) };
+        let Err(error) = with_timeout(request).await else {
+            self.recorder.event(pod.pod.as_ref(), EventKind::Normal, "Scheduled", format!("Successfully assigned {} to {node}", pod.key));
+            return Outcome::Bound;
+        };
+        if is_obsolete {
+            debug!(pod = %pod.key, %error, "the pod no longer needs a binding");
+        } else {
+            warn!(pod = %pod.key, node, %error, "failed to bind a pod");
+        }
+        self.recorder.event(pod.pod.as_ref(), EventKind::Warning, "FailedScheduling", format!("binding rejected: {error}"));
+        Outcome::Failed
+    }
+
+    /// Returns whether all victims were deleted.
+    async fn preempt(&self, pod: &PodInfo, preemption: &Preemption) -> bool {
+        for victim in &preemption.victims {
+            if let Err(error) = with_timeout(self.delete_victim(victim)).await {
+                warn!(pod = %pod.key, victim = %victim.key, %error, "failed to preempt a pod");
+                return false;
+            }
+            let message = format!("Preempted by pod {} on node {}", pod.pod.metadata.uid.as_deref().unwrap_or(""), preemption.node);
+            self.recorder.event(victim.pod.as_ref(), EventKind::Normal, "Preempted", message);
+        }
+        true
+    }
+
+    async fn delete_victim(&self, victim: &PodInfo) -> Result<(), RequestError> {
+        let (key, uid) = (&victim.key, victim.pod.metadata.uid.clone().unwrap_or_default());
+        let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [{
+            "type": "DisruptionTarget",
+            "status": "True",
+            "reason": "PreemptionByScheduler",
+            "message": format!("{SCHEDULER_NAME}: preempting to accommodate a higher priority pod"),
+            "lastTransitionTime": Time(Timestamp::now()),
+        }]}});
+        match self.api.strategic_status::<Pod>(key.namespace(), &key.name, patch).await {
+            Ok(_) => self.api.delete::<Pod>(key.namespace(), &key.name, &Deletion::of_uid(uid)).await,
+            Err(error) if error.is_gone() => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Records a failed attempt as an event, and in the pod's status unless that says the same already.
+    async fn report(&self, info: &PodInfo, reason: &str, message: &str, nominated_node: Option<&str>) {
+        let pod = info.pod.as_ref();
+        self.recorder.event(pod, EventKind::Warning, "FailedScheduling", message.to_owned());
+        let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+        let old = conditions.iter().find(|condition| condition.type_ == "PodScheduled" && condition.status == "False");
+        let is_current = |old: &PodCondition| old.reason.as_deref() == Some(reason) && old.message.as_deref() == Some(message);
+        if old.is_some_and(is_current) && nominated_node == info.nominated_node() {
+            return;
+        }
+        let since = old.and_then(|old| old.last_transition_time.clone()).unwrap_or_else(|| Time(Timestamp::now()));
+        // The nominated node is always written, since the cached pod may not show the previous report yet.
+        let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"nominatedNodeName": nominated_node, "conditions": [{
+            "type": "PodScheduled",
+            "status": "False",
+            "reason": reason,
+            "message": message,
+            "lastProbeTime": null,
+            "lastTransitionTime": since,
+            "observedGeneration": pod.metadata.generation,
+        }]}});
+        if let Err(error) = with_timeout(self.api.strategic_status::<Pod>(info.key.namespace(), &info.key.name, patch)).await {
+            debug!(pod = %info.key, %error, "failed to write the PodScheduled condition");
+        }
+    }
+}
+
+async fn with_timeout<T>(write: impl Future<Output = Result<T, impl Display>>) -> Result<T, String> {
+    match tokio::time::timeout(WRITE_TIMEOUT, write).await {
+        Ok(result) => result.map_err(|error| error.to_string()),
+        Err(_) => Err(format!("the API server did not answer within {} seconds", WRITE_TIMEOUT.as_secs())),
+    }
+}

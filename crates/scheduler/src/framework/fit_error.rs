@@ -1,0 +1,96 @@
+//! Why a pod fits on no node, in upstream's format.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::fmt;
+
+/// Why a Filter rejected a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Rejection {
+    pub(crate) reasons: Vec<Cow<'static, str>>,
+    /// Whether removing pods from the node could change the result.
+    pub(crate) resolvable: bool,
+}
+
+impl Rejection {
+    /// Preemption may help.
+    pub(crate) fn unschedulable(reason: impl Into<Cow<'static, str>>) -> Self {
+        Self { reasons: vec![reason.into()], resolvable: true }
+    }
+
+    /// Preemption cannot help.
+    pub(crate) fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
+        Self { reasons: vec![reason.into()], resolvable: false }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FitError {
+    node_count: usize,
+    /// The reason of a plugin that rejected all nodes at once.
+    pre_filter: Option<String>,
+    /// The number of nodes that were rejected for each reason.
+    reasons: BTreeMap<Cow<'static, str>, usize>,
+    resolvable_nodes: HashSet<String>,
+    /// The plugins that rejected a node. Their events requeue the pod.
+    pub(crate) plugins: BTreeSet<&'static str>,
+    /// What PostFilter had to add.
+    pub(crate) post_filter: Option<String>,
+}
+
+impl FitError {
+    pub(super) fn new(node_count: usize) -> Self {
+        Self { node_count, ..Self::default() }
+    }
+
+    pub(super) fn from_pre_filter(node_count: usize, plugin: &'static str, reason: String) -> Self {
+        Self { pre_filter: Some(reason), plugins: [plugin].into(), ..Self::new(node_count) }
+    }
+
+    pub(super) fn record(&mut self, node: &str, plugin: &'static str, rejection: Rejection) {
+        self.plugins.insert(plugin);
+        if rejection.resolvable {
+            self.resolvable_nodes.insert(node.to_owned());
+        }
+        rejection.reasons.into_iter().for_each(|reason| *self.reasons.entry(reason).or_insert(0) += 1);
+    }
+
+    /// Whether the node might pass the filters with fewer pods on it.
+    pub(crate) fn is_resolvable_on(&self, node: &str) -> bool {
+        self.resolvable_nodes.contains(node)
+    }
+}
+
+impl fmt::Display for FitError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.node_count == 0 {
+            return f.write_str("no nodes available to schedule pods");
+        }
+        let mut parts: Vec<String> = self.reasons.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+        parts.extend(self.pre_filter.clone());
+        parts.sort();
+        write!(f, "0/{} nodes are available: {}.", self.node_count, parts.join(", "))?;
+        self.post_filter.iter().try_for_each(|text| write!(f, " {text}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_message_has_upstreams_format() {
+        let mut error = FitError::new(3);
+        error.record("w1", "NodeResourcesFit", Rejection::unschedulable("Insufficient cpu"));
+        for node in ["w2", "w3"] {
+            error.record(node, "TaintToleration", Rejection::unresolvable("node(s) had untolerated taint {a: b}"));
+        }
+        error.post_filter = Some("preemption: 0/3 nodes are available: 3 Preemption is not helpful for scheduling.".into());
+        assert_eq!(
+            error.to_string(),
+            "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) had untolerated taint {a: b}. \
+             preemption: 0/3 nodes are available: 3 Preemption is not helpful for scheduling."
+        );
+        assert_eq!(FitError::default().to_string(), "no nodes available to schedule pods");
+    }
+}

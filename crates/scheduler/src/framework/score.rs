@@ -1,0 +1,44 @@
+//! The Score stage. Each plugin gives each feasible node 0 to 100 points, and the weighted sum decides.
+
+use crate::cache::NodeInfo;
+
+pub(crate) const MAX_SCORE: i64 = 100;
+
+/// The Score stage of one plugin for one pod.
+pub(crate) struct Scorer<'a> {
+    weight: i64,
+    score: Box<dyn Fn(&NodeInfo) -> i64 + 'a>,
+    normalize: fn(&mut [i64]),
+}
+
+impl<'a> Scorer<'a> {
+    /// `weight` is the plugin's weight in upstream's default profile.
+    pub(crate) fn new(weight: i64, score: impl Fn(&NodeInfo) -> i64 + 'a) -> Self {
+        Self { weight, score: Box::new(score), normalize: |_| {} }
+    }
+
+    /// Adds the step that maps the raw scores of all nodes to the range from 0 to [`MAX_SCORE`].
+    pub(crate) fn normalized_by(self, normalize: fn(&mut [i64])) -> Self {
+        Self { normalize, ..self }
+    }
+
+    /// Adds the weighted score of each node to its total.
+    pub(super) fn add_to(&self, totals: &mut [i64], nodes: &[&NodeInfo]) {
+        let mut scores: Vec<i64> = nodes.iter().map(|node| (self.score)(node)).collect();
+        (self.normalize)(&mut scores);
+        totals.iter_mut().zip(scores).for_each(|(total, score)| *total += self.weight * score);
+    }
+}
+
+/// Scales scores so that the highest becomes [`MAX_SCORE`].
+pub(crate) fn normalize(scores: &mut [i64]) {
+    if let Some(highest) = scores.iter().copied().max().filter(|highest| *highest != 0) {
+        scores.iter_mut().for_each(|score| *score = *score * MAX_SCORE / highest);
+    }
+}
+
+/// Like [`normalize`], for raw scores where lower is better.
+pub(crate) fn normalize_reversed(scores: &mut [i64]) {
+    normalize(scores);
+    scores.iter_mut().for_each(|score| *score = MAX_SCORE - *score);
+}

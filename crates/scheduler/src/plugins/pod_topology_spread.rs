@@ -1,0 +1,214 @@
+//! Applies topology spread constraints: `DoNotSchedule` as a filter, `ScheduleAnyway` and the default constraints as a score.
+
+use std::collections::{BTreeSet, HashMap};
+
+use kube::ResourceExt;
+use kube::core::{Expression, Selector, SelectorExt};
+use tricorn_client::Key;
+use tricorn_client::demands::{matches_demands, selector_taking, untolerated};
+
+use crate::cache::{Cache, NodeInfo, PodInfo, SpreadConstraint, parse_selector};
+use crate::framework::{ClusterEvent, Filter, MAX_SCORE, Plugin, PreFilterResult, Rejection, Scorer};
+
+const WEIGHT: i64 = 2;
+const HOSTNAME: &str = "kubernetes.io/hostname";
+/// Topology keys and maximum skews for pods that belong to a Service or a controller and have no constraints of their own.
+const DEFAULT_CONSTRAINTS: [(&str, i64); 2] = [(HOSTNAME, 3), ("topology.kubernetes.io/zone", 5)];
+/// The raw score of a node that lacks a topology key. Other raw scores are not negative.
+const IGNORED: i64 = -1;
+
+pub(super) struct PodTopologySpread;
+
+impl Plugin for PodTopologySpread {
+    fn name(&self) -> &'static str {
+        "PodTopologySpread"
+    }
+
+    fn requeues_on(&self, event: &ClusterEvent) -> bool {
+        use ClusterEvent::{NodeLabels, NodeRemoved, NodeTaints, PodAssigned, PodRemoved};
+        matches!(event, NodeLabels | NodeTaints | NodeRemoved | PodAssigned | PodRemoved)
+    }
+
+    fn pre_filter<'a>(&self, pod: &'a PodInfo, cache: &'a Cache) -> PreFilterResult<'a> {
+        let hard = pod.spread.iter().filter(|constraint| constraint.hard);
+        let mut skews = Skews { pod, all: hard.map(|constraint| Skew::new(constraint, pod)).collect() };
+        if skews.all.is_empty() {
+            return Ok(None);
+        }
+        cache.nodes().for_each(|node| skews.add(node, |constraint| matching_pods(constraint, pod, node)));
+        Ok(Some(Box::new(skews)))
+    }
+
+    fn pre_score<'a>(&self, pod: &'a PodInfo, cache: &'a Cache, feasible: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
+        let is_default = pod.spread.is_empty();
+        let constraints =
+            if is_default { default_constraints(pod, cache) } else { pod.spread.iter().filter(|c| !c.hard).cloned().collect() };
+        if constraints.is_empty() {
+            return None;
+        }
+        let is_ignored = move |node: &NodeInfo, constraints: &[SpreadConstraint]| {
+            !is_default && !constraints.iter().all(|constraint| node.labels().contains_key(&constraint.topology_key))
+        };
+        let scored: Vec<&NodeInfo> = feasible.iter().copied().filter(|node| !is_ignored(node, &constraints)).collect();
+        let counts: Vec<_> = constraints.iter().map(|constraint| count_by_domain(constraint, pod, cache, &scored)).collect();
+        // A key with many domains has few pods in each, so one pod weighs more there.
+        let weights: Vec<f64> = counts.iter().map(|counts| (counts.len() as f64 + 2.0).ln()).collect();
+        let score = move |node: &NodeInfo| {
+            if is_ignored(node, &constraints) {
+                return IGNORED;
+            }
+            let terms = constraints.iter().zip(&counts).zip(&weights).filter_map(|((constraint, counts), weight)| {
+                Some(*counts.get(domain(constraint, node)?)? as f64 * weight + (constraint.max_skew - 1) as f64)
+            });
+            terms.sum::<f64>().round() as i64
+        };
+        Some(Scorer::new(WEIGHT, score).normalized_by(normalize))
+    }
+}
+
+fn domain<'a>(constraint: &SpreadConstraint, node: &'a NodeInfo) -> Option<&'a str> {
+    node.labels().get(&constraint.topology_key).map(String::as_str)
+}
+
+/// Whether the constraint's node inclusion policies let the node's pods count.
+fn includes_node(constraint: &SpreadConstraint, pod: &PodInfo, node: &NodeInfo) -> bool {
+    (!constraint.honors_affinity || matches_demands(&pod.pod, &node.node))
+        && (!constraint.honors_taints || untolerated(&node.node, &pod.pod, &["NoSchedule", "NoExecute"]).is_none())
+}
+
+/// Whether a constraint of `pod` counts `other`.
+fn selects(constraint: &SpreadConstraint, pod: &PodInfo, other: &PodInfo) -> bool {
+    let matches_labels = || constraint.selector.as_ref().is_some_and(|selector| selector.matches(other.labels()));
+    other.key.namespace == pod.key.namespace && !other.is_terminating() && matches_labels()
+}
+
+fn matching_pods(constraint: &SpreadConstraint, pod: &PodInfo, node: &NodeInfo) -> i64 {
+    node.pods.iter().map(|other| i64::from(selects(constraint, pod, other))).sum()
+}
+
+/// The number of matching pods in each domain of one hard constraint.
+struct Skew<'a> {
+    constraint: &'a SpreadConstraint,
+    counts: HashMap<&'a str, i64>,
+    /// The same, with the emptiest domain first.
+    by_count: BTreeSet<(i64, &'a str)>,
+    /// 1 if the incoming pod matches the constraint itself.
+    incoming: i64,
+}
+
+impl<'a> Skew<'a> {
+    fn new(constraint: &'a SpreadConstraint, pod: &PodInfo) -> Self {
+        Self { constraint, counts: HashMap::new(), by_count: BTreeSet::new(), incoming: i64::from(selects(constraint, pod, pod)) }
+    }
+
+    fn add(&mut self, domain: &'a str, pods: i64) {
+        let count = self.counts.entry(domain).or_insert(0);
+        self.by_count.remove(&(*count, domain));
+        *count += pods;
+        self.by_count.insert((*count, domain));
+    }
+
+    /// The count of the emptiest domain, or 0 while there are fewer domains than `minDomains`.
+    fn global_minimum(&self) -> i64 {
+        let has_enough_domains = self.constraint.min_domains.is_none_or(|least| self.counts.len() >= least);
+        self.by_count.first().filter(|_| has_enough_domains).map_or(0, |(count, _)| *count)
+    }
+}
+
+/// All hard constraints of one pod.
+struct Skews<'a> {
+    pod: &'a PodInfo,
+    all: Vec<Skew<'a>>,
+}
+
+impl<'a> Skews<'a> {
+    /// Adds pods to the node's domains, if it has the topology keys of all constraints.
+    fn add(&mut self, node: &'a NodeInfo, pods: impl Fn(&SpreadConstraint) -> i64) {
+        if self.all.iter().any(|skew| domain(skew.constraint, node).is_none()) {
+            return;
+        }
+        for skew in self.all.iter_mut().filter(|skew| includes_node(skew.constraint, self.pod, node)) {
+            if let Some(domain) = domain(skew.constraint, node) {
+                skew.add(domain, pods(skew.constraint));
+            }
+        }
+    }
+}
+
+impl<'a> Filter<'a> for Skews<'a> {
+    fn count_pod(&mut self, other: &PodInfo, node: &'a NodeInfo, delta: i64) {
+        let pod = self.pod;
+        self.add(node, |constraint| if selects(constraint, pod, other) { delta } else { 0 });
+    }
+
+    fn filter(&self, node: &NodeInfo) -> Result<(), Rejection> {
+        for skew in &self.all {
+            let Some(domain) = domain(skew.constraint, node) else {
+                return Err(Rejection::unresolvable("node(s) didn't match pod topology spread constraints (missing required label)"));
+            };
+            if skew.counts.get(domain).unwrap_or(&0) + skew.incoming - skew.global_minimum() > skew.constraint.max_skew {
+                return Err(Rejection::unschedulable("node(s) didn't match pod topology spread constraints"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Constraints that spread the pods of the same Services and the same controller. There are none if the pod has neither.
+fn default_constraints(pod: &PodInfo, cache: &Cache) -> Vec<SpreadConstraint> {
+    let services = cache.services.in_namespace(&pod.key.namespace).filter_map(|service| selector_taking(service, &pod.pod));
+    let selectors = services.map(|labels| labels.clone().into_iter().collect::<Selector>()).chain(controller_selector(pod, cache));
+    let expressions: Vec<Expression> = selectors.flatten().collect();
+    if expressions.is_empty() {
+        return Vec::new();
+    }
+    let constraint = |(key, max_skew): (&str, i64)| SpreadConstraint {
+        topology_key: key.to_owned(),
+        max_skew,
+        min_domains: None,
+        selector: Some(expressions.iter().cloned().collect()),
+        hard: false,
+        honors_affinity: true,
+        honors_taints: false,
+    };
+    DEFAULT_CONSTRAINTS.map(constraint).into()
+}
+
+fn controller_selector(pod: &PodInfo, cache: &Cache) -> Option<Selector> {
+    let owner = pod.pod.owner_references().iter().find(|owner| owner.controller == Some(true))?;
+    let key = Key::new(&pod.key.namespace, &owner.name);
+    match owner.kind.as_str() {
+        "ReplicaSet" => parse_selector(Some(&cache.replica_sets.get(&key)?.spec.as_ref()?.selector)),
+        "StatefulSet" => parse_selector(Some(&cache.stateful_sets.get(&key)?.spec.as_ref()?.selector)),
+        "ReplicationController" => Some(cache.replication_controllers.get(&key)?.spec.as_ref()?.selector.clone()?.into_iter().collect()),
+        _ => None,
+    }
+}
+
+/// The number of matching pods in each domain that has one of the `scored` nodes.
+fn count_by_domain<'a>(constraint: &SpreadConstraint, pod: &PodInfo, cache: &'a Cache, scored: &[&'a NodeInfo]) -> HashMap<&'a str, i64> {
+    let mut counts: HashMap<&str, i64> = scored.iter().filter_map(|node| Some((domain(constraint, node)?, 0))).collect();
+    let mut count = |node: &NodeInfo| {
+        if let Some(count) = domain(constraint, node).and_then(|domain| counts.get_mut(domain))
+            && includes_node(constraint, pod, node)
+        {
+            *count += matching_pods(constraint, pod, node);
+        }
+    };
+    // Each hostname is one node, so the other nodes need not be visited.
+    if constraint.topology_key == HOSTNAME {
+        scored.iter().for_each(|node| count(node));
+    } else {
+        cache.nodes().for_each(count);
+    }
+    counts
+}
+
+/// Gives [`MAX_SCORE`] to the nodes with the fewest matching pods, and 0 to ignored nodes.
+fn normalize(scores: &mut [i64]) {
+    let valid = || scores.iter().copied().filter(|score| *score != IGNORED);
+    let (lowest, highest) = (valid().min().unwrap_or(0), valid().max().unwrap_or(0));
+    for score in scores {
+        *score = if *score == IGNORED { 0 } else { (MAX_SCORE * (highest + lowest - *score)).checked_div(highest).unwrap_or(MAX_SCORE) };
+    }
+}

@@ -1,0 +1,201 @@
+//! Schedules a pod only where all of its claims can be used, and binds the claims that wait for their first consumer.
+
+mod reservation;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
+use tricorn_client::{Key, volumes};
+
+use self::reservation::{ClaimBinding, VolumeReservation};
+use crate::cache::{Assumption, Cache, NodeInfo, PodInfo, Storage};
+use crate::framework::{ClusterEvent, Filter, Plugin, PreFilterResult, QueueingHint, Rejection, Reservation};
+
+const UNBOUND_IMMEDIATE: &str = "pod has unbound immediate PersistentVolumeClaims";
+const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
+const BIND_CONFLICT: &str = "node(s) didn't find available persistent volumes to bind";
+const VOLUME_MISSING: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
+
+pub(super) struct VolumeBinding;
+
+impl Plugin for VolumeBinding {
+    fn name(&self) -> &'static str {
+        "VolumeBinding"
+    }
+
+    fn requeues_on(&self, event: &ClusterEvent) -> bool {
+        matches!(event, ClusterEvent::NodeLabels | ClusterEvent::Claim(_) | ClusterEvent::VolumeAvailable | ClusterEvent::StorageClass)
+    }
+
+    fn queueing_hint(&self, event: &ClusterEvent, pod: &PodInfo) -> QueueingHint {
+        match event {
+            ClusterEvent::Claim(claim) if !pod.claims.contains(claim) => QueueingHint::Skip,
+            ClusterEvent::NodeLabels => QueueingHint::AfterBackoff,
+            _ => QueueingHint::Immediately,
+        }
+    }
+
+    fn pre_filter<'a>(&self, pod: &'a PodInfo, cache: &'a Cache) -> PreFilterResult<'a> {
+        if pod.claims.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Box::new(PodClaims::new(pod, &cache.storage)?)))
+    }
+
+    fn reserve(&self, pod: &PodInfo, node: &str, cache: &mut Cache) -> Option<Arc<dyn Reservation>> {
+        let bindings = PodClaims::new(pod, &cache.storage).ok()?.bindings_on(cache.node(node)?)?;
+        if bindings.is_empty() {
+            return None;
+        }
+        Some(Arc::new(VolumeReservation::assume(bindings, node, cache)))
+    }
+}
+
+fn phase(claim: &PersistentVolumeClaim) -> Option<&str> {
+    claim.status.as_ref()?.phase.as_deref()
+}
+
+/// The phase is written last. Waiting for it saves the kubelet from finding a Pending claim and backing off.
+fn is_bound(claim: &PersistentVolumeClaim) -> bool {
+    volumes::is_bound(claim) && phase(claim) == Some("Bound")
+}
+
+/// Checks that each of the pod's claims exists and may be used.
+fn check_claims(pod: &PodInfo, storage: &Storage) -> Result<(), String> {
+    for volume in pod.volumes() {
+        let Some(name) = volumes::claim_name(&pod.pod, volume) else { continue };
+        let (key, is_ephemeral) = (Key::new(&pod.key.namespace, &name), volume.ephemeral.is_some());
+        return Err(match storage.claims.get(&key) {
+            None if is_ephemeral => format!("waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"),
+            None => format!("persistentvolumeclaim {name:?} not found"),
+            Some(claim) if phase(claim) == Some("Lost") => {
+                let volume = volumes::volume_name(claim).unwrap_or_default();
+                format!("persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}")
+            }
+            Some(claim) if claim.metadata.deletion_timestamp.is_some() => format!("persistentvolumeclaim {name:?} is being deleted"),
+            Some(claim) if is_ephemeral && !volumes::is_created_for(claim, &pod.pod) => {
+                format!("PVC {key} was not created for pod {} (pod is not owner)", pod.key)
+            }
+            Some(_) => continue,
+        });
+    }
+    Ok(())
+}
+
+/// The claims of one pod.
+struct PodClaims<'a> {
+    /// The volume of each bound claim, or `None` if it does not exist.
+    bound: Vec<Option<&'a Arc<PersistentVolume>>>,
+    /// The smallest request first, so that a small claim takes a small volume and leaves the large ones.
+    unbound: Vec<UnboundClaim<'a>>,
+}
+
+impl<'a> PodClaims<'a> {
+    fn new(pod: &PodInfo, storage: &'a Storage) -> Result<Self, String> {
+        check_claims(pod, storage)?;
+        let mut claims = Self { bound: Vec::new(), unbound: Vec::new() };
+        for claim in pod.claims.iter().filter_map(|key| storage.claims.get(key)) {
+            if is_bound(claim) {
+                claims.bound.push(storage.volume_of(claim));
+                continue;
+            }
+            let class = storage.class_of(claim).filter(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"));
+            match class {
+                Some(class) if volumes::volume_name(claim).is_none() => claims.unbound.push(UnboundClaim::new(claim, class, storage)),
+                _ => return Err(UNBOUND_IMMEDIATE.to_owned()),
+            }
+        }
+        claims.unbound.sort_by_cached_key(|unbound| volumes::requested_size(unbound.claim));
+        Ok(claims)
+    }
+
+    /// How each unbound claim would get its volume on this node, or `None` if one of them cannot.
+    fn bindings_on(&self, node: &NodeInfo) -> Option<Vec<ClaimBinding>> {
+        let mut bindings: Vec<ClaimBinding> = Vec::new();
+        for unbound in &self.unbound {
+            let is_taken = |volume: &Arc<PersistentVolume>| bindings.iter().any(|binding| binding.uses(volume));
+            let volume = unbound.find_volume(node, is_taken);
+            if volume.is_none() && !unbound.can_provision_on(node) {
+                return None;
+            }
+            bindings.push(ClaimBinding::new(unbound.claim.clone(), volume.cloned()));
+        }
+        Some(bindings)
+    }
+}
+
+impl Filter<'_> for PodClaims<'_> {
+    fn filter(&self, node: &NodeInfo) -> Result<(), Rejection> {
+        let checks = [
+            (NODE_CONFLICT, self.bound.iter().flatten().any(|volume| !volumes::is_accessible_from(volume, &node.node))),
+            (BIND_CONFLICT, self.bindings_on(node).is_none()),
+            (VOLUME_MISSING, self.bound.iter().any(Option::is_none)),
+        ];
+        let reasons: Vec<_> = checks.into_iter().filter(|(_, failed)| *failed).map(|(reason, _)| reason.into()).collect();
+        reasons.is_empty().ok_or(Rejection { reasons, resolvable: false })
+    }
+}
+
+/// A claim that waits for its first consumer.
+struct UnboundClaim<'a> {
+    claim: &'a Arc<PersistentVolumeClaim>,
+    class: &'a StorageClass,
+    options: Options<'a>,
+}
+
+enum Options<'a> {
+    /// A volume is being provisioned for this node.
+    SelectedNode(&'a str),
+    /// This volume is reserved or assumed for the claim. It is `None` if it has been deleted since.
+    Reserved(Option<&'a Arc<PersistentVolume>>),
+    /// One of these free volumes, or else a new one.
+    Open(Vec<&'a Arc<PersistentVolume>>),
+}
+
+impl<'a> UnboundClaim<'a> {
+    fn new(claim: &'a Arc<PersistentVolumeClaim>, class: &'a StorageClass, storage: &'a Storage) -> Self {
+        let matches = |volume: &&Arc<PersistentVolume>| volumes::find_matching_volume(claim, [volume.as_ref()], None).is_some();
+        let options = match (claim.annotations().get(volumes::SELECTED_NODE), storage.assumed.get(claim)) {
+            (Some(node), _) | (None, Some(Assumption::Node(node))) => Options::SelectedNode(node),
+            (None, Some(Assumption::Volume(name))) => Options::Reserved(storage.volume(name)),
+            (None, None) => match storage.volumes_naming(&Key::of(claim.as_ref())).find(matches) {
+                Some(volume) => Options::Reserved(Some(volume)),
+                None => Options::Open(storage.free_volumes().filter(matches).collect()),
+            },
+        };
+        Self { claim, class, options }
+    }
+
+    fn find_volume(&self, node: &NodeInfo, is_taken: impl Fn(&Arc<PersistentVolume>) -> bool) -> Option<&'a Arc<PersistentVolume>> {
+        let candidates = match &self.options {
+            Options::SelectedNode(_) => &[],
+            Options::Reserved(volume) => volume.as_slice(),
+            Options::Open(free) => free.as_slice(),
+        };
+        let usable = candidates.iter().filter(|volume| volumes::is_accessible_from(volume, &node.node) && !is_taken(volume));
+        let best = volumes::find_matching_volume(self.claim, usable.map(|volume| volume.as_ref()), None)?;
+        candidates.iter().copied().find(|volume| std::ptr::eq(volume.as_ref(), best))
+    }
+
+    fn can_provision_on(&self, node: &NodeInfo) -> bool {
+        let is_allowed = match self.options {
+            Options::SelectedNode(selected) => selected == node.name(),
+            Options::Reserved(_) => false,
+            Options::Open(_) => true,
+        };
+        let topologies = self.class.allowed_topologies.as_deref().unwrap_or_default();
+        is_allowed
+            && self.class.provisioner != volumes::NO_PROVISIONER
+            && (topologies.is_empty() || topologies.iter().any(|term| matches_topology(term, node)))
+    }
+}
+
+/// An empty term matches no node.
+fn matches_topology(term: &TopologySelectorTerm, node: &NodeInfo) -> bool {
+    let required = term.match_label_expressions.as_deref().unwrap_or_default();
+    !required.is_empty() && required.iter().all(|label| node.labels().get(&label.key).is_some_and(|value| label.values.contains(value)))
+}

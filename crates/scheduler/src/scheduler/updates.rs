@@ -1,0 +1,141 @@
+//! Applies changes from the informers to the cache and the queue.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
+use tricorn_client::Key;
+
+use super::Scheduler;
+use crate::SCHEDULER_NAME;
+use crate::cache::{Delta, PodInfo, claim_of};
+use crate::framework::ClusterEvent;
+
+/// A change to an object of a kind that the scheduler watches.
+pub(crate) enum Update {
+    Node(Delta<Node>),
+    Pod(Delta<Pod>),
+    Namespace(Delta<Namespace>),
+    Claim(Delta<PersistentVolumeClaim>),
+    Volume(Delta<PersistentVolume>),
+    StorageClass(Delta<StorageClass>),
+    Budget(Delta<PodDisruptionBudget>),
+    Service(Delta<Service>),
+    ReplicaSet(Delta<ReplicaSet>),
+    ReplicationController(Delta<ReplicationController>),
+    StatefulSet(Delta<StatefulSet>),
+}
+
+impl Scheduler {
+    pub(crate) fn apply(&mut self, update: Update, now: Instant) {
+        match update {
+            Update::Node(delta) => self.update_node(delta, now),
+            Update::Pod(delta) => self.update_pod(delta, now),
+            Update::Namespace(delta) => self.update_namespace(&delta, now),
+            Update::Claim(delta) => {
+                self.cache.storage.claims.apply(&delta);
+                self.storage_changed(ClusterEvent::Claim(Key::of(delta.object.as_ref())), delta.deleted, now);
+            }
+            Update::Volume(delta) => {
+                self.cache.storage.apply_volume(&delta);
+                self.storage_changed(
+                    claim_of(&delta.object).map_or(ClusterEvent::VolumeAvailable, ClusterEvent::Claim),
+                    delta.deleted,
+                    now,
+                );
+            }
+            Update::StorageClass(delta) => {
+                self.cache.storage.classes.apply(&delta);
+                self.storage_changed(ClusterEvent::StorageClass, delta.deleted, now);
+            }
+            Update::Budget(delta) => drop(self.cache.budgets.apply(&delta)),
+            Update::Service(delta) => drop(self.cache.services.apply(&delta)),
+            Update::ReplicaSet(delta) => drop(self.cache.replica_sets.apply(&delta)),
+            Update::ReplicationController(delta) => drop(self.cache.replication_controllers.apply(&delta)),
+            Update::StatefulSet(delta) => drop(self.cache.stateful_sets.apply(&delta)),
+        }
+    }
+
+    fn storage_changed(&mut self, event: ClusterEvent, deleted: bool, now: Instant) {
+        self.next_pre_bind_check = Some(now);
+        // Deleting a reserved volume frees its claim to take another. No other deletion helps a pod.
+        if !deleted || matches!(event, ClusterEvent::Claim(_)) {
+            self.queue.on_event(&event, now);
+        }
+    }
+
+    fn update_node(&mut self, Delta { object: node, deleted }: Delta<Node>, now: Instant) {
+        let name = node.name_any();
+        let events = match self.cache.node(&name) {
+            _ if deleted => vec![ClusterEvent::NodeRemoved],
+            None => vec![ClusterEvent::NodeAdded],
+            Some(old) => {
+                let events = node_events(&old.node, &node);
+                // Most updates are heartbeats.
+                if events.is_empty() && old.node.status.as_ref().map(|old| &old.images) == node.status.as_ref().map(|new| &new.images) {
+                    return;
+                }
+                events
+            }
+        };
+        if deleted {
+            self.cache.remove_node(&name);
+        } else {
+            self.cache.set_node(node);
+        }
+        self.next_pre_bind_check = Some(now);
+        events.iter().for_each(|event| self.queue.on_event(event, now));
+    }
+
+    fn update_namespace(&mut self, delta: &Delta<Namespace>, now: Instant) {
+        let (name, labels) = (delta.object.name_any(), delta.object.labels());
+        if delta.deleted {
+            self.cache.namespaces.remove(&name);
+        } else if self.cache.namespaces.insert(name, labels.clone()).as_ref() != Some(labels) {
+            self.queue.on_event(&ClusterEvent::NamespaceLabels, now);
+        }
+    }
+
+    fn update_pod(&mut self, Delta { object, deleted }: Delta<Pod>, now: Instant) {
+        let pod = Arc::new(PodInfo::new(object));
+        let has_ended =
+            deleted || matches!(pod.pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"));
+        if !has_ended && pod.node_name().is_none() && is_responsible_for(&pod) {
+            return self.queue.upsert(pod);
+        }
+        self.queue.remove(&pod.key);
+        self.remove_nomination(&pod, now);
+        self.cancel_pre_bind(&pod.key, now);
+        let event = match pod.node_name().filter(|_| !has_ended) {
+            None => self.cache.remove_pod(&pod.key).map(|_| ClusterEvent::PodRemoved),
+            // Every version is stored, since preemption reads the start time and the deletion timestamp.
+            Some(node) => match self.cache.set_pod(pod.clone(), node) {
+                Some(old) if old.node_name() == Some(node) && old.labels() == pod.labels() => {
+                    (old.requests != pod.requests).then_some(ClusterEvent::PodResized)
+                }
+                _ => Some(ClusterEvent::PodAssigned),
+            },
+        };
+        event.iter().for_each(|event| self.queue.on_event(event, now));
+    }
+}
+
+fn is_responsible_for(pod: &PodInfo) -> bool {
+    let name = pod.pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
+    name.is_none_or(|name| name == SCHEDULER_NAME) && !pod.is_terminating()
+}
+
+fn node_events(old: &Node, new: &Node) -> Vec<ClusterEvent> {
+    let [old_taints, new_taints] = [old, new].map(|node| node.spec.as_ref().map(|spec| (&spec.taints, spec.unschedulable)));
+    let [old_allocatable, new_allocatable] = [old, new].map(|node| node.status.as_ref().map(|status| &status.allocatable));
+    let changes = [
+        (ClusterEvent::NodeLabels, old.labels() != new.labels()),
+        (ClusterEvent::NodeTaints, old_taints != new_taints),
+        (ClusterEvent::NodeAllocatable, old_allocatable != new_allocatable),
+    ];
+    changes.into_iter().filter_map(|(event, changed)| changed.then_some(event)).collect()
+}

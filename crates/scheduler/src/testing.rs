@@ -1,0 +1,109 @@
+//! Objects for tests, and a driver that runs the scheduler without an API server.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, from_value, json};
+
+use crate::cache::{Delta, PodInfo};
+use crate::framework::TieBreak;
+use crate::scheduler::{Action, Outcome, Scheduler, Update};
+
+/// Sets the field at a path such as `/spec/nodeName`.
+pub(crate) fn with(mut object: Value, path: &str, value: Value) -> Value {
+    *path.split('/').skip(1).fold(&mut object, |parent, field| &mut parent[field]) = value;
+    object
+}
+
+pub(crate) fn delta<K: tricorn_client::Kind>(object: Value) -> Delta<K> {
+    Delta { object: Arc::new(from_value(object).unwrap()), deleted: false }
+}
+
+pub(crate) fn info(pod: Value) -> Arc<PodInfo> {
+    Arc::new(PodInfo::new(delta(pod).object))
+}
+
+/// A node with 4 CPUs and its name as the label `host`.
+pub(crate) fn node(name: &str) -> Value {
+    let allocatable = json!({"cpu": "4", "memory": "8Gi", "pods": "10"});
+    json!({"kind": "Node", "metadata": {"name": name, "labels": {"host": name}}, "status": {"allocatable": allocatable}})
+}
+
+pub(crate) fn pod(name: &str, priority: i32, cpu: &str) -> Value {
+    json!({"kind": "Pod", "metadata": {"name": name, "namespace": "default", "uid": name},
+        "spec": {"priority": priority, "containers": [{"name": "a", "resources": {"requests": {"cpu": cpu}}}]}})
+}
+
+pub(crate) fn on(node: &str, pod: Value) -> Value {
+    with(pod, "/spec/nodeName", json!(node))
+}
+
+/// A scheduler with the nodes `w1` and `w2`. Its clock moves only by [`Driver::wait`].
+pub(crate) struct Driver {
+    pub(crate) scheduler: Scheduler,
+    pub(crate) now: Instant,
+}
+
+impl Driver {
+    pub(crate) fn new(objects: impl IntoIterator<Item = Value>) -> Self {
+        let mut driver = Self { scheduler: Scheduler::default(), now: Instant::now() };
+        [node("w1"), node("w2")].into_iter().chain(objects).for_each(|object| driver.apply(object));
+        driver
+    }
+
+    pub(crate) fn apply(&mut self, object: Value) {
+        self.change(object, false);
+    }
+
+    pub(crate) fn delete(&mut self, object: Value) {
+        self.change(object, true);
+    }
+
+    fn change(&mut self, object: Value, deleted: bool) {
+        let update = match object["kind"].as_str().unwrap() {
+            "Node" => Update::Node(Delta { deleted, ..delta(object) }),
+            "Pod" => Update::Pod(Delta { deleted, ..delta(object) }),
+            "PersistentVolumeClaim" => Update::Claim(Delta { deleted, ..delta(object) }),
+            "PersistentVolume" => Update::Volume(Delta { deleted, ..delta(object) }),
+            "StorageClass" => Update::StorageClass(Delta { deleted, ..delta(object) }),
+            kind => panic!("unexpected kind {kind}"),
+        };
+        self.scheduler.apply(update, self.now);
+    }
+
+    pub(crate) fn wait(&mut self, seconds: u64) {
+        self.now += Duration::from_secs(seconds);
+    }
+
+    pub(crate) fn next_action(&mut self) -> Option<(Arc<PodInfo>, Action)> {
+        self.scheduler.next_action(TieBreak::default(), self.now)
+    }
+
+    /// Lets every action succeed until there is none, and returns one line for each.
+    pub(crate) fn run(&mut self) -> Vec<String> {
+        let mut lines = Vec::new();
+        while let Some((pod, action)) = self.next_action() {
+            let (line, outcome) = match action {
+                Action::PreBind(_) => ("pre-bind".to_owned(), Outcome::PreBindWritten),
+                Action::Bind { node } => (format!("bind {node}"), Outcome::Bound),
+                Action::Preempt { preemption, .. } => {
+                    let victims: Vec<&str> = preemption.victims.iter().map(|victim| victim.key.name.as_str()).collect();
+                    (format!("preempt {} on {}", victims.join(", "), preemption.node), Outcome::Unschedulable)
+                }
+                Action::ReportUnschedulable { message, .. } => (message, Outcome::Unschedulable),
+                Action::ReportError { message } => (message, Outcome::Failed),
+            };
+            lines.push(format!("{}: {line}", pod.key.name));
+            self.scheduler.finish(&pod, outcome, self.now);
+        }
+        lines
+    }
+
+    /// Asserts that [`Driver::run`] yields these lines, or lines that contain them.
+    #[track_caller]
+    pub(crate) fn expect(&mut self, expected: &[&str]) {
+        let lines = self.run();
+        let matches = lines.len() == expected.len() && lines.iter().zip(expected).all(|(line, part)| line.contains(part));
+        assert!(matches, "expected {expected:#?}, got {lines:#?}");
+    }
+}
