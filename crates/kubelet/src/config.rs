@@ -19,6 +19,8 @@ pub struct KubeletConfig {
     pub pod_logs_dir: PathBuf,
     /// Image archives to import at start (air-gap preload). Missing is fine.
     pub images_dir: PathBuf,
+    /// Where the volumes of the `local-path` StorageClass are kept. An absolute path.
+    pub local_storage_dir: PathBuf,
     /// Address of the cluster's DNS, for pods of policy ClusterFirst.
     pub cluster_dns: IpAddr,
     /// The cluster's DNS domain.
@@ -67,6 +69,7 @@ impl KubeletConfig {
             root_dir: root_dir.to_path_buf(),
             pod_logs_dir: root_dir.join("logs"),
             images_dir: root_dir.join("images"),
+            local_storage_dir: root_dir.join("storage"),
             cluster_dns: IpAddr::from([10, 43, 0, 10]),
             cluster_domain: "cluster.local".into(),
             pod_cidr_all: "10.42.0.0/16".into(),

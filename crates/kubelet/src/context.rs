@@ -10,6 +10,7 @@ use crate::config::KubeletConfig;
 use crate::cri::Cri;
 use crate::objects::ApiObjects;
 use crate::pod::env::Facts;
+use crate::volumes::VolumeManager;
 
 /// What the machine has to give.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +51,8 @@ pub struct Context {
     pub recorder: Recorder,
     /// ConfigMaps, Secrets, tokens.
     pub objects: ApiObjects,
+    /// The pods' volumes.
+    pub volumes: VolumeManager,
     /// All Services, for environment variables.
     pub services: Store<Service>,
     /// Whether they have been listed. The store itself would wake only one of those who wait for that.

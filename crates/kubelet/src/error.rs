@@ -64,7 +64,7 @@ pub(crate) fn unless_gone<T>(done: Result<T>) -> Result<()> {
 
 impl Error {
     /// Wraps an operating-system error with its operation and path.
-    pub fn io(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {
+    pub fn io(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error + use<> {
         let path = path.to_path_buf();
         move |source| Error::Io { operation, path, source }
     }

@@ -75,6 +75,7 @@ impl Kubelet {
         let (listed, services_listed) = tokio::sync::watch::channel(false);
         let context = Arc::new(Context {
             objects: ApiObjects::new(client.clone()),
+            volumes: crate::volumes::VolumeManager::new(&config, client.clone())?,
             config,
             cri,
             client: client.clone(),

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::Read;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
-use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
+use k8s_openapi::api::core::v1::{Container, Pod};
 use tricorn_proto::cri;
 
 use super::spec::{self, Member, Role};
@@ -13,7 +13,7 @@ use super::{env, labels, resources, security};
 use crate::config::KubeletConfig;
 use crate::error::{Error, Result};
 use crate::room::Room;
-use crate::volumes::{self, Paths, subpath};
+use crate::volumes::{self, MountedVolumes};
 
 /// The host's resolver configuration.
 const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -187,7 +187,7 @@ pub struct Ingredients<'a> {
     /// Its environment.
     pub environment: Vec<(String, String)>,
     /// Host paths of the pod's volumes.
-    pub volumes: &'a Paths,
+    pub volumes: &'a MountedVolumes,
     /// The pod's addresses.
     pub addresses: &'a [String],
     /// The container whose processes an ephemeral container sees.
@@ -222,6 +222,7 @@ pub fn container_config(parts: &Ingredients<'_>) -> Result<cri::ContainerConfig>
         working_dir: container.working_dir.clone().unwrap_or_default(),
         envs: parts.environment.iter().map(|(key, value)| cri::KeyValue { key: key.clone(), value: value.clone() }).collect(),
         mounts: mounts(parts, &known)?,
+        devices: volumes::container::devices(container, parts.volumes)?,
         labels,
         annotations: annotations(parts),
         log_path,
@@ -264,21 +265,8 @@ fn annotations(parts: &Ingredients<'_>) -> HashMap<String, String> {
 
 fn mounts(parts: &Ingredients<'_>, known: &BTreeMap<String, String>) -> Result<Vec<cri::Mount>> {
     let container = &parts.member.container;
-    let mut mounts = Vec::new();
-    for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
-        mounts.push(cri::Mount {
-            container_path: absolute(&mount.mount_path),
-            host_path: source(parts, index, mount, known)?.to_string_lossy().into_owned(),
-            readonly: mount.read_only == Some(true) || volumes::read_only(parts.pod, &mount.name),
-            propagation: match mount.mount_propagation.as_deref() {
-                Some("HostToContainer") => cri::MountPropagation::PropagationHostToContainer,
-                Some("Bidirectional") => cri::MountPropagation::PropagationBidirectional,
-                _ => cri::MountPropagation::PropagationPrivate,
-            } as i32,
-            ..Default::default()
-        });
-    }
     let pod_dir = parts.config.pod_dir(spec::uid(parts.pod));
+    let mut mounts = volumes::container::mounts(container, parts.volumes, known, &pod_dir)?;
     let taken = |path: &str, mounts: &[cri::Mount]| mounts.iter().any(|mount| mount.container_path == path);
     if !taken("/etc/hosts", &mounts) && parts.member.role != Role::Ephemeral {
         let file = pod_dir.join("etc-hosts");
@@ -303,39 +291,6 @@ fn mounts(parts: &Ingredients<'_>, known: &BTreeMap<String, String>) -> Result<V
         mounts.push(plain_mount(termination, &file));
     }
     Ok(mounts)
-}
-
-/// The host path that a container's mount refers to: the volume's, or the place where the part of it is that is asked for.
-fn source(parts: &Ingredients<'_>, index: usize, mount: &VolumeMount, known: &BTreeMap<String, String>) -> Result<PathBuf> {
-    let (container, name) = (&parts.member.container.name, &mount.name);
-    let missing = || Error::Invalid(format!("cannot find volume \"{name}\" to mount into container \"{container}\""));
-    let volume = parts.volumes.get(name).ok_or_else(missing)?;
-    // Without its part the container would be given that of all others too.
-    let expression = mount.sub_path_expr.as_deref().unwrap_or_default().replace("$$", "");
-    let mut variables = expression.split("$(").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
-    if let Some(variable) = variables.find(|variable| known.get(*variable).is_none_or(String::is_empty)) {
-        return Err(Error::Invalid(format!("missing value for {variable}")));
-    }
-    let expanded =
-        mount.sub_path_expr.as_ref().map(|text| env::expand(text, known, &mut { Room::SUB_PATH })).transpose().map_err(Error::Invalid)?;
-    let Some(sub_path) = expanded.as_deref().or(mount.sub_path.as_deref()).filter(|sub_path| !sub_path.is_empty()) else {
-        return Ok(volume.clone());
-    };
-    let relative = Path::new(sub_path);
-    if relative.is_absolute() || relative.components().any(|part| part == Component::ParentDir) {
-        return Err(Error::Invalid(format!("subPath {sub_path} of volume \"{name}\" must stay within the volume")));
-    }
-    let place = subpath::place(&parts.config.pod_dir(spec::uid(parts.pod)), container, index);
-    subpath::bind(volume, relative, &place).map_err(|error| {
-        // What there is on the host is nothing for the pod's status to tell.
-        tracing::warn!(pod = spec::display(parts.pod), container, volume = name, sub_path, %error, "mount a part of a volume");
-        Error::Invalid(format!("failed to prepare subPath for volumeMount \"{name}\" of container \"{container}\""))
-    })?;
-    Ok(place)
-}
-
-fn absolute(path: &str) -> String {
-    if path.starts_with('/') { path.to_owned() } else { format!("/{path}") }
 }
 
 fn plain_mount(container_path: &str, host_path: &Path) -> cri::Mount {

@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::error::{Error, Result, unless_gone};
 use crate::probe::action::Action as HookAction;
 use crate::volumes::payload::Objects;
-use crate::volumes::{self, Paths};
+use crate::volumes::{self, MountedVolumes};
 
 /// Longest termination message, bytes.
 const TERMINATION_MESSAGE_LIMIT_BYTES: usize = 4096;
@@ -187,11 +187,10 @@ pub async fn create_sandbox(context: &Context, pod: &Pod, attempt: u32) -> Resul
 }
 
 /// Makes the volumes or refreshes them; a failure is an event.
-pub async fn set_up_volumes(context: &Context, pod: &Pod, addresses: &[String]) -> Result<Paths, StartFailure> {
+pub async fn set_up_volumes(context: &Context, pod: &Pod, addresses: &[String]) -> Result<MountedVolumes, StartFailure> {
     let facts = context.facts(addresses, pod);
-    let pod_dir = context.config.pod_dir(spec::uid(pod));
-    let tell = |error: &Error| context.recorder.event_about(spec::reference(pod, None), Warning, "FailedMount", error.to_string());
-    volumes::set_up(pod, &pod_dir, &context.objects, &facts, tell).await.map_err(|error| failure("FailedMount", error))
+    let warn = |reason: &str, message| context.recorder.event_about(spec::reference(pod, None), Warning, reason, message);
+    context.volumes.set_up(pod, &context.objects, &facts, &warn).await.map_err(|error| failure("FailedMount", error))
 }
 
 /// Everything that a container start needs to know.
@@ -244,7 +243,7 @@ impl Start<'_> {
         self.normal("Started", "Container started".into());
         // What is left here goes with the pod's volumes.
         if let Err(error) = volumes::subpath::release(&context.config.pod_dir(spec::uid(self.pod)), name) {
-            tracing::warn!(pod = spec::display(self.pod), container = name, %error, "take down subPaths");
+            tracing::warn!(pod = spec::display(self.pod), container = name, %error, "take down subMountedVolumes");
         }
         Ok(created.container_id)
     }
@@ -308,7 +307,7 @@ impl Start<'_> {
         }
     }
 
-    async fn config(&self, image: &cri::Image, volumes: &Paths, sandbox: &Sandbox) -> Result<cri::ContainerConfig, String> {
+    async fn config(&self, image: &cri::Image, volumes: &MountedVolumes, sandbox: &Sandbox) -> Result<cri::ContainerConfig, String> {
         let context = self.context;
         let container = &self.member.container;
         let sources = self.sources().await?;
@@ -403,11 +402,6 @@ pub async fn kill(context: &Context, pod: &Pod, member: Option<&Member>, id: &st
     unless_gone(context.cri.stop_container(id, left).await)
 }
 
-/// Does what takes as long as a pod has left files, on a thread that may wait.
-pub async fn aside(removal: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
-    tokio::task::spawn_blocking(removal).await.map_err(|error| Error::Invalid(format!("remove a pod's files: {error}")))?
-}
-
 /// Removes a container that has ended, with its logs and last words: one that crashes for ever would fill the disk with them.
 pub async fn remove_container(context: &Context, pod: &Pod, instance: &Instance) -> Result<()> {
     let request = cri::RemoveContainerRequest { container_id: instance.id.clone() };
@@ -431,10 +425,11 @@ pub async fn remove(context: &Context, pod: &Pod, observed: &Observed) -> Result
         context.cri.remove_pod_sandbox(&sandbox.id, request).await?;
     }
     let uid = spec::uid(pod);
-    let pod_dir = context.config.pod_dir(uid);
-    aside(move || volumes::tear_down(&pod_dir).and_then(|()| volumes::remove(&pod_dir))).await?;
+    context.volumes.remove_pod(uid).await?;
     let logs = context.config.pod_log_dir(spec::namespace(pod), spec::name(pod), uid);
-    let _ = std::fs::remove_dir_all(&logs);
+    if let Err(error) = volumes::remove_tree(&logs) {
+        tracing::warn!(path = %logs.display(), %error, "failed to remove a pod's logs");
+    }
     // Of a pod that was deleted while no kubelet watched, the class is not known.
     for class in [resources::GUARANTEED, resources::BURSTABLE, resources::BEST_EFFORT] {
         cgroup::remove(&resources::cgroup_in(&context.config.cgroup_root(), class, uid));

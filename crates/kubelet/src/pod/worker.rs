@@ -599,8 +599,7 @@ impl Worker {
 
     async fn finish(&mut self, pod: &Arc<Pod>, deleted: bool) -> Result<Next> {
         if !deleted {
-            let pod_dir = self.context.config.pod_dir(spec::uid(pod));
-            exec::aside(move || crate::volumes::tear_down(&pod_dir)).await?;
+            self.context.volumes.tear_down(spec::uid(pod)).await?;
             self.memory.cleaned = true;
             self.refreshed = None;
             return Ok(Next::Wait(Instant::now()));

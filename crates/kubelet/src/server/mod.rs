@@ -1,6 +1,7 @@
 //! The kubelet's own server: health, pods, logs, metrics, and streams into containers.
 
 mod auth;
+mod local_volumes;
 mod metrics;
 mod reply;
 mod strangers;
@@ -126,6 +127,8 @@ async fn handle(shared: Arc<Shared>, peer: Option<auth::Subject>, request: Reque
         (Method::GET, ["metrics"]) => metrics::own(&shared),
         (Method::GET, ["metrics", "resource"]) => metrics::resource(&shared).await,
         (Method::GET | Method::POST, ["exec" | "attach" | "portForward", ..]) => stream::handle(&shared, &parts, request, stop).await,
+        (Method::PUT, ["localVolumes", name]) => local_volumes::create(&shared, name).await,
+        (Method::DELETE, ["localVolumes", name]) => local_volumes::delete(&shared, name, &request).await,
         (_, ["run" | "checkpoint" | "configz" | "logs" | "debug", ..]) => {
             text(StatusCode::NOT_IMPLEMENTED, format!("{path}: not implemented\n"))
         }

@@ -7,15 +7,16 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::atomic::{File, Files};
+use super::ownership::FsGroup;
 use crate::pod::env::{self, Facts};
 use crate::pod::{resources, spec};
 use crate::room::Room;
 
 const DEFAULT_MODE: i32 = 0o644;
-/// What the smallest file takes.
+/// The space that the smallest file takes.
 const PAGE_BYTES: usize = 4096;
 
-/// Where objects come from: the API, with a memory.
+/// Reads objects from the API, through a cache.
 #[async_trait::async_trait]
 pub trait Objects: Send + Sync {
     /// A ConfigMap of the pod's namespace; none when it does not exist.
@@ -30,7 +31,7 @@ pub trait Objects: Send + Sync {
 type Data = BTreeMap<String, Vec<u8>>;
 
 /// All of a ConfigMap's data as bytes.
-pub fn config_map_data(config_map: ConfigMap) -> Data {
+fn config_map_data(config_map: ConfigMap) -> Data {
     let text = config_map.data.into_iter().flatten().map(|(key, value)| (key, value.into_bytes()));
     let binary = config_map.binary_data.into_iter().flatten().map(|(key, value)| (key, value.0));
     text.chain(binary).collect()
@@ -41,38 +42,36 @@ pub fn secret_data(secret: Secret) -> Data {
     secret.data.into_iter().flatten().map(|(key, value)| (key, value.0)).collect()
 }
 
-/// The files of a volume; none when the volume's type is not one of these.
-pub async fn files(pod: &Pod, volume: &Volume, objects: &dyn Objects, facts: &Facts, room: &mut Room) -> Result<Option<Files>, String> {
-    let maker = Maker { pod, objects, facts };
-    let mut out = Filling { files: Files::new(), room };
+/// The files of a volume of one of these types.
+pub(super) async fn files(pod: &Pod, volume: &Volume, objects: &dyn Objects, facts: &Facts, room: &mut Room) -> Result<Files, String> {
+    let projector = Projector { pod, objects, facts };
+    let mut out = Payload { files: Files::new(), room };
     if let Some(source) = &volume.config_map {
         let mode = source.default_mode.unwrap_or(DEFAULT_MODE);
-        maker.config_map(&source.name, source.items.as_deref(), source.optional, mode, &mut out).await?;
+        projector.config_map(&source.name, source.items.as_deref(), source.optional, mode, &mut out).await?;
     } else if let Some(source) = &volume.secret {
         let mode = source.default_mode.unwrap_or(DEFAULT_MODE);
         let name = source.secret_name.as_deref().unwrap_or_default();
-        maker.secret(name, source.items.as_deref(), source.optional, mode, &mut out).await?;
+        projector.secret(name, source.items.as_deref(), source.optional, mode, &mut out).await?;
     } else if let Some(source) = &volume.downward_api {
         let mode = source.default_mode.unwrap_or(DEFAULT_MODE);
-        maker.downward(source.items.iter().flatten(), mode, &mut out)?;
+        projector.downward(source.items.iter().flatten(), mode, &mut out)?;
     } else if let Some(source) = &volume.projected {
         let mode = source.default_mode.unwrap_or(DEFAULT_MODE);
         for projection in source.sources.iter().flatten() {
-            maker.projection(projection, mode, &mut out).await?;
+            projector.projection(projection, mode, &mut out).await?;
         }
-    } else {
-        return Ok(None);
     }
-    Ok(Some(out.files))
+    Ok(out.files)
 }
 
 /// A volume's files so far.
-struct Filling<'a> {
+struct Payload<'a> {
     files: Files,
     room: &'a mut Room,
 }
 
-impl Filling<'_> {
+impl Payload<'_> {
     fn add(&mut self, path: String, file: File) -> Result<(), String> {
         self.room.take(file.bytes.len().max(PAGE_BYTES))?;
         // The API takes `./name`, too.
@@ -81,20 +80,20 @@ impl Filling<'_> {
     }
 }
 
-struct Maker<'a> {
+struct Projector<'a> {
     pod: &'a Pod,
     objects: &'a dyn Objects,
     facts: &'a Facts,
 }
 
-impl Maker<'_> {
+impl Projector<'_> {
     async fn config_map(
         &self,
         name: &str,
         items: Option<&[KeyToPath]>,
         optional: Option<bool>,
         mode: i32,
-        out: &mut Filling<'_>,
+        out: &mut Payload<'_>,
     ) -> Result<(), String> {
         let data = match self.objects.config_map(self.pod, name).await? {
             Some(found) => config_map_data(found),
@@ -110,7 +109,7 @@ impl Maker<'_> {
         items: Option<&[KeyToPath]>,
         optional: Option<bool>,
         mode: i32,
-        out: &mut Filling<'_>,
+        out: &mut Payload<'_>,
     ) -> Result<(), String> {
         let data = match self.objects.secret(self.pod, name).await? {
             Some(found) => secret_data(found),
@@ -120,7 +119,7 @@ impl Maker<'_> {
         select(data, items, optional, mode, "secret", out)
     }
 
-    fn downward<'f>(&self, items: impl Iterator<Item = &'f DownwardAPIVolumeFile>, mode: i32, out: &mut Filling<'_>) -> Result<(), String> {
+    fn downward<'f>(&self, items: impl Iterator<Item = &'f DownwardAPIVolumeFile>, mode: i32, out: &mut Payload<'_>) -> Result<(), String> {
         for item in items {
             let text = if let Some(reference) = &item.field_ref {
                 env::field(self.pod, &reference.field_path, self.facts)?
@@ -139,7 +138,7 @@ impl Maker<'_> {
         Ok(())
     }
 
-    async fn projection(&self, projection: &VolumeProjection, mode: i32, out: &mut Filling<'_>) -> Result<(), String> {
+    async fn projection(&self, projection: &VolumeProjection, mode: i32, out: &mut Payload<'_>) -> Result<(), String> {
         if let Some(source) = &projection.config_map {
             self.config_map(&source.name, source.items.as_deref(), source.optional, mode, out).await
         } else if let Some(source) = &projection.secret {
@@ -149,23 +148,24 @@ impl Maker<'_> {
         } else if let Some(source) = &projection.service_account_token {
             self.token(source, mode, out).await
         } else if *projection == VolumeProjection::default() {
-            // The API server has dropped what it was, and has warned of that.
+            // The API server has dropped an unknown source, with a warning.
             Ok(())
         } else {
-            Err("this kind of projection is not implemented".into())
+            Err(format!("projections of type {} are not supported", super::plugins::type_name(projection, &[])))
         }
     }
 
-    async fn token(&self, source: &ServiceAccountTokenProjection, mode: i32, out: &mut Filling<'_>) -> Result<(), String> {
+    async fn token(&self, source: &ServiceAccountTokenProjection, mode: i32, out: &mut Payload<'_>) -> Result<(), String> {
         let seconds = source.expiration_seconds.unwrap_or(3600);
         let token = self.objects.token(self.pod, source.audience.as_deref(), seconds).await?;
         let owner = only_user(self.pod);
-        let mode = if owner.is_some() { 0o600 } else { mode as u32 };
+        // With an fsGroup, the group gets read access when the file is written.
+        let mode = if owner.is_some() || FsGroup::of(self.pod).is_some() { 0o600 } else { mode as u32 };
         out.add(source.path.clone(), File { bytes: token.into_bytes(), mode, owner })
     }
 }
 
-/// The one user that all containers run as, when there is one: a token is theirs.
+/// The user that all containers run as, if there is one. That user owns the token file.
 fn only_user(pod: &Pod) -> Option<u32> {
     let spec = pod.spec.as_ref()?;
     let of_pod = spec.security_context.as_ref().and_then(|context| context.run_as_user);
@@ -181,7 +181,7 @@ fn select(
     optional: Option<bool>,
     mode: i32,
     kind: &str,
-    out: &mut Filling<'_>,
+    out: &mut Payload<'_>,
 ) -> Result<(), String> {
     match items.filter(|items| !items.is_empty()) {
         None => data.into_iter().try_for_each(|(key, bytes)| out.add(key, File { bytes, mode: mode as u32, owner: None }))?,
@@ -206,16 +206,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_key_under_ever_more_names_comes_to_an_end() {
+    fn a_key_under_many_paths_hits_the_size_limit() {
         let items: Vec<_> = (0..200).map(|n| KeyToPath { key: "k".into(), path: n.to_string(), mode: None }).collect();
-        let mut out = Filling { files: Files::new(), room: &mut { Room::FILES } };
+        let mut out = Payload { files: Files::new(), room: &mut { Room::FILES } };
         let refused = select(Data::from([("k".into(), vec![0; 1 << 20])]), Some(&items), None, DEFAULT_MODE, "secret", &mut out);
         assert!(refused.is_err_and(|why| why.ends_with("more than 128 MiB")));
         assert_eq!(out.files.len(), 128);
     }
 
     #[test]
-    fn a_token_is_somebodys_own_only_if_all_containers_are() {
+    fn a_token_has_an_owner_only_if_all_containers_run_as_that_user() {
         for (of_pod, own, owner) in [(Some(1), None, Some(1)), (Some(1), Some(1), Some(1)), (Some(1), Some(2), None), (None, Some(2), None)]
         {
             let containers = serde_json::json!([{"name": "a"}, {"name": "b", "securityContext": {"runAsUser": own}}]);

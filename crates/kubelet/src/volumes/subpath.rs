@@ -1,49 +1,49 @@
-//! Parts of volumes that containers mount. Whoever writes to a volume can put links into it, and exchange what is there
-//! while the kubelet looks. So a part is opened from its volume, which is held open, without following links, and what was
-//! found is mounted at a place of the kubelet's own: that is what the runtime opens.
+//! `subPath` mounts. A container that writes to a volume can plant links in it, and swap them while the kubelet looks. So the subPath is
+//! opened relative to the open volume without following links, and that handle is bind mounted below the pod's directory. The runtime is
+//! given the bind mount.
 
 use std::ffi::OsStr;
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat, openat2};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, fchmod, fstat, mkdirat};
 
-/// The directory of these places in a pod's own: upstream's name.
+use super::if_present;
+use super::mount::unmount;
+use super::walk::path_of;
+
+/// The directory of the bind mounts, in a pod's directory.
 const DIRECTORY: &str = "volume-subpaths";
 
-/// Where the part of a volume is mounted that a container asks for with the mount of this position in its list.
-pub fn place(pod_dir: &Path, container: &str, index: usize) -> PathBuf {
+/// Where the subPath of the container's volume mount number `index` is bind mounted.
+pub(super) fn mount_point(pod_dir: &Path, container: &str, index: usize) -> PathBuf {
     pod_dir.join(DIRECTORY).join(container).join(index.to_string())
 }
 
-/// Mounts what `path` names in a volume at `place`, instead of what an earlier start has left there. What is missing of it is
-/// made, as directories. As upstream has it, what is mounted further below is left out.
-///
-/// # Errors
-/// When the path leads out of the volume, and when a file is where a directory should be.
-pub fn bind(volume: &Path, path: &Path, place: &Path) -> io::Result<()> {
+/// Bind mounts `path` of a volume at `target`, replacing the mount of an earlier start. Missing directories of `path` are created. As
+/// upstream, mounts below it are left out. Fails if `path` leads out of the volume.
+pub(super) fn bind(volume: &Path, path: &Path, target: &Path) -> io::Result<()> {
     let found = find(volume, path)?;
-    clear(place)?;
-    if let Some(parent) = place.parent() {
-        // The way to it in the volume may be closed to the host's users, so this one is.
+    clear(target)?;
+    if let Some(parent) = target.parent() {
+        // The directories above it in the volume may be closed to the host's users, so these are too.
         DirBuilder::new().recursive(true).mode(0o750).create(parent)?;
     }
     if found.metadata()?.is_dir() {
-        std::fs::create_dir(place)?;
+        std::fs::create_dir(target)?;
     } else {
-        File::create_new(place)?;
+        File::create_new(target)?;
     }
-    let source = format!("/proc/self/fd/{}", found.as_raw_fd());
-    mount(Some(source.as_str()), place, None::<&str>, MsFlags::MS_BIND, None::<&str>).map_err(io::Error::from)
+    Ok(mount(Some(&path_of(&found)), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
 }
 
-/// Opens what `path` names in a volume. Links lead on as long as they stay in the volume.
+/// Opens `path` in a volume. Links are followed as long as they stay in the volume.
 fn find(volume: &Path, path: &Path) -> io::Result<File> {
     let volume = volume.canonicalize()?;
     let (mut there, mut missing) = (volume.join(path), Vec::new());
@@ -54,9 +54,9 @@ fn find(volume: &Path, path: &Path) -> io::Result<File> {
         }
         there.pop();
     };
-    let inside = real.strip_prefix(&volume).map_err(|_| io::Error::other("it leads out of the volume"))?;
+    let inside = real.strip_prefix(&volume).map_err(|_| io::Error::other("the path leads out of the volume"))?;
     let inside = if inside.as_os_str().is_empty() { Path::new(".") } else { inside };
-    // All this may have been exchanged since. From here on a link is an error.
+    // Any of this may have been swapped meanwhile. From here on a link is an error.
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
     let root = nix::fcntl::open(&volume, flags | OFlag::O_NOFOLLOW, Mode::empty())?;
     let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
@@ -68,64 +68,47 @@ fn find(volume: &Path, path: &Path) -> io::Result<File> {
     Ok(found.into())
 }
 
-/// Makes a directory with the mode that its volume has, and opens it.
+/// Creates a directory with the mode of its volume, and opens it.
 fn make(parent: &OwnedFd, name: &OsStr, mode: Mode) -> nix::Result<OwnedFd> {
     let made = match mkdirat(parent, name, mode) {
         Ok(()) => true,
-        // Another pod with this volume was faster; or it is a link that leads nowhere, which is not opened.
+        // Another pod created it first; or it is a dangling link, which the next call refuses.
         Err(Errno::EEXIST) => false,
         Err(error) => return Err(error),
     };
     let directory = openat(parent, name, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?;
     if made {
-        // The process's mask has taken bits away.
+        // The umask has cleared some bits.
         fchmod(&directory, mode)?;
     }
     Ok(directory)
 }
 
-/// Takes down what is mounted for one container. Once it has started it has these mounts for itself.
+/// Removes the bind mounts of one container. Once it has started, it has its own copies of them.
 pub fn release(pod_dir: &Path, container: &str) -> io::Result<()> {
-    empty(&pod_dir.join(DIRECTORY).join(container), clear)
+    clear_all(&pod_dir.join(DIRECTORY).join(container), clear)
 }
 
-/// Takes down whatever starts that failed, or a kubelet that was killed, have left of a pod.
-pub fn release_all(pod_dir: &Path) -> io::Result<()> {
-    empty(&pod_dir.join(DIRECTORY), |container| empty(container, clear))
+/// Removes the bind mounts that failed starts, or a killed kubelet, have left of a pod.
+pub(super) fn release_all(pod_dir: &Path) -> io::Result<()> {
+    clear_all(&pod_dir.join(DIRECTORY), |container| clear_all(container, clear))
 }
 
 /// Clears each entry of a directory, which may be missing, and removes it.
-fn empty(directory: &Path, clear: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    let entries = match std::fs::read_dir(directory) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
+fn clear_all(directory: &Path, clear: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    let Some(entries) = if_present(std::fs::read_dir(directory))? else { return Ok(()) };
     for entry in entries {
         clear(&entry?.path())?;
     }
     std::fs::remove_dir(directory)
 }
 
-/// Unmounts a place and removes it, but never what is in it: that may be the host's own.
-fn clear(place: &Path) -> io::Result<()> {
-    unmount(place)?;
-    match std::fs::remove_dir(place) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(error) if error.kind() == ErrorKind::NotADirectory => std::fs::remove_file(place),
-        done => done,
-    }
-}
-
-fn unmount(place: &Path) -> nix::Result<()> {
-    let none = None::<&str>;
-    loop {
-        // What the host has mounted in the volume since appears here too. Unless it is private here, it would be unmounted there as well.
-        match mount(none, place, none, MsFlags::MS_PRIVATE | MsFlags::MS_REC, none) {
-            Ok(()) => umount2(place, MntFlags::MNT_DETACH)?,
-            // Nothing is mounted there (any more), or there is no such place.
-            Err(Errno::EINVAL | Errno::ENOENT) => return Ok(()),
-            Err(error) => return Err(error),
-        }
+/// Unmounts and removes a mount point, but never its contents: they may be a volume's data.
+fn clear(target: &Path) -> io::Result<()> {
+    unmount(target)?;
+    match if_present(std::fs::remove_dir(target)) {
+        Err(error) if error.kind() == ErrorKind::NotADirectory => std::fs::remove_file(target),
+        removed => removed.map(drop),
     }
 }
 
@@ -136,9 +119,9 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-    use nix::sched::{CloneFlags, unshare};
 
     use super::*;
+    use crate::volumes::testing::{names, private_mounts};
 
     /// A directory with `volume/real/file` and `outside/file`.
     fn directories() -> tempfile::TempDir {
@@ -151,15 +134,8 @@ mod tests {
         directory
     }
 
-    fn names(directory: &Path) -> Vec<String> {
-        let entries = std::fs::read_dir(directory).unwrap();
-        let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-        names.sort();
-        names
-    }
-
     #[test]
-    fn links_lead_on_within_the_volume_and_nothing_is_made_outside() {
+    fn links_are_followed_only_within_the_volume() {
         let directory = directories();
         let volume = directory.path().join("volume");
         for (link, target) in [("inner", "real"), ("out", "../outside"), ("nowhere", "../new"), ("up", "..")] {
@@ -192,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_has_the_volumes_mode() {
+    fn created_directories_have_the_mode_of_the_volume() {
         let directory = directories();
         let volume = directory.path().join("volume");
         std::fs::set_permissions(&volume, std::fs::Permissions::from_mode(0o777)).unwrap();
@@ -204,7 +180,7 @@ mod tests {
 
     /// A container exchanges a directory for a link, and back, all the time.
     #[test]
-    fn who_changes_the_volume_meanwhile_does_not_lead_out_of_it() {
+    fn a_concurrent_swap_does_not_lead_out_of_the_volume() {
         let directory = directories();
         let volume = directory.path().join("volume");
         let (way, trap) = (volume.join("real"), volume.join("trap"));
@@ -232,28 +208,16 @@ mod tests {
         assert_eq!(names(&directory.path().join("outside")), ["file"]);
     }
 
-    /// Gives this test's thread mounts of its own, which end with it. Where that is not allowed, it says so.
-    fn own_mounts() -> bool {
-        let none = None::<&str>;
-        let own = unshare(CloneFlags::CLONE_NEWNS).and_then(|()| mount(none, "/", none, MsFlags::MS_PRIVATE | MsFlags::MS_REC, none));
-        if let Err(error) = own {
-            eprintln!("skipped: mounts need root: {error}");
-        }
-        own.is_ok()
-    }
-
     #[test]
-    fn the_runtime_is_given_what_was_found_and_the_host_keeps_what_is_its_own() {
-        if !own_mounts() {
-            return;
-        }
+    fn a_bind_mount_survives_a_swap_and_its_release_keeps_the_hosts_mounts() {
+        let Some(_namespace) = private_mounts() else { return };
         let directory = directories();
         let (volume, pod) = (directory.path().join("volume"), directory.path().join("pod"));
         // As on most hosts, what is mounted in the volume appears wherever the volume is mounted.
         let none = None::<&str>;
         mount(Some(&volume), &volume, none, MsFlags::MS_BIND, none).unwrap();
         mount(none, &volume, none, MsFlags::MS_SHARED, none).unwrap();
-        let (whole, file) = (place(&pod, "c", 0), place(&pod, "c", 1));
+        let (whole, file) = (mount_point(&pod, "c", 0), mount_point(&pod, "c", 1));
         bind(&volume, Path::new("real/disk"), &whole).unwrap();
         // A container that starts again finds what was left of its last start.
         bind(&volume, Path::new("real"), &whole).unwrap();
@@ -272,10 +236,10 @@ mod tests {
         release(&pod, "c").unwrap();
         assert_eq!(names(&pod.join(DIRECTORY)), Vec::<String>::new());
         bind(&volume, Path::new("moved"), &whole).unwrap();
-        crate::volumes::tear_down(&pod).unwrap();
+        release_all(&pod).unwrap();
         assert_eq!(names(&pod), Vec::<String>::new());
         assert_eq!(names(&volume.join("moved")), ["disk", "file"]);
         assert_eq!(names(&volume.join("moved/disk")), ["kept"]);
-        umount2(&volume, MntFlags::MNT_DETACH).unwrap();
+        unmount(&volume).unwrap();
     }
 }
