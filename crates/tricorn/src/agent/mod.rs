@@ -33,6 +33,8 @@ pub struct Config {
     pub node_ip: IpAddr,
     /// Archives to import at every start.
     pub images_dir: PathBuf,
+    /// Where the volumes of the `local-path` StorageClass are kept.
+    pub local_storage_dir: PathBuf,
     /// Where pods' logs go.
     pub pod_logs_dir: PathBuf,
     /// The parent control group of its pods.
@@ -92,6 +94,7 @@ fn kubelet_config(config: &Config, membership: &Membership) -> Result<KubeletCon
     let mut kubelet = KubeletConfig::new(&config.name, config.node_ip, &root);
     kubelet.pod_logs_dir = absolute(&config.pod_logs_dir)?;
     kubelet.images_dir = absolute(&config.images_dir)?;
+    kubelet.local_storage_dir = absolute(&config.local_storage_dir)?;
     kubelet.cluster_dns = membership.settings.cluster_dns.parse().context("read the address of the cluster's DNS")?;
     kubelet.cluster_domain = membership.settings.cluster_domain.clone();
     kubelet.pod_cidr_all = membership.settings.cluster_cidr.clone();

@@ -37,6 +37,9 @@ pub struct Args {
     /// Image archives to import at every start [default: images in the data directory]
     #[arg(long, env = "TRICORN_IMAGES_DIR")]
     images_dir: Option<PathBuf>,
+    /// Directory for the volumes of the local-path StorageClass [default: storage in the data directory]
+    #[arg(long, env = "TRICORN_LOCAL_STORAGE_DIR")]
+    local_storage_dir: Option<PathBuf>,
     /// Where the logs of pods go
     #[arg(long, env = "TRICORN_POD_LOGS_DIR", default_value = "/var/log/pods")]
     pod_logs_dir: PathBuf,
@@ -84,6 +87,7 @@ impl Args {
         let data_dir = std::path::absolute(&self.data_dir)?;
         let config = agent::Config {
             images_dir: self.images_dir.unwrap_or_else(|| data_dir.join("images")),
+            local_storage_dir: self.local_storage_dir.unwrap_or_else(|| data_dir.join("storage")),
             data_dir,
             name,
             servers: self.server,
