@@ -47,6 +47,8 @@ pub struct ClusterConfig {
     pub server_args: Vec<String>,
     /// Further flags of `tricorn agent`.
     pub agent_args: Vec<String>,
+    /// The text of the workers' `registries.yaml`. With none, the file in the data directory is left as its user wrote it.
+    pub registries: Option<String>,
     /// Variables for all of them.
     pub env: Vec<(String, String)>,
     /// Variables for single hosts, by their names.
@@ -73,6 +75,7 @@ impl ClusterConfig {
             api_port: API_PORT,
             server_args: Vec::new(),
             agent_args: Vec::new(),
+            registries: None,
             env: Vec::new(),
             host_env: BTreeMap::new(),
             own_disks: false,
@@ -141,6 +144,7 @@ impl Cluster {
         let (dir, id) = (file.dir(), file.id());
         let hosts = launch::plan(&config, dir, &id, &Network::new(&id, config.subnet));
         if config.workers > 0 {
+            write_registries(&launch::registries_file(dir), config.registries.as_deref())?;
             progress.step("Building the test images");
             let images = launch::images_dir(dir);
             tokio::task::spawn_blocking(move || build_images(&images)).await.map_err(|e| Error::io("build images", e.into()))??;
@@ -187,6 +191,16 @@ impl Cluster {
             self.node_ready(&worker.name, true).await?;
         }
         Ok(())
+    }
+
+    /// What it was started with. Starting that again after [`Cluster::down`] brings the cluster back with its data.
+    pub fn config(&self) -> &ClusterConfig {
+        &self.config
+    }
+
+    /// The network of its hosts.
+    pub fn network(&self) -> Network {
+        Network::new(&self.file().id(), self.config.subnet)
     }
 
     /// The data directory.
@@ -344,6 +358,15 @@ fn same_shape(file: &StateFile, old: &ClusterState, config: &ClusterConfig) -> R
     Err(Error::DataDir { dir: file.dir().to_owned(), problem })
 }
 
+/// Workers always get the cluster's own file, so that they never use the machine's mirrors and credentials.
+fn write_registries(path: &Path, text: Option<&str>) -> Result<()> {
+    match text {
+        Some(text) => write_private(path, text.as_bytes()),
+        None if path.exists() => Ok(()),
+        None => write_private(path, b"# Registry mirrors and credentials of this cluster's workers. See docs/images.md.\n"),
+    }
+}
+
 fn is_ready(node: &serde_json::Value) -> bool {
     node.pointer("/status/conditions")
         .and_then(|c| c.as_array())
@@ -382,6 +405,17 @@ mod tests {
         let text = "clusters:\n- cluster:\n    server: https://172.30.0.11:6443\n  name: tricorn\n";
         let moved = with_server(text, "https://127.0.0.1:6443");
         assert_eq!(moved, "clusters:\n- cluster:\n    server: https://127.0.0.1:6443\n  name: tricorn\n");
+    }
+
+    #[test]
+    fn an_edited_registries_file_survives_the_next_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = launch::registries_file(dir.path());
+        write_registries(&path, None).unwrap();
+        assert!(path.is_file());
+        std::fs::write(&path, "mirrors: {}").unwrap();
+        write_registries(&path, None).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "mirrors: {}");
     }
 
     #[test]

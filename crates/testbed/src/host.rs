@@ -13,6 +13,7 @@ use tokio::process::{Child, Command};
 use crate::command::{HOLD, hold};
 use crate::disk::Disk;
 use crate::error::{Error, Result};
+use crate::network::gateway_of;
 use crate::process::{self, ProcessId};
 use crate::state::HostRecord;
 
@@ -27,7 +28,9 @@ pub enum Role {
 }
 
 /// The first process of a host: gives the host its own /proc, an empty /run (as after a boot), places of its own for what
-/// CNI and kubelets keep outside their data directory, and its name. Then it is [held](HOLD).
+/// CNI and kubelets keep outside their data directory, its name, and its own resolv.conf. Then it is [held](HOLD).
+///
+/// With systemd-resolved or NetworkManager, /etc/resolv.conf is a link into /run, whose target has to be created again.
 const INIT: &str = r#"set -e
 mount --make-rshared /
 mount -t proc proc /proc
@@ -37,7 +40,12 @@ hostname "$1"
 for place in /var/lib/cni /var/log/pods /var/log/containers; do
   mkdir -p "$2$place" "$place"
   mount --bind "$2$place" "$place"
-done"#;
+done
+echo "nameserver $3" > /run/testbed-resolv.conf
+chmod 644 /run/testbed-resolv.conf
+resolv=$(readlink -m /etc/resolv.conf)
+case $resolv in /run/*) mkdir -p "${resolv%/*}"; touch "$resolv" ;; esac
+[ ! -e "$resolv" ] || mount --bind /run/testbed-resolv.conf "$resolv""#;
 
 /// What a line of a host's log begins with that says how its main process ended.
 pub const ENDED: &str = "testbed: the main process has ended";
@@ -192,6 +200,7 @@ async fn start_init(record: &HostRecord, private: &Path) -> Result<(Child, Proce
     command.args([&net, "unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--"]);
     command.args(record.disk.iter().flat_map(Disk::mounting));
     command.args(["/bin/sh", "-c", &format!("{INIT}\n{HOLD}"), "init", &record.name]).arg(private);
+    command.arg(gateway_of(record.address).to_string());
     let child = hold(&what, &mut command, BOOT_DEADLINE).await?;
     let init = child.id().and_then(|id| process::child_of(id as i32));
     Ok((child, init.ok_or_else(|| Error::io(what, std::io::Error::other("its first process has ended")))?))

@@ -15,6 +15,7 @@ use crate::dial::Dialer;
 use crate::error::{Error, Result};
 use crate::network::Network;
 use crate::process::ProcessId;
+use crate::resolver::Resolver;
 use crate::state::{ClusterState, FORMAT, HostRecord, Mode, StateFile};
 
 const STOP_GRACE: Duration = Duration::from_secs(15);
@@ -26,6 +27,7 @@ pub struct Hosts {
     dialer: Dialer,
     supervisor: Option<JoinHandle<()>>,
     stop: CancellationToken,
+    _resolver: Option<Resolver>,
     _lock: Flock<std::fs::File>,
 }
 
@@ -72,12 +74,14 @@ impl Hosts {
         }
         let id = file.id();
         let network = Network::new(&id, ground.subnet);
+        let mut resolver = None;
         let hub = match ground.mode {
             Mode::Namespaces => {
                 network.create().await?;
                 for host in &hosts {
                     network.attach(&host.name, host.address).await?;
                 }
+                resolver = Some(Resolver::start(&network, &hosts)?);
                 Some(Network::netns_path(&network.hub()))
             }
             Mode::Loopback => None,
@@ -96,7 +100,7 @@ impl Hosts {
         })?;
         let stop = CancellationToken::new();
         let supervisor = tokio::spawn(crate::supervisor::Supervisor::new(file.clone(), ground.restart).run(stop.clone()));
-        Ok(Self { file: file.clone(), dialer, supervisor: Some(supervisor), stop, _lock: lock })
+        Ok(Self { file: file.clone(), dialer, supervisor: Some(supervisor), stop, _resolver: resolver, _lock: lock })
     }
 
     /// The state file, for the functions of this crate that work on hosts from outside ([`control::kill`] and others).

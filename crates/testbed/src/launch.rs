@@ -89,6 +89,7 @@ fn environment(
         Role::Server => {}
         Role::Worker => {
             set("TRICORN_NODE_IP", address.to_string());
+            set("TRICORN_PRIVATE_REGISTRY", text(&registries_file(dir)));
             set("TRICORN_CGROUP_ROOT", cgroup::host_root(id, name));
         }
     }
@@ -145,6 +146,11 @@ pub(crate) fn server_kubeconfig(dir: &Path, server: &str) -> PathBuf {
 /// Archives that every worker imports when it starts.
 pub(crate) fn images_dir(dir: &Path) -> PathBuf {
     dir.join("images")
+}
+
+/// The `registries.yaml` of every worker.
+pub(crate) fn registries_file(dir: &Path) -> PathBuf {
+    dir.join("registries.yaml")
 }
 
 /// The log of a host's main process.

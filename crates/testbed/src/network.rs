@@ -47,6 +47,12 @@ pub(crate) fn netns_lock() -> Result<Flock<std::fs::File>> {
     Flock::lock(dir, FlockArg::LockExclusive).map_err(|(_, e)| Error::io("lock /run", e.into()))
 }
 
+/// The address of the bridge in the network that `address` belongs to.
+pub(crate) fn gateway_of(address: Ipv4Addr) -> Ipv4Addr {
+    let [a, b, c, _] = address.octets();
+    Ipv4Addr::new(a, b, c, 1)
+}
+
 impl Network {
     /// The network of the cluster `id` on `subnet` (A.B.C.0, 24 bits).
     pub fn new(id: &str, subnet: Ipv4Addr) -> Self {
@@ -74,12 +80,17 @@ impl Network {
         Ipv4Addr::new(a, b, c, last)
     }
 
+    /// The bridge's own address: the hosts' gateway and DNS resolver.
+    pub fn gateway(&self) -> Ipv4Addr {
+        gateway_of(self.subnet)
+    }
+
     /// Makes the bridge.
     pub async fn create(&self) -> Result<()> {
         let hub = self.hub();
         let what = "make the cluster's network";
         self.add_netns(&hub).await?;
-        let gateway = format!("{}/24", self.address(1));
+        let gateway = format!("{}/24", self.gateway());
         let script = format!(
             "link add {BRIDGE} type bridge stp_state 0 forward_delay 0\naddr add {gateway} dev {BRIDGE}\n\
              link set lo up\nlink set {BRIDGE} up\n"
@@ -98,7 +109,7 @@ impl Network {
         let script = format!("link set dev {host} master {BRIDGE}\nlink set {host} up\n");
         run_with(&what, &["ip", "-n", &hub, "-batch", "-"], Some(&script)).await?;
         let script =
-            format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\nroute add default via {}\n", self.address(1));
+            format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\nroute add default via {}\n", self.gateway());
         run_with(&what, &["ip", "-n", &netns, "-batch", "-"], Some(&script)).await?;
         Ok(())
     }

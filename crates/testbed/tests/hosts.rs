@@ -79,6 +79,10 @@ async fn hosts_are_cut_paused_killed_and_cleared_away() {
     assert!(matches!(Cluster::start(second, &Silent).await, Err(Error::AlreadyRunning { .. })));
 
     assert!(pings(&file, "s1", "172.30.0.12").await);
+    let resolve =
+        async |name: &str| exec_command(&file, "s1", &["getent", "hosts", name].map(String::from)).unwrap().output().await.unwrap();
+    assert!(resolve("s2.tricorn.test").await.stdout.starts_with(b"172.30.0.12 "));
+    assert_eq!(resolve("unknown.test").await.status.code(), Some(2));
     tricorn_testbed::cut(&file, "s1", Some("s2")).await.unwrap();
     assert!(!pings(&file, "s1", "172.30.0.12").await);
     assert!(pings(&file, "s1", "172.30.0.1").await);
@@ -280,4 +284,24 @@ async fn pings(file: &StateFile, from: &str, address: &str) -> bool {
     let argv = ["busybox", "ping", "-c", "1", "-W", "1", address].map(String::from);
     let mut command = tricorn_testbed::exec_command(file, from, &argv).unwrap();
     command.stdout(std::process::Stdio::null()).status().await.unwrap().success()
+}
+
+#[test]
+fn data_is_not_removed_through_a_bind_mount() {
+    use nix::mount::{MsFlags, mount};
+    need_root!();
+    let dir = tempfile::tempdir().unwrap();
+    let (data, outside) = (dir.path().join("the data"), dir.path().join("outside"));
+    let volume = data.join("w1/volume");
+    std::fs::create_dir_all(&volume).unwrap();
+    std::fs::create_dir(&outside).unwrap();
+    std::fs::write(outside.join("precious"), "").unwrap();
+    mount(Some(&outside), &volume, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+
+    let refused = tricorn_testbed::remove_data(&data);
+    nix::mount::umount2(&volume, nix::mount::MntFlags::MNT_DETACH).unwrap();
+
+    assert!(refused.unwrap_err().to_string().contains("w1/volume"));
+    tricorn_testbed::remove_data(&data).unwrap();
+    assert!(!data.exists() && outside.join("precious").exists());
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use nix::sys::signal::Signal;
-use tricorn_testbed::{StateFile, clean};
+use tricorn_testbed::{StateFile, clean, remove_data};
 
 use super::up::DataDir;
 
@@ -49,5 +49,5 @@ impl Args {
 fn purge(file: &StateFile) -> Result<()> {
     // Reading it proves that the directory holds a cluster, and not somebody's home.
     file.read()?;
-    std::fs::remove_dir_all(file.dir()).with_context(|| format!("delete {}", file.dir().display()))
+    Ok(remove_data(file.dir())?)
 }

@@ -10,7 +10,7 @@ use tricorn_testbed::{Delay, StateFile, cut, delay, exec_command, heal, kill, pa
 use super::status::hosts_table;
 use super::up::DataDir;
 
-/// A hand on the hosts of `up`.
+/// Runs commands and injects faults on the hosts of a local cluster.
 #[derive(clap::Args)]
 #[command(
     arg_required_else_help = true,
