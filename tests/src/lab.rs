@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tempfile::TempDir;
 use tokio::sync::RwLockWriteGuard;
-use tricorn_testbed::{Cluster, ClusterConfig, Leaves, Silent, StateFile, Status, cut_power, exec_command, is_root, status};
+use tricorn_testbed::{
+    Cluster, ClusterConfig, Leaves, Network, Silent, StateFile, Status, cut_power, exec_command, is_root, remove_data, status,
+};
 
 use crate::command::{Ran, binary, run, run_within};
 use crate::disk::can_mount;
@@ -21,8 +22,25 @@ const LOG_LINES: usize = 60;
 pub struct Lab {
     /// The cluster.
     pub cluster: Cluster,
-    dir: TempDir,
+    dir: LabDir,
     _turn: RwLockWriteGuard<'static, ()>,
+}
+
+/// A temporary directory that, unlike `TempDir`, is never deleted through a mount below it.
+struct LabDir(PathBuf);
+
+impl LabDir {
+    fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for LabDir {
+    fn drop(&mut self) {
+        if let Err(error) = remove_data(&self.0) {
+            eprintln!("the test's directory is left behind: {error}");
+        }
+    }
 }
 
 impl Lab {
@@ -38,18 +56,22 @@ impl Lab {
         }
         let turn = alone().await;
         // Short, for the sockets below it.
-        let dir = tempfile::Builder::new().prefix("tricorn-").tempdir_in("/tmp").expect("a temporary directory");
+        let dir = LabDir(tempfile::Builder::new().prefix("tricorn-").tempdir_in("/tmp").expect("a temporary directory").keep());
         let mut config = ClusterConfig::new(dir.path().join("d"), binary());
         config.api_port = 0;
         change(&mut config);
-        let cluster = match Cluster::start(config, &Silent).await {
-            Ok(cluster) => cluster,
-            Err(error) => {
-                show_logs(dir.path());
-                panic!("the cluster did not come up: {error}");
-            }
-        };
-        Some(Self { cluster, dir, _turn: turn })
+        Some(Self { cluster: start_cluster(config, &dir).await, dir, _turn: turn })
+    }
+
+    /// Takes the cluster down and starts it again on its data, as `tricorn down` and `tricorn up` do.
+    ///
+    /// # Panics
+    /// When either fails.
+    pub async fn down_and_up(self) -> Self {
+        let Self { cluster, dir, _turn: turn } = self;
+        let config = cluster.config().clone();
+        cluster.down().await.expect("take the cluster down");
+        Self { cluster: start_cluster(config, &dir).await, dir, _turn: turn }
     }
 
     /// One server, and one worker that can [lose its power](Lab::cut_power); none where this machine has no such disks, which is said.
@@ -73,6 +95,14 @@ impl Lab {
     /// The cluster's state, for the testbed's functions.
     pub fn file(&self) -> &StateFile {
         self.cluster.file()
+    }
+
+    /// Replaces the workers' `registries.yaml`. A worker reads it when it starts.
+    ///
+    /// # Panics
+    /// When it cannot be written.
+    pub fn write_registries(&self, text: &str) {
+        std::fs::write(self.cluster.dir().join("registries.yaml"), text).expect("write registries.yaml");
     }
 
     /// A file of the test's own.
@@ -119,6 +149,16 @@ impl Lab {
         let command = command.as_std();
         let arguments: Vec<_> = command.get_args().collect();
         run_within(Duration::from_secs(30), command.get_program(), &arguments, &[]).await
+    }
+
+    /// Runs a program on the cluster's bridge, from where it reaches every host and nothing else, whichever hosts are down.
+    pub async fn on_bridge(&self, argv: &[&str]) -> Ran {
+        run("nsenter", &[&[self.bridge_namespace().as_str()], argv].concat(), &[]).await
+    }
+
+    /// The argument that takes nsenter to the bridge.
+    pub(crate) fn bridge_namespace(&self) -> String {
+        format!("--net={}", Network::netns_path(&self.cluster.network().hub()).display())
     }
 
     /// The cluster as `tricorn status` sees it.
@@ -180,6 +220,13 @@ impl Lab {
         cluster.down().await.expect("take the cluster down");
         drop(dir);
     }
+}
+
+async fn start_cluster(config: ClusterConfig, dir: &LabDir) -> Cluster {
+    Cluster::start(config, &Silent).await.unwrap_or_else(|error| {
+        show_logs(dir.path());
+        panic!("the cluster did not come up: {error}");
+    })
 }
 
 /// Shows what a cluster looked like when the test that holds this fails: its objects if it still answers, and its logs.
