@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{Bootstrap, CorruptionChecks, InitialMember, MemoryDisk, PeerListen, Store, StoreConfig};
-use std::sync::Arc;
 use tokio::net::TcpSocket;
 
 /// One of the counts of what the calling thread has read and written (proc_pid_io(5)).
@@ -13,7 +12,7 @@ pub fn counted_of_thread(name: &str) -> usize {
 
 /// A group of one.
 pub async fn alone() -> Store {
-    let mut config = StoreConfig::new("a", MemoryDisk::default());
+    let config = StoreConfig::new("a", MemoryDisk::default());
     Store::start(config).await.unwrap()
 }
 

@@ -78,7 +78,7 @@ async fn save_by(c: &mut Clients, request: Request<SnapshotRequest>, path: &Path
 fn plan(dir: &Path) -> RestoreConfig {
     RestoreConfig {
         name: "a".into(),
-        disk: Arc::new(RocksDisk::at(dir)),
+        disk: std::sync::Arc::new(RocksDisk::at(dir)),
         members: vec![InitialMember { name: "a".into(), peer_urls: vec!["http://127.0.0.1:2380".into()] }],
         token: "again".into(),
         bump_revision: 0,

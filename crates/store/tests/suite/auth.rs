@@ -5,7 +5,6 @@ use crate::group::{Group, calm, get, put, until, within};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tricorn_proto::authpb::Permission;

@@ -20,7 +20,7 @@ async fn collect(mut stream: SnapshotStream) -> Vec<u8> {
 }
 
 fn config(disk: &MemoryDisk) -> StoreConfig {
-    let mut config = StoreConfig::new("a", disk.clone());
+    let config = StoreConfig::new("a", disk.clone());
     config
 }
 

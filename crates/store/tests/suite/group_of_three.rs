@@ -166,7 +166,7 @@ async fn a_member_that_has_lost_its_disk_is_not_let_back_as_who_it_was() {
     // Neither as a founder nor as one who joins: its votes and what it acknowledged would be forgotten.
     for bootstrap in [founds, Bootstrap::Join { peers: vec![group.url(0)] }] {
         let mut config = group.config(2, PeerListen::Nowhere);
-        config.disk = Arc::new(RocksDisk::at(empty.path()));
+        config.disk = std::sync::Arc::new(RocksDisk::at(empty.path()));
         config.bootstrap = bootstrap;
         let refused = within(Store::start(config)).await.err().unwrap().to_string();
         assert!(refused.contains("has already been bootstrapped"), "{refused}");

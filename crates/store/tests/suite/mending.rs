@@ -36,7 +36,7 @@ async fn written() -> Group {
 
 fn dir(group: &Group, n: usize) -> PathBuf {
     let path = group.seats[n].storage.dir().expect("a disk in a directory");
-    path.clone()
+    path.to_owned()
 }
 
 /// The largest file of a member that has this in its name.

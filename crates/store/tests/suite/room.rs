@@ -3,7 +3,6 @@
 use crate::group::disk::Trouble;
 use crate::group::{Group, calm, get, put, until, value, within};
 use bytes::Bytes;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;

@@ -162,7 +162,7 @@ async fn a_stale_writer_is_fenced() {
 async fn what_was_acknowledged_survives_restart_and_crash() {
     let disk = MemoryDisk::default();
     let open = |disk: &MemoryDisk| {
-        let mut config = StoreConfig::new("a", disk.clone());
+        let config = StoreConfig::new("a", disk.clone());
         Store::start(config)
     };
     let store = open(&disk).await.unwrap();
