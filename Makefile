@@ -37,9 +37,8 @@ $(DIST): $(shell find Cargo.toml Cargo.lock .cargo crates proto deploy/dist depl
 test: setup-build setup-run setup-test ## Install what the tests need and run all but the long ones
 	deploy/run-tests
 
-# Our crates are optimized here; the dependencies are those of `make test`.
 test-long: setup-build setup-run setup-test ## Run the long simulations, fault runs and comparisons: after any change to the store, mvcc or etcd-api
-	CARGO_PROFILE_DEV_OPT_LEVEL=2 deploy/run-tests --ignored
+	PROFILE=release deploy/run-tests --ignored
 
 lint: setup-build setup-lint ## Check formatting, clippy, scripts, licences and the crates' layers; writes nothing
 	$(CARGO) fmt --all --check
