@@ -359,8 +359,7 @@ mod tests {
     use tricorn_store::{MemoryDisk, StoreConfig};
 
     async fn alone() -> Store {
-        let mut config = StoreConfig::new("a", MemoryDisk::default());
-        Store::start(config).await.unwrap()
+        Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap()
     }
 
     /// Writes beneath the registry, and says at which revision.

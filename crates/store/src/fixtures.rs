@@ -12,8 +12,7 @@ pub fn counted_of_thread(name: &str) -> usize {
 
 /// A group of one.
 pub async fn alone() -> Store {
-    let config = StoreConfig::new("a", MemoryDisk::default());
-    Store::start(config).await.unwrap()
+    Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap()
 }
 
 /// Three members that begin a group, with their disks.

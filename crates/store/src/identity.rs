@@ -122,8 +122,7 @@ mod tests {
         let disk = MemoryDisk::default();
         let earlier = Identity { format: OLDEST, cluster_id: 7, member_id: 1, name: "a".into(), has_log: false };
         earlier.write(&disk).unwrap();
-        let config = StoreConfig::new("a", disk.clone());
-        let store = Store::start(config).await.unwrap();
+        let store = Store::start(StoreConfig::new("a", disk.clone())).await.unwrap();
         assert_eq!(Identity::read(&disk).unwrap().unwrap().format, FORMAT);
         let noted = Some(Identity { format: FORMAT, has_log: true, ..earlier });
         let is_noted = async {

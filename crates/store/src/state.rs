@@ -581,11 +581,14 @@ mod tests {
     struct Doubtful {
         disk: MemoryDisk,
         fails: Arc<AtomicBool>,
+        /// Keeps no reference to the engines that it opens, like a directory.
+        is_unshared: bool,
     }
 
     impl Disk for Doubtful {
         fn open(&self, name: &str, purpose: Purpose) -> io::Result<Arc<dyn Engine>> {
-            self.disk.open(name, purpose)
+            let engine = self.disk.open(name, purpose)?;
+            if self.is_unshared { MemoryDisk::default().open(name, purpose) } else { Ok(engine) }
         }
 
         fn remove(&self, name: &str) -> io::Result<()> {
@@ -666,7 +669,7 @@ mod tests {
 
     #[test]
     fn a_replaced_state_goes_when_its_last_reader_has() {
-        let disk = Arc::new(MemoryDisk::default());
+        let disk = Arc::new(Doubtful { is_unshared: true, ..Doubtful::default() });
         let (state, mut to_remove) = open_on(disk.clone());
         let (mut applier, read) = (Applier::new(state.clone()).unwrap(), state.engine());
         applier.install(state.stage().unwrap()).unwrap();

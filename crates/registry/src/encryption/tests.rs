@@ -97,8 +97,10 @@ struct World {
 
 impl World {
     async fn start() -> Self {
-        let mut config = StoreConfig::new("a", MemoryDisk::default());
-        Self { store: Store::start(config).await.unwrap(), secrets: StoredResource::builtin("", "secrets", true) }
+        Self {
+            store: Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap(),
+            secrets: StoredResource::builtin("", "secrets", true),
+        }
     }
 
     async fn server(&self, providers: &[Value]) -> Registry {

@@ -20,8 +20,7 @@ async fn collect(mut stream: SnapshotStream) -> Vec<u8> {
 }
 
 fn config(disk: &MemoryDisk) -> StoreConfig {
-    let config = StoreConfig::new("a", disk.clone());
-    config
+    StoreConfig::new("a", disk.clone())
 }
 
 fn plan(disk: &MemoryDisk) -> RestoreConfig {

@@ -121,6 +121,7 @@ async fn the_low_memory_profile_stores_smaller_values_apart_from_their_records()
         store.put(PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..PutRequest::default() }, None).await.unwrap();
         let found = store.range(RangeRequest { key: "k".into(), ..RangeRequest::default() }).await.unwrap();
         store.shutdown().await.unwrap();
+        drop(store);
         let record = disk().open("state-1", Purpose::State).unwrap().peek(Table::CURRENT, b"k").unwrap().unwrap();
         assert_eq!((record.len() < bytes, found.kvs[0].value.len()), (is_apart, bytes), "{is_thrifty}");
     }

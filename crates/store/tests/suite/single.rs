@@ -161,10 +161,7 @@ async fn a_stale_writer_is_fenced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_acknowledged_survives_restart_and_crash() {
     let disk = MemoryDisk::default();
-    let open = |disk: &MemoryDisk| {
-        let config = StoreConfig::new("a", disk.clone());
-        Store::start(config)
-    };
+    let open = |disk: &MemoryDisk| Store::start(StoreConfig::new("a", disk.clone()));
     let store = open(&disk).await.unwrap();
     for n in 0..50 {
         within(store.put(put(&format!("k{n}"), "v"), None)).await.unwrap();
