@@ -43,6 +43,7 @@ async fn a_worker_runs_whatever_a_pod_asks_for() {
     hurried(&lab).await;
     excuses(&lab).await;
     fences(&lab).await;
+    admission(&lab).await;
     jobs(&lab).await;
     disruptions(&lab).await;
     owners(&lab).await;
@@ -50,6 +51,11 @@ async fn a_worker_runs_whatever_a_pod_asks_for() {
     nodes(&lab).await;
     alone(&lab, &host).await;
     certificates(&lab).await;
+    // The worker has restarted twice, and would now reject this pod if it were new.
+    until_object(&lab, "pod admitted", |pod| {
+        container(pod, "c")["restartCount"].as_i64() >= Some(1) && container(pod, "c")["ready"] == true
+    })
+    .await;
     drop(watch);
     lab.down().await;
 }
@@ -224,6 +230,21 @@ async fn excuses(lab: &Lab) {
     // It starts once what it needs is there.
     lab.kubectl("create configmap nowhere --from-literal=A=b").await.ok();
     until_object(lab, "pod unknown-config", |pod| reason(pod) != "CreateContainerConfigError").await;
+}
+
+/// A new pod with a setting that the node cannot enforce fails, and says which.
+async fn admission(lab: &Lab) {
+    lab.apply("{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: plain}, handler: runc}").await.ok();
+    for (name, field, value) in [("admitted", "runtimeClassName", json!("plain")), ("rejected", "hostUsers", json!(false))] {
+        let containers = json!([{"name": "c", "image": "tricorn.local/busybox:1", "command": ["sleep", "3600"]}]);
+        let spec = json!({"terminationGracePeriodSeconds": 0, "containers": containers, field: value});
+        lab.apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}).to_string()).await.ok();
+    }
+    until_object(lab, "pod rejected", |pod| pod["status"]["phase"] == "Failed").await;
+    lab.until_says("get pod rejected", &["PodFeatureUnsupported"]).await;
+    lab.until_says("get events --field-selector involvedObject.name=rejected", &["Warning", "spec.hostUsers"]).await;
+    ready(lab, "admitted").await;
+    lab.kubectl("delete runtimeclass plain").await.ok();
 }
 
 /// What keeps pods from the node, and the node's users from pods.

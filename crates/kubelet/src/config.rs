@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Taint;
 
+use crate::ResolvConf;
+
 /// Everything a kubelet needs to know before it talks to anybody.
 #[derive(Debug, Clone)]
 pub struct KubeletConfig {
@@ -25,6 +27,12 @@ pub struct KubeletConfig {
     pub cluster_dns: IpAddr,
     /// The cluster's DNS domain.
     pub cluster_domain: String,
+    /// The resolver configuration that pods inherit. By default [`crate::ResolvConf::default_path`].
+    pub resolv_conf: Option<PathBuf>,
+    /// Registry mirrors, TLS settings and credentials. By default [`crate::images::registries::DEFAULT_PATH`], if that exists.
+    pub private_registry: Option<PathBuf>,
+    /// Sysctls outside the safe set that pods may set: names, or prefixes that end in `*`.
+    pub allowed_unsafe_sysctls: Vec<String>,
     /// All pods' addresses, as a CIDR: what is not masqueraded.
     pub pod_cidr_all: String,
     /// Certificate that 10250 is served with, PEM.
@@ -72,6 +80,9 @@ impl KubeletConfig {
             local_storage_dir: root_dir.join("storage"),
             cluster_dns: IpAddr::from([10, 43, 0, 10]),
             cluster_domain: "cluster.local".into(),
+            resolv_conf: None,
+            private_registry: None,
+            allowed_unsafe_sysctls: Vec::new(),
             pod_cidr_all: "10.42.0.0/16".into(),
             tls_cert: root_dir.join("pki/kubelet.crt"),
             tls_key: root_dir.join("pki/kubelet.key"),
@@ -104,6 +115,16 @@ impl KubeletConfig {
     /// containerd's socket.
     pub fn containerd_socket(&self) -> PathBuf {
         self.root_dir.join("containerd/c.sock")
+    }
+
+    /// containerd's registry `config_path`, which is generated from `registries.yaml`.
+    pub fn registry_hosts_dir(&self) -> PathBuf {
+        self.root_dir.join("containerd/hosts")
+    }
+
+    /// Reads the host's resolver configuration as it is now.
+    pub fn host_resolver(&self) -> crate::Result<ResolvConf> {
+        ResolvConf::read(&self.resolv_conf.clone().unwrap_or_else(ResolvConf::default_path))
     }
 
     /// Directory of the CNI network configuration.

@@ -8,7 +8,9 @@ use tricorn_client::Recorder;
 
 use crate::config::KubeletConfig;
 use crate::cri::Cri;
+use crate::images::pull::ImagePuller;
 use crate::objects::ApiObjects;
+use crate::pod::admission::NodeFeatures;
 use crate::pod::env::Facts;
 use crate::volumes::VolumeManager;
 
@@ -45,6 +47,10 @@ pub struct Context {
     pub config: KubeletConfig,
     /// The runtime.
     pub cri: Cri,
+    /// Pulls images.
+    pub(crate) images: std::sync::Arc<ImagePuller>,
+    /// What the node can enforce.
+    pub features: NodeFeatures,
     /// The API.
     pub client: kube::Client,
     /// Events.

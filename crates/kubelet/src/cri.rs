@@ -13,7 +13,6 @@ use crate::error::{Error, Result};
 
 const QUICK: Duration = Duration::from_secs(30);
 const SLOW: Duration = Duration::from_secs(240);
-const PULL: Duration = Duration::from_mins(15);
 const MESSAGE_LIMIT_BYTES: usize = 16 << 20;
 
 /// A handle on the runtime. Cheap to clone; it connects when first used and again after the runtime was restarted.
@@ -101,8 +100,8 @@ impl Cri {
         list_images(images, ListImagesRequest) -> ListImagesResponse, "list images of", QUICK;
         /// One image, if it is there.
         image_status(images, ImageStatusRequest) -> ImageStatusResponse, "ask status of image", QUICK;
-        /// Pulls an image.
-        pull_image(images, PullImageRequest) -> PullImageResponse, "pull image", PULL;
+        /// Removes an image with all of its names.
+        remove_image(images, RemoveImageRequest) -> RemoveImageResponse, "remove image", SLOW;
         /// What images take on disk.
         image_fs_info(images, ImageFsInfoRequest) -> ImageFsInfoResponse, "ask image file system of", QUICK;
     }
@@ -120,6 +119,13 @@ impl Cri {
             cri::ExecSyncRequest { container_id: id.to_owned(), cmd: command.to_vec(), timeout: limit.as_secs_f64().ceil() as i64 };
         let mut client = self.runtime.clone();
         call("exec in container", id, limit + Duration::from_secs(10), client.exec_sync(request)).await
+    }
+
+    /// Pulls an image and returns its ID. The only call without a deadline: the caller ends it when it stalls.
+    pub async fn pull_image(&self, name: &str, auth: Option<cri::AuthConfig>) -> Result<String> {
+        let image = Some(cri::ImageSpec { image: name.to_owned(), ..Default::default() });
+        let pulled = self.images.clone().pull_image(cri::PullImageRequest { image, auth, sandbox_config: None }).await;
+        Ok(pulled.map_err(Error::runtime("pull image", name))?.into_inner().image_ref)
     }
 
     /// Whether an image is there, by any of its names.

@@ -15,8 +15,10 @@ use crate::config::KubeletConfig;
 use crate::context::{Context, Machine};
 use crate::cri::Cri;
 use crate::error::{Error, Result};
+use crate::images::pull::ImagePuller;
 use crate::manager::{Manager, Pods};
 use crate::objects::ApiObjects;
+use crate::pod::admission::NodeFeatures;
 use crate::runtime::Containerd;
 use crate::{cgroup, images, logs, node, server};
 
@@ -31,7 +33,7 @@ impl Kubelet {
     /// [`KubeletConfig::stop_pods_on_shutdown`] is set.
     ///
     /// # Errors
-    /// When containerd does not come up, or the port or the certificates cannot be used. What fails later is logged
+    /// When containerd does not come up, or `registries.yaml`, the port or the certificates cannot be used. What fails later is logged
     /// and tried again.
     pub fn run(config: KubeletConfig, client: kube::Client, stop: CancellationToken) -> BoxFuture<'static, Result<()>> {
         Box::pin(Self::work(config, client, stop))
@@ -49,9 +51,11 @@ impl Kubelet {
             cgroup::ensure(&format!("{}/{class}", config.cgroup_root()), limits)?;
         }
         let cri = Cri::new(&config.containerd_socket());
+        let puller = ImagePuller::new(&config, cri.clone())?;
+        config.host_resolver()?;
         crate::cni::drop_torn_results();
         let containerd = Containerd::start(&config, &cri).await?;
-        let result = Self::with_runtime(config.clone(), client, cri, stop).await;
+        let result = Self::with_runtime(config.clone(), client, cri, puller, stop).await;
         containerd.stop().await;
         if config.stop_pods_on_shutdown {
             let clean = tokio::task::spawn_blocking(move || crate::runtime::cleanup(&config)).await;
@@ -62,7 +66,13 @@ impl Kubelet {
         result
     }
 
-    async fn with_runtime(config: KubeletConfig, client: kube::Client, cri: Cri, stop: CancellationToken) -> Result<()> {
+    async fn with_runtime(
+        config: KubeletConfig,
+        client: kube::Client,
+        cri: Cri,
+        puller: Arc<ImagePuller>,
+        stop: CancellationToken,
+    ) -> Result<()> {
         let socket = config.containerd_socket();
         images::durable::drop_unsynced(&socket).await?;
         images::import_pause(&socket).await?;
@@ -76,8 +86,10 @@ impl Kubelet {
         let context = Arc::new(Context {
             objects: ApiObjects::new(client.clone()),
             volumes: crate::volumes::VolumeManager::new(&config, client.clone())?,
+            features: NodeFeatures::detect(&config.allowed_unsafe_sysctls),
             config,
             cri,
+            images: puller,
             client: client.clone(),
             recorder,
             services,

@@ -10,6 +10,7 @@ use std::io::{Cursor, Read, Seek, SeekFrom};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use super::reference::normalize;
 use crate::error::{Error, Result};
 
 const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -320,23 +321,6 @@ fn join(link: &str, target: &str) -> String {
     parts.join("/")
 }
 
-/// The full form of an image name: registry, repository, and tag or digest. `busybox` becomes
-/// `docker.io/library/busybox:latest`.
-pub fn normalize(name: &str) -> String {
-    let (first, rest) = name.split_once('/').unwrap_or(("", name));
-    let has_registry = first.contains(['.', ':']) || first == "localhost";
-    let mut full = match (has_registry, first.is_empty()) {
-        (true, _) => name.to_owned(),
-        (false, true) => format!("docker.io/library/{rest}"),
-        (false, false) => format!("docker.io/{name}"),
-    };
-    let last = full.rsplit('/').next().unwrap_or_default();
-    if !last.contains(':') && !last.contains('@') {
-        full.push_str(":latest");
-    }
-    full
-}
-
 /// Writes a docker archive with one layer of the given files (path, mode, bytes), in memory.
 pub fn build(name: &str, architecture: &str, files: &[(&str, u32, &[u8])], config: &Value) -> Result<Vec<u8>> {
     let failed = |source: std::io::Error| Error::Invalid(format!("build image {name}: {source}"));
@@ -382,20 +366,6 @@ pub fn build(name: &str, architecture: &str, files: &[(&str, u32, &[u8])], confi
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
-
-    #[test]
-    fn short_names_are_completed_as_docker_does() {
-        for (short, full) in [
-            ("busybox", "docker.io/library/busybox:latest"),
-            ("busybox:1.35", "docker.io/library/busybox:1.35"),
-            ("bitnami/redis", "docker.io/bitnami/redis:latest"),
-            ("localhost/x:1", "localhost/x:1"),
-            ("registry.k8s.io/pause:3.10", "registry.k8s.io/pause:3.10"),
-            ("host:5000/a/b", "host:5000/a/b:latest"),
-        ] {
-            assert_eq!(normalize(short), full);
-        }
-    }
 
     #[test]
     fn a_docker_archive_becomes_layer_config_and_manifest_in_that_order() {

@@ -35,7 +35,7 @@ pub async fn drop_unsynced(socket: &Path) -> Result<()> {
         return Ok(());
     }
     let mut client = SnapshotsClient::new(channel.clone());
-    let all = list(&mut client).await?;
+    let all = list_snapshots(&mut client).await?;
     let doubtful = doubtful(&all);
     for key in &doubtful {
         let request = snapshots::RemoveSnapshotRequest { snapshotter: SNAPSHOTTER.into(), key: (*key).into() };
@@ -81,7 +81,7 @@ pub async fn keep_synced(context: Arc<Context>, stop: CancellationToken) {
 async fn sync(socket: &Path, root: &Path) -> Result<()> {
     let mut client = SnapshotsClient::new(connect(socket).await?);
     // Before the sync: what is unpacked during it is not covered.
-    let mut new = list(&mut client).await?;
+    let mut new = list_snapshots(&mut client).await?;
     new.retain(is_unsynced);
     if new.is_empty() {
         return Ok(());
@@ -102,7 +102,7 @@ async fn sync(socket: &Path, root: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn list(client: &mut SnapshotsClient<Channel>) -> Result<Vec<Info>> {
+pub(super) async fn list_snapshots(client: &mut SnapshotsClient<Channel>) -> Result<Vec<Info>> {
     let request = snapshots::ListSnapshotsRequest { snapshotter: SNAPSHOTTER.into(), filters: Vec::new() };
     let pages = call("list", "snapshots", LIMIT, whole(client.list(in_namespace(request)))).await?;
     Ok(pages.into_iter().flat_map(|page| page.info).collect())

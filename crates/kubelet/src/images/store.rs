@@ -17,6 +17,8 @@ use crate::runtime::api::{connect, in_namespace};
 
 const CHUNK_BYTES: usize = 1 << 20;
 const LEASE_SECONDS: u64 = 3600;
+/// Marks a name that the node's administrator has imported. A pull of that name replaces the labels.
+const IMPORTED: &str = "tricorn.dev/imported";
 
 /// Imports an image archive (OCI layout or docker archive, gzip-compressed or not) through containerd's socket.
 /// Returns the names of the images. `source` names the archive in errors.
@@ -47,6 +49,13 @@ pub async fn import_pause(socket: &Path) -> Result<()> {
         &json!({"Entrypoint": ["/pause"], "User": "65535:65535"}),
     )?;
     import_plain(socket, pause::IMAGE, Cursor::new(image)).await.map(drop)
+}
+
+/// Whether the image of this complete name was imported. Every pod may use it then, also if it was pulled with a Secret before.
+pub(super) async fn is_imported(socket: &Path, name: &str) -> bool {
+    let Ok(channel) = connect(socket).await else { return false };
+    let found = api::images_client::ImagesClient::new(channel).get(in_namespace(api::GetImageRequest { name: name.to_owned() })).await;
+    found.is_ok_and(|found| found.into_inner().image.is_some_and(|image| image.labels.contains_key(IMPORTED)))
 }
 
 /// A file without a name, so that nothing is left behind whatever happens.
@@ -168,6 +177,7 @@ impl Writer {
                 size: named.size as i64,
                 ..Default::default()
             }),
+            labels: HashMap::from([(IMPORTED.to_owned(), "true".to_owned())]),
             ..Default::default()
         };
         let create = api::CreateImageRequest { image: Some(image.clone()), ..Default::default() };

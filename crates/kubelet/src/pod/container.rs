@@ -8,115 +8,12 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use tricorn_proto::cri;
 
-use super::spec::{self, Member, Role};
-use super::{env, labels, resources, security};
+use super::spec::{self, Member};
+use super::{dns, env, labels, resources, security};
 use crate::config::KubeletConfig;
 use crate::error::{Error, Result};
 use crate::room::Room;
 use crate::volumes::{self, MountedVolumes};
-
-/// The host's resolver configuration.
-const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
-/// The longest hostname the kernel takes.
-const HOSTNAME_LIMIT_BYTES: usize = 63;
-
-/// The pod's hostname.
-pub fn hostname(config: &KubeletConfig, pod: &Pod) -> String {
-    if spec::host_network(pod) {
-        return config.node_name.clone();
-    }
-    let pod_spec = pod.spec.as_ref();
-    let own = pod_spec.and_then(|spec| spec.hostname_override.clone().or_else(|| spec.hostname.clone()));
-    let mut name = own.filter(|name| !name.is_empty()).unwrap_or_else(|| spec::name(pod).to_owned());
-    if pod_spec.is_some_and(|spec| spec.set_hostname_as_fqdn == Some(true))
-        && let Some(subdomain) = pod_spec.and_then(|spec| spec.subdomain.as_deref()).filter(|subdomain| !subdomain.is_empty())
-    {
-        return format!("{name}.{subdomain}.{}.svc.{}", spec::namespace(pod), config.cluster_domain);
-    }
-    if name.len() > HOSTNAME_LIMIT_BYTES {
-        name.truncate(HOSTNAME_LIMIT_BYTES);
-        name = name.trim_end_matches(['-', '.']).to_owned();
-    }
-    name
-}
-
-/// The pod's resolver configuration, by its DNS policy.
-pub fn dns(config: &KubeletConfig, pod: &Pod) -> cri::DnsConfig {
-    let pod_spec = pod.spec.clone().unwrap_or_default();
-    let policy = pod_spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
-    let cluster = policy == "ClusterFirstWithHostNet" || (policy == "ClusterFirst" && !spec::host_network(pod));
-    let host = || host_dns(&std::fs::read_to_string(HOST_RESOLV_CONF).unwrap_or_default());
-    let mut dns = if cluster {
-        let (domain, namespace) = (&config.cluster_domain, spec::namespace(pod));
-        let mut searches = vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()];
-        searches.extend(host().searches);
-        cri::DnsConfig { servers: vec![config.cluster_dns.to_string()], searches, options: vec!["ndots:5".into()] }
-    } else if policy == "None" {
-        cri::DnsConfig::default()
-    } else {
-        host()
-    };
-    if let Some(own) = pod_spec.dns_config {
-        dns.servers.extend(own.nameservers.into_iter().flatten());
-        dns.searches.extend(own.searches.into_iter().flatten());
-        for option in own.options.into_iter().flatten() {
-            let name = option.name.unwrap_or_default();
-            dns.options.retain(|known| known.split(':').next() != Some(name.as_str()));
-            dns.options.push(option.value.map_or(name.clone(), |value| format!("{name}:{value}")));
-        }
-    }
-    let mut seen = std::collections::BTreeSet::new();
-    dns.servers.retain(|server| seen.insert(server.clone()));
-    dns.searches.retain(|search| seen.insert(search.clone()));
-    dns
-}
-
-fn host_dns(text: &str) -> cri::DnsConfig {
-    let mut dns = cri::DnsConfig::default();
-    for line in text.lines() {
-        let mut words = line.split_whitespace();
-        match words.next() {
-            Some("nameserver") => dns.servers.extend(words.map(str::to_owned)),
-            Some("search") => dns.searches = words.map(str::to_owned).collect(),
-            Some("options") => dns.options = words.map(str::to_owned).collect(),
-            _ => {}
-        }
-    }
-    dns
-}
-
-/// The text of the pod's /etc/hosts.
-pub fn hosts(config: &KubeletConfig, pod: &Pod, addresses: &[String]) -> String {
-    let pod_spec = pod.spec.clone().unwrap_or_default();
-    let mut text = if spec::host_network(pod) {
-        format!("# Kubernetes-managed hosts file (host network).\n{}", std::fs::read_to_string("/etc/hosts").unwrap_or_default())
-    } else {
-        let mut text = String::from(
-            "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n\
-             fe00::0\tip6-localnet\nfe00::0\tip6-mcastprefix\nfe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n",
-        );
-        let name = hostname(config, pod);
-        for address in addresses {
-            match pod_spec.subdomain.as_deref().filter(|subdomain| !subdomain.is_empty()) {
-                Some(subdomain) => {
-                    let domain = format!(".{subdomain}.{}.svc.{}", spec::namespace(pod), config.cluster_domain);
-                    let short = name.strip_suffix(&domain).unwrap_or(&name);
-                    text.push_str(&format!("{address}\t{short}{domain}\t{short}\n"));
-                }
-                None => text.push_str(&format!("{address}\t{name}\n")),
-            }
-        }
-        text
-    };
-    let aliases = pod_spec.host_aliases.unwrap_or_default();
-    if !aliases.is_empty() {
-        text.push_str("\n# Entries added by HostAliases.\n");
-        for alias in aliases {
-            text.push_str(&format!("{}\t{}\n", alias.ip, alias.hostnames.unwrap_or_default().join("\t")));
-        }
-    }
-    text
-}
 
 fn pod_labels(pod: &Pod) -> HashMap<String, String> {
     HashMap::from([
@@ -126,8 +23,8 @@ fn pod_labels(pod: &Pod) -> HashMap<String, String> {
     ])
 }
 
-/// The sandbox of a pod.
-pub fn sandbox_config(config: &KubeletConfig, pod: &Pod, attempt: u32) -> cri::PodSandboxConfig {
+/// The sandbox of a pod, without its DNS configuration, which only its creation needs.
+pub fn sandbox_config(config: &KubeletConfig, pod: &Pod, attempt: u32) -> Result<cri::PodSandboxConfig> {
     let mut labels = pod_labels(pod);
     for (key, value) in pod.metadata.labels.iter().flatten() {
         labels.entry(key.clone()).or_insert_with(|| value.clone());
@@ -149,17 +46,16 @@ pub fn sandbox_config(config: &KubeletConfig, pod: &Pod, attempt: u32) -> cri::P
             }
         }
     }
-    let host_network = spec::host_network(pod);
-    cri::PodSandboxConfig {
+    Ok(cri::PodSandboxConfig {
         metadata: Some(cri::PodSandboxMetadata {
             name: spec::name(pod).to_owned(),
             uid: spec::uid(pod).to_owned(),
             namespace: spec::namespace(pod).to_owned(),
             attempt,
         }),
-        hostname: if host_network { String::new() } else { hostname(config, pod) },
+        hostname: dns::hostname(config, pod).map_err(Error::Invalid)?,
         log_directory: config.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod)).to_string_lossy().into_owned(),
-        dns_config: Some(dns(config, pod)),
+        dns_config: None,
         port_mappings,
         labels,
         annotations: pod.metadata.annotations.clone().unwrap_or_default().into_iter().collect(),
@@ -169,7 +65,7 @@ pub fn sandbox_config(config: &KubeletConfig, pod: &Pod, attempt: u32) -> cri::P
             sysctls: security::sysctls(pod),
             ..Default::default()
         }),
-    }
+    })
 }
 
 /// What a container's configuration is made from.
@@ -192,6 +88,8 @@ pub struct Ingredients<'a> {
     pub addresses: &'a [String],
     /// The container whose processes an ephemeral container sees.
     pub target: Option<String>,
+    /// Whether the node can apply AppArmor profiles.
+    pub apparmor: bool,
     /// Memory of the node, bytes.
     pub node_memory_bytes: i64,
 }
@@ -231,13 +129,11 @@ pub fn container_config(parts: &Ingredients<'_>) -> Result<cri::ContainerConfig>
         tty: container.tty == Some(true),
         linux: Some(cri::LinuxContainerConfig {
             resources: Some(resources::container_resources(parts.pod, container, parts.node_memory_bytes)),
-            security_context: Some(security::container(
-                parts.pod,
-                parts.member,
-                parts.image,
-                parts.target.clone(),
-                &parts.config.seccomp_dir(),
-            )?),
+            security_context: Some(cri::LinuxContainerSecurityContext {
+                // Only a pod from before kubelet admission can have a profile on a node without AppArmor.
+                apparmor: security::apparmor(parts.pod, container).filter(|_| parts.apparmor),
+                ..security::container(parts.pod, parts.member, parts.image, parts.target.clone(), &parts.config.seccomp_dir())?
+            }),
         }),
         ..Default::default()
     })
@@ -268,14 +164,16 @@ fn mounts(parts: &Ingredients<'_>, known: &BTreeMap<String, String>) -> Result<V
     let pod_dir = parts.config.pod_dir(spec::uid(parts.pod));
     let mut mounts = volumes::container::mounts(container, parts.volumes, known, &pod_dir)?;
     let taken = |path: &str, mounts: &[cri::Mount]| mounts.iter().any(|mount| mount.container_path == path);
-    if !taken("/etc/hosts", &mounts) && parts.member.role != Role::Ephemeral {
+    if !taken("/etc/hosts", &mounts) {
         let file = pod_dir.join("etc-hosts");
-        let text = hosts(parts.config, parts.pod, parts.addresses);
+        let text = dns::hosts(parts.config, parts.pod, parts.addresses, || std::fs::read_to_string("/etc/hosts").unwrap_or_default());
         // Containers that run have this very file, and would see it empty. They can write to it, too, and make it of any size.
         let mut there = Vec::new();
         let read = std::fs::File::open(&file).and_then(|file| file.take(text.len() as u64 + 1).read_to_end(&mut there));
         if read.is_err() || there != text.as_bytes() {
             std::fs::write(&file, text).map_err(Error::io("write", &file))?;
+            // Whatever the agent's umask, a container's user must be able to read it.
+            crate::volumes::set_mode(&file, 0o644).map_err(Error::io("set mode of", &file))?;
         }
         mounts.push(plain_mount("/etc/hosts", &file));
     }

@@ -13,9 +13,9 @@ use tricorn_proto::cri;
 use super::backoff::Backoff;
 use super::container::{self, Ingredients};
 use super::env::{self, Sources};
-use super::observed::{Instance, Memory, Observed, Sandbox, State, Waiting};
+use super::observed::{Failure, Instance, Memory, Observed, Sandbox, State, Waiting};
 use super::spec::{self, Member, Role};
-use super::{labels, resources};
+use super::{admission, dns, labels, resources};
 use crate::cgroup;
 use crate::context::Context;
 use crate::error::{Error, Result, unless_gone};
@@ -31,16 +31,8 @@ const FALLBACK_LINES: usize = 80;
 const SERVICES_LIMIT: Duration = Duration::from_secs(30);
 const FALLBACK_LIMIT_BYTES: usize = 2048;
 
-/// A failed start, with what its status shows.
-pub struct StartFailure {
-    /// Reason and message.
-    pub waiting: Waiting,
-    /// Whether the image is what failed: its back-off is its own.
-    pub image: bool,
-}
-
-fn failure(reason: &str, message: impl std::fmt::Display) -> StartFailure {
-    StartFailure { waiting: Waiting { reason: reason.into(), message: message.to_string() }, image: false }
+fn failure(reason: &str, message: impl std::fmt::Display) -> Waiting {
+    Waiting { reason: reason.into(), message: message.to_string() }
 }
 
 /// Nanoseconds since the epoch as a time; zero is the epoch.
@@ -159,7 +151,7 @@ fn tail(bytes: &[u8], limit: usize) -> String {
 }
 
 /// Directories, volumes, cgroup, sandbox.
-pub async fn create_sandbox(context: &Context, pod: &Pod, attempt: u32) -> Result<(), StartFailure> {
+pub async fn create_sandbox(context: &Context, pod: &Pod, attempt: u32) -> Result<(), Waiting> {
     let uid = spec::uid(pod);
     let pod_dir = context.config.pod_dir(uid);
     let log_dir = context.config.pod_log_dir(spec::namespace(pod), spec::name(pod), uid);
@@ -169,25 +161,25 @@ pub async fn create_sandbox(context: &Context, pod: &Pod, attempt: u32) -> Resul
     set_up_volumes(context, pod, &[]).await?;
     let group = resources::pod_cgroup(&context.config.cgroup_root(), pod);
     cgroup::ensure(&group, resources::pod_limits(pod)).map_err(|error| failure("FailedCreatePodContainer", error))?;
-    let request = cri::RunPodSandboxRequest {
-        config: Some(container::sandbox_config(&context.config, pod, attempt)),
-        runtime_handler: String::new(),
-    };
-    if pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref()).is_some_and(|class| !class.is_empty() && class != "runc") {
-        return Err(failure("FailedCreatePodSandBox", "runtimeClassName: not implemented"));
+    run_sandbox(context, pod, attempt).await.map_err(|error| {
+        let message = format!("Failed to create pod sandbox: {error}");
+        context.recorder.event_about(spec::reference(pod, None), Warning, "FailedCreatePodSandBox", message.clone());
+        failure("FailedCreatePodSandBox", message)
+    })
+}
+
+async fn run_sandbox(context: &Context, pod: &Pod, attempt: u32) -> Result<()> {
+    let (dns_config, warnings) = dns::resolver(&context.config, pod, context.config.host_resolver()?);
+    for warning in warnings {
+        context.recorder.event_about(spec::reference(pod, None), Warning, "DNSConfigForming", warning);
     }
-    match context.cri.run_pod_sandbox(&spec::display(pod), request).await {
-        Ok(_) => Ok(()),
-        Err(error) => {
-            let message = format!("Failed to create pod sandbox: {error}");
-            context.recorder.event_about(spec::reference(pod, None), Warning, "FailedCreatePodSandBox", message.clone());
-            Err(failure("FailedCreatePodSandBox", message))
-        }
-    }
+    let config = cri::PodSandboxConfig { dns_config: Some(dns_config), ..container::sandbox_config(&context.config, pod, attempt)? };
+    let request = cri::RunPodSandboxRequest { config: Some(config), runtime_handler: String::new() };
+    context.cri.run_pod_sandbox(&spec::display(pod), request).await.map(drop)
 }
 
 /// Makes the volumes or refreshes them; a failure is an event.
-pub async fn set_up_volumes(context: &Context, pod: &Pod, addresses: &[String]) -> Result<MountedVolumes, StartFailure> {
+pub async fn set_up_volumes(context: &Context, pod: &Pod, addresses: &[String]) -> Result<MountedVolumes, Waiting> {
     let facts = context.facts(addresses, pod);
     let warn = |reason: &str, message| context.recorder.event_about(spec::reference(pod, None), Warning, reason, message);
     context.volumes.set_up(pod, &context.objects, &facts, &warn).await.map_err(|error| failure("FailedMount", error))
@@ -209,26 +201,24 @@ pub struct Start<'a> {
 
 impl Start<'_> {
     /// Volumes and environment: what may take long, and may be given up at any point.
-    pub async fn prepare(&self, image: &cri::Image) -> Result<cri::CreateContainerRequest, StartFailure> {
+    pub async fn prepare(&self, image: &cri::Image) -> Result<cri::CreateContainerRequest, Waiting> {
         let context = self.context;
         let Some(sandbox) = self.observed.sandbox() else { return Err(failure("RunContainerError", "the pod has no sandbox")) };
         let volumes = set_up_volumes(context, self.pod, &sandbox.addresses)
             .await
-            .map_err(|failed| failure("CreateContainerConfigError", failed.waiting.message))?;
+            .map_err(|failed| failure("CreateContainerConfigError", failed.message))?;
         let config = self.config(image, &volumes, sandbox).await.map_err(|message| {
             self.warning("Failed", format!("Error: {message}"));
             failure("CreateContainerConfigError", message)
         })?;
-        Ok(cri::CreateContainerRequest {
-            pod_sandbox_id: sandbox.id.clone(),
-            config: Some(config),
-            sandbox_config: Some(container::sandbox_config(&context.config, self.pod, sandbox.attempt)),
-        })
+        let sandbox_config = container::sandbox_config(&context.config, self.pod, sandbox.attempt);
+        let sandbox_config = sandbox_config.map_err(|error| failure("CreateContainerConfigError", error))?;
+        Ok(cri::CreateContainerRequest { pod_sandbox_id: sandbox.id.clone(), config: Some(config), sandbox_config: Some(sandbox_config) })
     }
 
     /// Creates the container and starts it; answers with its id. To be awaited to its end: the runtime goes on with a call that was given
     /// up, and what it makes then appears after the pod was looked at.
-    pub async fn launch(&self, request: cri::CreateContainerRequest) -> Result<String, StartFailure> {
+    pub async fn launch(&self, request: cri::CreateContainerRequest) -> Result<String, Waiting> {
         let (context, name) = (self.context, &self.member.container.name);
         let created = context.cri.create_container(name, request).await.map_err(|error| {
             self.warning("Failed", format!("Error: {error}"));
@@ -256,60 +246,12 @@ impl Start<'_> {
         self.context.recorder.event_about(spec::reference(self.pod, Some(&self.member.container.name)), Warning, reason, message);
     }
 
-    /// The image, pulled if the policy says so. That may be given up at any point.
-    pub async fn image(&self) -> Result<cri::Image, StartFailure> {
-        let name = self.member.container.image.clone().unwrap_or_default();
-        let policy = self.member.container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
-        let present = self.context.cri.image(&name).await.map_err(|error| failure("ImageInspectError", error))?;
-        match (present, policy) {
-            (Some(image), policy) if policy != "Always" => {
-                self.normal("Pulled", format!("Container image \"{name}\" already present on machine and can be accessed by the pod"));
-                Ok(image)
-            }
-            (None, "Never") => {
-                let message = format!("Container image \"{name}\" is not present with pull policy of Never");
-                self.warning("ErrImageNeverPull", message.clone());
-                Err(StartFailure { waiting: Waiting { reason: "ErrImageNeverPull".into(), message }, image: true })
-            }
-            _ => self.pull(&name).await,
-        }
-    }
-
-    async fn pull(&self, name: &str) -> Result<cri::Image, StartFailure> {
-        self.normal("Pulling", format!("Pulling image \"{name}\""));
-        let request = cri::PullImageRequest {
-            image: Some(cri::ImageSpec { image: name.to_owned(), ..Default::default() }),
-            sandbox_config: Some(container::sandbox_config(&self.context.config, self.pod, 0)),
-            ..Default::default()
-        };
-        let started = std::time::Instant::now();
-        let pulled = async {
-            self.context.cri.pull_image(name, request).await?;
-            self.context.cri.image(name).await
-        };
-        let failed = |message: String| StartFailure { waiting: Waiting { reason: "ErrImagePull".into(), message }, image: true };
-        match pulled.await {
-            Ok(Some(image)) => {
-                self.normal(
-                    "Pulled",
-                    format!("Successfully pulled image \"{name}\" in {:?}. Image size: {} bytes.", started.elapsed(), image.size),
-                );
-                Ok(image)
-            }
-            Ok(None) => Err(failed(format!("image \"{name}\" is not there after pulling it"))),
-            Err(error) => {
-                // Whoever has no registry finds out here what to do instead.
-                let remedy = "without a registry, bring it with `tricorn image import`";
-                self.warning("Failed", format!("Failed to pull image \"{name}\": {error}; {remedy}"));
-                self.warning("Failed", "Error: ErrImagePull".into());
-                Err(failed(error.to_string()))
-            }
-        }
-    }
-
     async fn config(&self, image: &cri::Image, volumes: &MountedVolumes, sandbox: &Sandbox) -> Result<cri::ContainerConfig, String> {
         let context = self.context;
         let container = &self.member.container;
+        if self.member.role == Role::Ephemeral {
+            admission::check_container(self.pod, container, &context.features).map_err(|rejection| rejection.message)?;
+        }
         let sources = self.sources().await?;
         let links = self.pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
         // A container keeps the variables that it has begun with, and finds the API by them.
@@ -331,6 +273,7 @@ impl Start<'_> {
             volumes,
             addresses: &sandbox.addresses,
             target,
+            apparmor: context.features.apparmor,
             node_memory_bytes: context.machine.memory_bytes,
         })
         .map_err(|error| error.to_string())
@@ -438,24 +381,10 @@ pub async fn remove(context: &Context, pod: &Pod, observed: &Observed) -> Result
 }
 
 /// Remembers a failed start and when to try again.
-pub fn remember_failure(memory: &mut Memory, name: &str, image_name: &str, failed: StartFailure, now: Timestamp) {
-    let retry = |delay: Duration| now.checked_add(delay).unwrap_or(now);
-    if failed.image {
-        let backoff = Backoff::next(memory.pulls.get(name).copied(), now);
-        memory.pulls.insert(name.to_owned(), backoff);
-        let mut waiting = failed.waiting;
-        if waiting.reason == "ErrImagePull" && memory.failures.contains_key(name) {
-            waiting = Waiting {
-                reason: "ImagePullBackOff".into(),
-                message: format!("Back-off pulling image \"{image_name}\": ErrImagePull: {}", waiting.message),
-            };
-        }
-        memory.failures.insert(name.to_owned(), super::observed::Failure { waiting, retry_at: retry(backoff.delay) });
-    } else {
-        let backoff = Backoff::next(memory.restarts.get(name).copied(), now);
-        memory.restarts.insert(name.to_owned(), backoff);
-        memory.failures.insert(name.to_owned(), super::observed::Failure { waiting: failed.waiting, retry_at: retry(backoff.delay) });
-    }
+pub fn remember_failure(memory: &mut Memory, name: &str, waiting: Waiting, now: Timestamp) {
+    let backoff = Backoff::next(memory.restarts.get(name).copied(), now);
+    memory.restarts.insert(name.to_owned(), backoff);
+    memory.failures.insert(name.to_owned(), Failure { waiting, retry_at: now.checked_add(backoff.delay).unwrap_or(now) });
 }
 
 #[cfg(test)]

@@ -170,7 +170,7 @@ pub struct Memory {
     /// Restart back-off by container name.
     pub restarts: BTreeMap<String, super::backoff::Backoff>,
     /// Image pull back-off by container name.
-    pub pulls: BTreeMap<String, super::backoff::Backoff>,
+    pub pulls: BTreeMap<String, super::image::FailedPull>,
     /// Containers that could not be started, by name.
     pub failures: BTreeMap<String, Failure>,
     /// The sandbox or the volumes could not be made.

@@ -146,14 +146,6 @@ impl<'a> Planner<'a> {
         if self.input.memory.ending.is_some() {
             return self.terminate(self.own_grace(), false);
         }
-        // PodSecurity asks less of such a pod, since no kubelet on Linux runs it.
-        if pod.spec.as_ref().and_then(|spec| spec.os.as_ref()).is_some_and(|os| os.name != "linux") && !spec::ended(pod) {
-            self.plan.ending = Some(Waiting {
-                reason: "PodOSNotSupported".into(),
-                message: "Pod was rejected: Failed to admit pod as the OS field doesn't match node OS".into(),
-            });
-            return self.terminate(self.own_grace(), false);
-        }
         if spec::ended(pod) || self.all_done() {
             return self.terminate(self.own_grace(), false);
         }

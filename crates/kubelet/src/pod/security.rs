@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use k8s_openapi::api::core::v1::{Pod, PodSecurityContext, SeccompProfile, SecurityContext};
+use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSecurityContext, SeccompProfile, SecurityContext};
 use tricorn_proto::cri;
 use tricorn_proto::cri::security_profile::ProfileType;
 
@@ -63,7 +63,38 @@ pub fn sandbox(pod: &Pod) -> cri::LinuxSandboxSecurityContext {
 
 /// Kernel parameters of the pod.
 pub fn sysctls(pod: &Pod) -> std::collections::HashMap<String, String> {
-    pod_context(pod).sysctls.into_iter().flatten().map(|sysctl| (sysctl.name, sysctl.value)).collect()
+    pod_context(pod).sysctls.into_iter().flatten().map(|sysctl| (dotted_sysctl(&sysctl.name), sysctl.value)).collect()
+}
+
+/// A sysctl's name with dots. In a name whose first separator is a slash, dots and slashes have swapped roles.
+pub fn dotted_sysctl(name: &str) -> String {
+    if name.matches(['.', '/']).next() != Some("/") {
+        return name.to_owned();
+    }
+    name.split('/').map(|part| part.replace('.', "/")).collect::<Vec<_>>().join(".")
+}
+
+/// The AppArmor profile that a container asks for: in its own field, in the deprecated annotation, or in the pod's field.
+pub fn apparmor_profile(pod: &Pod, container: &Container) -> Option<AppArmorProfile> {
+    let annotated = || {
+        let value =
+            pod.metadata.annotations.as_ref()?.get(&format!("container.apparmor.security.beta.kubernetes.io/{}", container.name))?;
+        let (kind, name) = match value.as_str() {
+            "runtime/default" => ("RuntimeDefault", None),
+            "unconfined" => ("Unconfined", None),
+            other => ("Localhost", Some(other.strip_prefix("localhost/")?.to_owned())),
+        };
+        Some(AppArmorProfile { type_: kind.into(), localhost_profile: name })
+    };
+    let own = container.security_context.as_ref().and_then(|context| context.app_armor_profile.clone());
+    own.or_else(annotated).or_else(|| pod_context(pod).app_armor_profile)
+}
+
+/// The same for the runtime, which applies its default profile to a container without one.
+pub fn apparmor(pod: &Pod, container: &Container) -> Option<cri::SecurityProfile> {
+    let profile = apparmor_profile(pod, container)?;
+    let kind = ProfileType::from_str_name(&profile.type_)?;
+    Some(cri::SecurityProfile { profile_type: kind as i32, localhost_ref: profile.localhost_profile.unwrap_or_default() })
 }
 
 const MASKED: [&str; 12] = [
@@ -115,7 +146,8 @@ pub fn container(
         }),
         ..Default::default()
     };
-    if !privileged && own.proc_mount.as_deref() != Some("Unmasked") {
+    // `procMount: Unmasked` is safe only in a user namespace. Admission rejects it, and an older pod's new containers are masked.
+    if !privileged {
         context.masked_paths = MASKED.map(str::to_owned).to_vec();
         context.readonly_paths = READ_ONLY.map(str::to_owned).to_vec();
     }
@@ -155,5 +187,24 @@ mod tests {
     fn a_profile_is_one_of_the_nodes_whatever_it_is_called() {
         let own = SeccompProfile { type_: "Localhost".into(), localhost_profile: Some("localhost//dev/zero".into()) };
         assert_eq!(profile(Some(&own), Path::new("/node/seccomp")).localhost_ref, "/node/seccomp/localhost//dev/zero");
+    }
+
+    #[test]
+    fn proc_stays_masked_without_a_user_namespace() {
+        let containers = serde_json::json!([{"name": "c", "securityContext": {"procMount": "Unmasked"}}]);
+        let pod: Pod = serde_json::from_value(serde_json::json!({"spec": {"hostUsers": false, "containers": containers}})).unwrap();
+        let context = container(&pod, &spec::members(&pod)[0], &cri::Image::default(), None, Path::new("/")).unwrap();
+        assert!(context.masked_paths.contains(&"/proc/kcore".to_owned()) && context.readonly_paths.contains(&"/proc/sys".to_owned()));
+    }
+
+    #[test]
+    fn a_container_overrides_the_apparmor_profile_of_its_pod() {
+        let own = serde_json::json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": "own"}});
+        let containers = serde_json::json!([{"name": "a", "securityContext": own}, {"name": "b"}]);
+        let spec = serde_json::json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"}}, "containers": containers});
+        let pod: Pod = serde_json::from_value(serde_json::json!({"spec": spec})).unwrap();
+        let profiles = spec::members(&pod).into_iter().map(|member| apparmor(&pod, &member.container).unwrap());
+        let profiles: Vec<_> = profiles.map(|profile| (profile.profile_type(), profile.localhost_ref)).collect();
+        assert_eq!(profiles, [(ProfileType::Localhost, "own".into()), (ProfileType::Unconfined, String::new())]);
     }
 }

@@ -159,6 +159,11 @@ pub fn host_network(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|spec| spec.host_network).unwrap_or(false)
 }
 
+/// The name of the pod's RuntimeClass.
+pub fn runtime_class(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.runtime_class_name.as_deref().filter(|name| !name.is_empty())
+}
+
 /// The grace period a pod that is being deleted has, in seconds.
 pub fn deletion_grace_seconds(pod: &Pod) -> i64 {
     pod.metadata

@@ -70,6 +70,10 @@ pub fn status(input: Input<'_>) -> PodStatus {
         ..old.clone()
     };
     status.conditions = Some(conditions(&input, &status, &old, phase));
+    // kubectl would show a container's waiting reason in place of the reason for the rejection.
+    if status.message.as_ref().is_some_and(|message| message.starts_with(super::admission::REJECTED)) {
+        (status.init_container_statuses, status.container_statuses) = (None, None);
+    }
     status
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
@@ -21,11 +22,11 @@ use tricorn_client::EventKind::{Normal, Warning};
 use tricorn_proto::cri::Image;
 
 use super::backoff::Backoff;
-use super::observed::{Failure, Observed, ProbeResults, State};
+use super::observed::{Failure, Observed, ProbeResults, State, Waiting};
 use super::plan::{self, Action, Plan};
 use super::spec::{self, Member, Role};
 use super::status;
-use super::{exec, observed::Memory};
+use super::{admission, exec, image, observed::Memory};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::probe::{Kind, Prober, Report};
@@ -134,6 +135,8 @@ struct Worker {
     observed: Observed,
     looked: Instant,
     first: bool,
+    /// Whether admission has accepted or rejected the pod.
+    checked: bool,
     probes: HashMap<(String, Kind), AbortOnDropHandle<()>>,
     reports: (mpsc::Sender<Report>, mpsc::Receiver<Report>),
     kills: JoinSet<String>,
@@ -153,7 +156,7 @@ struct Worker {
 /// An image that is on its way.
 struct Pull {
     name: Option<String>,
-    image: oneshot::Receiver<Result<Image, exec::StartFailure>>,
+    image: oneshot::Receiver<Result<Image, Waiting>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -184,6 +187,7 @@ impl Worker {
             observed: Observed::default(),
             looked: Instant::now(),
             first: true,
+            checked: false,
             probes: HashMap::new(),
             reports: mpsc::channel(REPORTS_LIMIT),
             kills: JoinSet::new(),
@@ -252,6 +256,10 @@ impl Worker {
             let message = format!("{} probe {failure}", report.kind.title());
             self.context.recorder.event_about(spec::reference(&pod, Some(&report.container)), Warning, "Unhealthy", message);
         }
+        if let Some(warning) = &report.warning {
+            let message = format!("{} probe warning: {warning}", report.kind.title());
+            self.context.recorder.event_about(spec::reference(&pod, Some(&report.container)), Warning, "ProbeWarning", message);
+        }
         if let Some(decision) = report.decision {
             let results = self.memory.probes.entry(report.container_id).or_default();
             match report.kind {
@@ -273,6 +281,7 @@ impl Worker {
         if std::mem::take(&mut self.first) {
             self.adopt(pod, &members);
         }
+        self.admit(pod).await?;
         let mut plan = self.plan(pod, &members);
         if let Some(ending) = plan.ending.take() {
             if !ending.reason.is_empty() {
@@ -298,6 +307,25 @@ impl Worker {
             self.refresh(pod, &plan).await;
         }
         acted.and(reported).map(|()| Next::Wait(self.next_look(&plan)))
+    }
+
+    /// Fails a new pod that admission rejects. A pod that already has a sandbox goes on, whichever version of the kubelet started it.
+    async fn admit(&mut self, pod: &Pod) -> Result<()> {
+        let is_ending = spec::ended(pod) || pod.metadata.deletion_timestamp.is_some() || self.memory.forgotten;
+        if self.checked || is_ending || !self.observed.sandboxes.is_empty() {
+            return Ok(());
+        }
+        let mut handler = None;
+        if let Some(name) = spec::runtime_class(pod) {
+            let class = Api::<RuntimeClass>::all(self.context.client.clone()).get_opt(name).await;
+            handler = class.map_err(Error::api("get", format!("RuntimeClass {name}")))?.map(|class| class.handler);
+        }
+        if let Err(Waiting { reason, message }) = admission::check_pod(pod, handler.as_deref(), &self.context.features) {
+            self.context.recorder.event_about(spec::reference(pod, None), Warning, &reason, message.clone());
+            self.memory.ending = Some(Waiting { reason, message: format!("{}{message}", admission::REJECTED) });
+        }
+        self.checked = true;
+        Ok(())
     }
 
     async fn carry_out(&mut self, pod: &Arc<Pod>, members: &[Member], actions: &[Action]) -> Result<Next> {
@@ -417,7 +445,7 @@ impl Worker {
         for (name, waiting) in &plan.waiting {
             let (kind, message) = match waiting.reason.as_str() {
                 "CrashLoopBackOff" => (Warning, format!("Back-off restarting failed container {name} in pod {}", spec::display(pod))),
-                "ImagePullBackOff" => (Normal, waiting.message.split(": ").next().unwrap_or_default().to_owned()),
+                image::IMAGE_PULL_BACK_OFF => (Normal, waiting.message.split(": ").next().unwrap_or_default().to_owned()),
                 _ => continue,
             };
             if self.told.insert(name.clone(), waiting.message.clone()).as_ref() != Some(&waiting.message) {
@@ -478,17 +506,20 @@ impl Worker {
                         self.refreshed = Some(Instant::now());
                     }
                     Err(failed) => {
-                        tracing::warn!(pod = spec::display(pod), error = failed.waiting.message, "prepare pod");
+                        tracing::warn!(pod = spec::display(pod), error = failed.message, "prepare pod");
                         let retry_at = Timestamp::now().checked_add(RETRY).unwrap_or(Timestamp::MAX);
-                        self.memory.pod_failure = Some(Failure { waiting: failed.waiting, retry_at });
+                        self.memory.pod_failure = Some(Failure { waiting: failed, retry_at });
                     }
                 }
                 Ok(Next::Again)
             }
             Action::Start { name, attempt } => {
                 let Some(member) = members.iter().find(|member| member.container.name == *name) else { return Ok(Next::Again) };
-                let Some(image) = self.image(pod, member, *attempt).await else { return Ok(Next::Wait(Instant::now())) };
-                self.start(pod, member, *attempt, image).await;
+                match self.image(pod, member).await {
+                    None => return Ok(Next::Wait(Instant::now())),
+                    Some(Ok(image)) => self.start(pod, member, *attempt, &image).await,
+                    Some(Err(waiting)) => image::remember_failure(&mut self.memory, &member.container, waiting, Timestamp::now()),
+                }
                 Ok(Next::Again)
             }
             Action::Kill { id, name, grace, message } => {
@@ -517,14 +548,14 @@ impl Worker {
     }
 
     /// The image of a container, or why there is none. Nothing while it is on its way: the worker is woken when it has come.
-    async fn image(&mut self, pod: &Arc<Pod>, member: &Member, attempt: u32) -> Option<Result<Image, exec::StartFailure>> {
+    async fn image(&mut self, pod: &Arc<Pod>, member: &Member) -> Option<Result<Image, Waiting>> {
         let container = &member.container;
         let mut pull = self.pulls.remove(&container.name).filter(|pull| pull.name == container.image).unwrap_or_else(|| {
-            let (context, pod, member, observed, wake) =
-                (self.context.clone(), pod.clone(), member.clone(), self.observed.clone(), self.wake.clone());
+            let (context, pod, wanted, wake) = (self.context.clone(), pod.clone(), container.clone(), self.wake.clone());
+            let failed = self.memory.pulls.get(&container.name).cloned();
             let (come, image) = oneshot::channel();
             let task = tokio::spawn(async move {
-                drop(come.send(exec::Start { context: &context, pod: &pod, member: &member, attempt, observed: &observed }.image().await));
+                drop(come.send(image::ensure(&context, &pod, &wanted, failed.as_ref()).await));
                 wake.notify_one();
             });
             Pull { name: container.image.clone(), image, _task: AbortOnDropHandle::new(task) }
@@ -536,7 +567,7 @@ impl Worker {
         ended.ok()
     }
 
-    async fn start(&mut self, pod: &Arc<Pod>, member: &Member, attempt: u32, image: Result<Image, exec::StartFailure>) {
+    async fn start(&mut self, pod: &Arc<Pod>, member: &Member, attempt: u32, image: &Image) {
         let name = &member.container.name;
         let now = Timestamp::now();
         if self.observed.latest(name).is_some_and(|last| last.exit_code().is_some()) {
@@ -551,7 +582,7 @@ impl Worker {
             biased;
             _ = deleted => return,
             () = self.forgotten.cancelled() => return,
-            prepared = Box::pin(async { start.prepare(&image?).await }) => prepared,
+            prepared = Box::pin(start.prepare(image)) => prepared,
         };
         match async { start.launch(prepared?).await }.await {
             Ok(id) => {
@@ -568,9 +599,8 @@ impl Worker {
                 });
             }
             Err(failed) => {
-                let image = member.container.image.clone().unwrap_or_default();
-                tracing::info!(pod = spec::display(pod), container = name, error = failed.waiting.message, "start container");
-                exec::remember_failure(&mut self.memory, name, &image, failed, now);
+                tracing::info!(pod = spec::display(pod), container = name, error = failed.message, "start container");
+                exec::remember_failure(&mut self.memory, name, failed, now);
             }
         }
     }
@@ -635,7 +665,7 @@ impl Worker {
         // One that is being deleted may take hours to end, and needs its token for that. What else it has mounted may be deleted with it.
         let ending = pod.metadata.deletion_timestamp.is_some().then(|| crate::volumes::with_tokens_only(pod));
         if let Err(failed) = exec::set_up_volumes(&self.context, ending.as_ref().unwrap_or(pod), self.observed.addresses()).await {
-            tracing::warn!(pod = spec::display(pod), error = failed.waiting.message, "refresh volumes");
+            tracing::warn!(pod = spec::display(pod), error = failed.message, "refresh volumes");
         }
         self.refreshed = Some(Instant::now());
     }

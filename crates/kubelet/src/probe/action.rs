@@ -1,43 +1,33 @@
 //! What probes and hooks do: run a command in the container, ask over HTTP, TCP or gRPC, or sleep.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
+use super::http::HttpGet;
 use crate::cri::Cri;
 use crate::pod::env::expand;
 use crate::pod::status::named_port;
 use crate::room::Room;
 
 /// Output of a probe that is kept for its event.
-const OUTPUT_LIMIT_BYTES: usize = 10 << 10;
+pub(super) const OUTPUT_LIMIT_BYTES: usize = 10 << 10;
+
+/// How an action went: a success, perhaps with a warning, or a failure with its cause.
+pub type Outcome = Result<Option<String>, String>;
 
 /// One action, with everything resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Run a command in the container.
     Exec(Vec<String>),
-    /// GET a URL.
-    Http {
-        /// Where to connect.
-        address: String,
-        /// TLS, without checking the certificate.
-        tls: bool,
-        /// Path and query.
-        path: String,
-        /// Value of the Host header.
-        host: String,
-        /// More headers.
-        headers: Vec<(String, String)>,
-    },
+    /// GET a URL, for a probe: the status decides.
+    HttpProbe(HttpGet),
+    /// GET a URL, for a hook: as upstream, any response is a success.
+    HttpHook(HttpGet),
     /// Open a connection.
     Tcp(String),
     /// Ask the gRPC health service.
@@ -66,24 +56,21 @@ fn join(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-fn http(get: &HTTPGetAction, container: &Container, address: IpAddr) -> Result<Action, String> {
-    let port = port(container, &get.port)?;
+fn http(get: &HTTPGetAction, container: &Container, address: IpAddr, user_agent: &'static str) -> Result<HttpGet, String> {
     let host = get.host.clone().filter(|host| !host.is_empty()).unwrap_or_else(|| address.to_string());
-    let mut path = get.path.clone().unwrap_or_else(|| "/".into());
-    if !path.starts_with('/') {
-        path.insert(0, '/');
+    let scheme = if get.scheme.as_deref() == Some("HTTPS") { "https" } else { "http" };
+    let path = get.path.as_deref().unwrap_or_default();
+    let url = format!("{scheme}://{}/{}", join(&host, port(container, &get.port)?), path.strip_prefix('/').unwrap_or(path));
+    let headers = get.http_headers.iter().flatten().map(|header| (header.name.clone(), header.value.clone())).collect();
+    Ok(HttpGet { url: url.parse().map_err(|error| format!("invalid URL {url:?}: {error}"))?, headers, user_agent })
+}
+
+fn judge(status: http::StatusCode) -> Outcome {
+    match status.as_u16() {
+        200..300 => Ok(None),
+        code @ 300..400 => Ok(Some(format!("Probe terminated redirects at statuscode {code}: only those to the same host are followed"))),
+        code => Err(format!("HTTP probe failed with statuscode: {code}")),
     }
-    let address = join(&host, port);
-    let headers: Vec<(String, String)> =
-        get.http_headers.iter().flatten().map(|header| (header.name.clone(), header.value.clone())).collect();
-    let own_host = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("host")).map(|(_, value)| value.clone());
-    Ok(Action::Http {
-        host: own_host.unwrap_or_else(|| address.clone()),
-        address,
-        tls: get.scheme.as_deref() == Some("HTTPS"),
-        path,
-        headers,
-    })
 }
 
 impl Action {
@@ -95,7 +82,7 @@ impl Action {
             let mut room = Room::COMMAND;
             exec.command.iter().flatten().map(|word| expand(word, &known, &mut room)).collect::<Result<_, _>>().map(Self::Exec)
         } else if let Some(get) = &probe.http_get {
-            http(get, container, address)
+            http(get, container, address, "kube-probe/1.36").map(Self::HttpProbe)
         } else if let Some(socket) = &probe.tcp_socket {
             let host = socket.host.clone().filter(|host| !host.is_empty()).unwrap_or_else(|| address.to_string());
             Ok(Self::Tcp(join(&host, port(container, &socket.port)?)))
@@ -112,7 +99,7 @@ impl Action {
         if let Some(exec) = &hook.exec {
             Ok(Self::Exec(exec.command.clone().unwrap_or_default()))
         } else if let Some(get) = &hook.http_get {
-            http(get, container, address)
+            http(get, container, address, "kube-lifecycle/1.36").map(Self::HttpHook)
         } else if let Some(sleep) = &hook.sleep {
             Ok(Self::Sleep(Duration::from_secs(sleep.seconds.max(0) as u64)))
         } else {
@@ -122,21 +109,22 @@ impl Action {
 
     /// Runs it; an error says in what way it failed.
     pub async fn run(&self, cri: &Cri, container_id: &str, limit: Duration) -> Result<(), String> {
-        self.try_run(cri, container_id, limit).await.unwrap_or_else(|error| Err(error.to_string()))
+        self.try_run(cri, container_id, limit).await.map_err(|error| error.to_string())?.map(drop)
     }
 
     /// The same, but an error of the runtime is told apart: it says nothing of the container.
-    pub async fn try_run(&self, cri: &Cri, container_id: &str, limit: Duration) -> crate::Result<Result<(), String>> {
+    pub async fn try_run(&self, cri: &Cri, container_id: &str, limit: Duration) -> crate::Result<Outcome> {
         let network = async {
             Ok(match self {
-                Self::Http { address, tls, path, host, headers } => get(address, *tls, path, host, headers).await,
-                Self::Tcp(address) => connect(address).await.map(drop),
-                Self::Grpc { address, service } => grpc(*address, service).await,
+                Self::HttpProbe(get) => get.send().await.and_then(judge),
+                Self::HttpHook(get) => get.send().await.map(|_| None),
+                Self::Tcp(address) => connect(address).await.map(|_| None),
+                Self::Grpc { address, service } => grpc(*address, service).await.map(|()| None),
                 Self::Sleep(duration) => {
                     tokio::time::sleep(*duration).await;
-                    Ok(())
+                    Ok(None)
                 }
-                Self::Exec(command) => exec(cri, container_id, command, limit).await?,
+                Self::Exec(command) => exec(cri, container_id, command, limit).await?.map(|()| None),
             })
         };
         // A command's time is the runtime's to keep; it kills the process.
@@ -144,10 +132,9 @@ impl Action {
         match tokio::time::timeout(outer, network).await {
             Ok(result) => result,
             Err(_) => Ok(Err(match self {
-                Self::Http { address, tls, path, .. } => format!(
-                    "Get \"{}://{address}{path}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)",
-                    if *tls { "https" } else { "http" }
-                ),
+                Self::HttpProbe(get) | Self::HttpHook(get) => {
+                    format!("Get \"{}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)", get.url)
+                }
                 Self::Tcp(address) => format!("dial tcp {address}: i/o timeout"),
                 Self::Grpc { address, .. } => {
                     format!("timeout: failed to connect service \"{address}\" within {limit:?}: context deadline exceeded")
@@ -176,7 +163,7 @@ async fn exec(cri: &Cri, container_id: &str, command: &[String], limit: Duration
 }
 
 /// A connection, or an error in the words of Go's net package.
-async fn connect(address: &str) -> Result<TcpStream, String> {
+pub(super) async fn connect(address: &str) -> Result<TcpStream, String> {
     TcpStream::connect(address).await.map_err(|error| {
         let why = match error.kind() {
             std::io::ErrorKind::ConnectionRefused => "connect: connection refused".to_owned(),
@@ -186,64 +173,6 @@ async fn connect(address: &str) -> Result<TcpStream, String> {
         };
         format!("dial tcp {address}: {why}")
     })
-}
-
-async fn get(address: &str, tls: bool, path: &str, host: &str, headers: &[(String, String)]) -> Result<(), String> {
-    let url = format!("{}://{address}{path}", if tls { "https" } else { "http" });
-    let failed = |error: String| format!("Get \"{url}\": {error}");
-    let stream = connect(address).await.map_err(failed)?;
-    let status = if tls {
-        let name = address.rsplit_once(':').map_or(address, |(name, _)| name).trim_matches(['[', ']']).to_owned();
-        let name = rustls::pki_types::ServerName::try_from(name).map_err(|error| failed(error.to_string()))?;
-        // Pods sign for themselves.
-        let trusting = tricorn_pki::unverified_client_config().map_err(|error| error.to_string())?;
-        let connector = tokio_rustls::TlsConnector::from(Arc::new(trusting));
-        let stream = connector.connect(name, stream).await.map_err(|error| failed(error.to_string()))?;
-        request(stream, path, host, headers).await
-    } else {
-        request(stream, path, host, headers).await
-    };
-    match status.map_err(failed)? {
-        (200..400, _) => Ok(()),
-        (code, _) => Err(format!("HTTP probe failed with statuscode: {code}")),
-    }
-}
-
-async fn request<S>(stream: S, path: &str, host: &str, headers: &[(String, String)]) -> Result<(u16, Bytes), String>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let text = |error: &dyn std::fmt::Display| error.to_string();
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| text(&error))?;
-    let mut request = http::Request::get(path).header("host", host.as_bytes());
-    let has = |name: &str| headers.iter().any(|(known, _)| known.eq_ignore_ascii_case(name));
-    if !has("user-agent") {
-        request = request.header("user-agent", "kube-probe/1.36");
-    }
-    if !has("accept") {
-        request = request.header("accept", "*/*");
-    }
-    for (name, value) in headers.iter().filter(|(name, _)| !name.eq_ignore_ascii_case("host")) {
-        // As text it would have to be ASCII.
-        request = request.header(name, value.as_bytes());
-    }
-    let request = request.header("connection", "close").body(Empty::<Bytes>::new()).map_err(|error| text(&error))?;
-    let exchange = async {
-        let response = sender.send_request(request).await.map_err(|error| text(&error))?;
-        let code = response.status().as_u16();
-        // A body that is too long is not the probe's concern: only the code is.
-        let body = Limited::new(response.into_body(), OUTPUT_LIMIT_BYTES).collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-        Ok((code, body))
-    };
-    tokio::pin!(connection);
-    tokio::pin!(exchange);
-    tokio::select! {
-        result = &mut exchange => result,
-        ended = &mut connection => match ended {
-            Ok(()) => exchange.await,
-            Err(error) => Err(text(&error)),
-        },
-    }
 }
 
 /// The two messages of the standard health service.
@@ -273,27 +202,5 @@ async fn grpc(address: SocketAddr, service: &str) -> Result<(), String> {
     match answer.into_inner().status {
         SERVING => Ok(()),
         status => Err(format!("service unhealthy (responded with \"{status}\")")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_header_need_not_be_ascii() {
-        let (near, far) = tokio::io::duplex(1024);
-        let container = async {
-            let (mut far, mut head) = (BufReader::new(far), String::new());
-            while !head.ends_with("\r\n\r\n") && far.read_line(&mut head).await.unwrap() > 0 {}
-            far.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
-            head
-        };
-        let headers = [("X-Town".to_owned(), "Zürich".to_owned())];
-        let (answer, head) = tokio::join!(request(near, "/", "pod", &headers), container);
-        assert_eq!(answer, Ok((204, Bytes::new())));
-        assert!(head.contains("x-town: Zürich\r\n"), "{head}");
     }
 }

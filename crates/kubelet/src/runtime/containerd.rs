@@ -147,10 +147,14 @@ fn may_lower_oom_score() -> bool {
         .is_some_and(|mask| mask & 1 << 24 != 0)
 }
 
+/// A path as a TOML string, whose escapes are those of JSON.
+pub fn toml_path(path: &Path) -> String {
+    serde_json::Value::from(path.to_string_lossy()).to_string()
+}
+
 /// containerd's configuration file, version 2.
 pub fn configuration(config: &KubeletConfig, may_lower_oom_score: bool) -> String {
     let directory = config.containerd_dir();
-    let quoted = |path: &Path| serde_json::Value::from(path.to_string_lossy()).to_string();
     format!(
         r#"version = 2
 root = {root}
@@ -169,6 +173,9 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
   enable_unprivileged_icmp = true
   enable_unprivileged_ports = true
 
+  [plugins."io.containerd.grpc.v1.cri".registry]
+    config_path = {registry_hosts}
+
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = {cni_bin}
     conf_dir = {cni_conf}
@@ -186,14 +193,15 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
         Root = {runc_root}
         SystemdCgroup = false
 "#,
-        root = quoted(&config.containerd_root()),
-        state = quoted(&directory.join("state")),
-        socket = quoted(&config.containerd_socket()),
+        root = toml_path(&config.containerd_root()),
+        state = toml_path(&directory.join("state")),
+        socket = toml_path(&config.containerd_socket()),
         pause = pause::IMAGE,
         restrict = !may_lower_oom_score,
-        cni_bin = quoted(&config.cni_bin_dir),
-        cni_conf = quoted(&config.cni_conf_dir()),
-        runc = quoted(&config.runc),
-        runc_root = quoted(&directory.join("runc")),
+        registry_hosts = toml_path(&config.registry_hosts_dir()),
+        cni_bin = toml_path(&config.cni_bin_dir),
+        cni_conf = toml_path(&config.cni_conf_dir()),
+        runc = toml_path(&config.runc),
+        runc_root = toml_path(&directory.join("runc")),
     )
 }

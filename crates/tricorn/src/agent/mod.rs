@@ -35,6 +35,12 @@ pub struct Config {
     pub images_dir: PathBuf,
     /// Where the volumes of the `local-path` StorageClass are kept.
     pub local_storage_dir: PathBuf,
+    /// `registries.yaml`, if not the default one.
+    pub private_registry: Option<PathBuf>,
+    /// The host's resolver configuration, if not the default one.
+    pub resolv_conf: Option<PathBuf>,
+    /// Sysctls outside the safe set that pods may set.
+    pub allowed_unsafe_sysctls: Vec<String>,
     /// Where pods' logs go.
     pub pod_logs_dir: PathBuf,
     /// The parent control group of its pods.
@@ -95,6 +101,9 @@ fn kubelet_config(config: &Config, membership: &Membership) -> Result<KubeletCon
     kubelet.pod_logs_dir = absolute(&config.pod_logs_dir)?;
     kubelet.images_dir = absolute(&config.images_dir)?;
     kubelet.local_storage_dir = absolute(&config.local_storage_dir)?;
+    kubelet.private_registry = config.private_registry.clone();
+    kubelet.resolv_conf = config.resolv_conf.clone();
+    kubelet.allowed_unsafe_sysctls = config.allowed_unsafe_sysctls.clone();
     kubelet.cluster_dns = membership.settings.cluster_dns.parse().context("read the address of the cluster's DNS")?;
     kubelet.cluster_domain = membership.settings.cluster_domain.clone();
     kubelet.pod_cidr_all = membership.settings.cluster_cidr.clone();

@@ -40,6 +40,15 @@ pub struct Args {
     /// Directory for the volumes of the local-path StorageClass [default: storage in the data directory]
     #[arg(long, env = "TRICORN_LOCAL_STORAGE_DIR")]
     local_storage_dir: Option<PathBuf>,
+    /// Registry mirrors, TLS settings and credentials, in k3s' format [default: /etc/tricorn/registries.yaml, if it exists]
+    #[arg(long, env = "TRICORN_PRIVATE_REGISTRY", value_name = "FILE")]
+    private_registry: Option<PathBuf>,
+    /// The host's resolver configuration [default: /etc/resolv.conf; for pods, systemd-resolved's own file if that names only its stub]
+    #[arg(long, env = "TRICORN_RESOLV_CONF", value_name = "FILE")]
+    resolv_conf: Option<PathBuf>,
+    /// Sysctls outside Kubernetes' safe set that pods may set, such as net.core.somaxconn or kernel.msg*
+    #[arg(long, env = "TRICORN_ALLOWED_UNSAFE_SYSCTLS", value_delimiter = ',', value_name = "NAMES")]
+    allowed_unsafe_sysctls: Vec<String>,
     /// Where the logs of pods go
     #[arg(long, env = "TRICORN_POD_LOGS_DIR", default_value = "/var/log/pods")]
     pod_logs_dir: PathBuf,
@@ -84,6 +93,8 @@ impl Args {
                 self.cni_bin_dir.display()
             );
         }
+        // The kubelet reads it only after the worker has joined, which may wait for a server.
+        tricorn_kubelet::images::registries::Registries::load(self.private_registry.as_deref())?;
         let data_dir = std::path::absolute(&self.data_dir)?;
         let config = agent::Config {
             images_dir: self.images_dir.unwrap_or_else(|| data_dir.join("images")),
@@ -94,6 +105,9 @@ impl Args {
             token: self.token,
             token_file: self.token_file,
             node_ip: self.node_ip.map_or_else(|| own_address("--node-ip"), Ok)?,
+            private_registry: self.private_registry,
+            resolv_conf: self.resolv_conf,
+            allowed_unsafe_sysctls: self.allowed_unsafe_sysctls,
             pod_logs_dir: self.pod_logs_dir,
             cgroup_root: self.cgroup_root,
             labels: self.node_label.iter().map(|label| read_label(label)).collect::<Result<BTreeMap<_, _>>>()?,

@@ -6,15 +6,19 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
+use tricorn_kubelet::images;
 use tricorn_testbed::StateFile;
 
-/// Container images without a registry.
+/// Import, list and remove the container images of workers.
 #[derive(clap::Args)]
 #[command(
     arg_required_else_help = true,
-    after_help = "Examples:\n  tricorn image import app.tar                       into every worker of `tricorn up`\n  tricorn image import --data-dir /var/lib/tricorn app.tar.gz   into the worker that runs there"
+    after_help = "Examples:\n  tricorn image import app.tar                       into every worker of `tricorn up`\n  tricorn image import --data-dir /var/lib/tricorn app.tar.gz   into the worker that runs there\n  tricorn image list\n  tricorn image remove app:1"
 )]
 pub struct Args {
+    /// The data directory of `tricorn up`, or of one worker
+    #[arg(long, global = true, env = "TRICORN_DATA_DIR", default_value = "./tricorn-data")]
+    data_dir: PathBuf,
     #[command(subcommand)]
     verb: Verb,
 }
@@ -23,36 +27,92 @@ pub struct Args {
 enum Verb {
     /// Import OCI layouts or docker archives, plain or gzip-compressed
     Import {
-        /// The data directory of `tricorn up`, or of one worker
-        #[arg(long, env = "TRICORN_DATA_DIR", default_value = "./tricorn-data")]
-        data_dir: PathBuf,
         /// The archives
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
+    /// List images
+    #[command(visible_alias = "ls")]
+    List,
+    /// Remove images that no pod uses
+    #[command(visible_alias = "rm")]
+    Remove {
+        /// Names, or IDs as `list` shows them
+        #[arg(required = true)]
+        images: Vec<String>,
+    },
 }
+
+/// A worker's name and the socket of its containerd.
+type Worker = (String, PathBuf);
 
 impl Args {
     /// Does what the verb says.
-    #[allow(clippy::print_stdout)]
     pub async fn run(self) -> Result<()> {
-        let Verb::Import { data_dir, files } = self.verb;
-        for (worker, socket) in workers(&data_dir)? {
-            for file in &files {
-                let opened = File::open(file).with_context(|| format!("open {}", file.display()))?;
-                let name = file.display().to_string();
-                let images = tricorn_kubelet::images::import(&socket, &name, BufReader::new(opened)).await;
-                for image in images.with_context(|| format!("import {name} into {worker}"))? {
-                    println!("{worker}: {image}");
-                }
-            }
+        let workers = workers(&self.data_dir)?;
+        match self.verb {
+            Verb::Import { files } => import(&workers, &files).await,
+            Verb::List => list(&workers).await,
+            Verb::Remove { images } => remove(&workers, &images).await,
         }
-        Ok(())
     }
 }
 
+#[allow(clippy::print_stdout)]
+async fn import(workers: &[Worker], files: &[PathBuf]) -> Result<()> {
+    for (worker, socket) in workers {
+        for file in files {
+            let opened = File::open(file).with_context(|| format!("open {}", file.display()))?;
+            let name = file.display().to_string();
+            let images = images::import(socket, &name, BufReader::new(opened)).await;
+            for image in images.with_context(|| format!("import {name} into {worker}"))? {
+                println!("{worker}: {image}");
+            }
+        }
+    }
+    Ok(())
+}
+
+#[allow(clippy::print_stdout)]
+async fn list(workers: &[Worker]) -> Result<()> {
+    let (mut rows, mut errors) = (vec![["WORKER", "IMAGE", "ID", "SIZE"].map(str::to_owned)], Vec::new());
+    for (worker, socket) in workers {
+        match images::list(socket).await {
+            Ok(images) => rows.extend(images.into_iter().map(|image| {
+                [worker.clone(), image.name.clone(), image.short_id().to_owned(), format!("{:.1}MB", image.size_bytes as f64 / 1e6)]
+            })),
+            Err(error) => errors.push(format!("list the images of {worker}: {error}")),
+        }
+    }
+    let [worker_width, name_width, id_width] = [0, 1, 2].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or_default());
+    for [worker, name, id, size] in rows {
+        println!("{worker:worker_width$}   {name:name_width$}   {id:id_width$}   {size}");
+    }
+    if errors.is_empty() { Ok(()) } else { bail!(errors.join("\n")) }
+}
+
+/// Goes on after a failure, so that one stopped worker or one image in use does not keep the others.
+#[allow(clippy::print_stdout)]
+async fn remove(workers: &[Worker], names: &[String]) -> Result<()> {
+    let mut errors = Vec::new();
+    for name in names {
+        let mut absent = 0;
+        for (worker, socket) in workers {
+            match images::remove(socket, name).await {
+                Ok(true) => println!("{worker}: removed {name}"),
+                Ok(false) => absent += 1,
+                Err(error) => errors.push(format!("remove {name} from {worker}: {error}")),
+            }
+        }
+        if absent == workers.len() {
+            errors.push(format!("no worker has the image {name}: see `tricorn image list`"));
+        }
+    }
+    if errors.is_empty() { Ok(()) } else { bail!(errors.join("\n")) }
+}
+
 /// The workers of a cluster of `up`, or the one whose directory it is, each with its containerd's socket.
-fn workers(data_dir: &Path) -> Result<Vec<(String, PathBuf)>> {
+fn workers(data_dir: &Path) -> Result<Vec<Worker>> {
     let socket = |dir: &Path| dir.join("agent/containerd/c.sock");
     if socket(data_dir).exists() {
         return Ok(vec![(data_dir.display().to_string(), socket(data_dir))]);

@@ -1,6 +1,7 @@
 //! Probes: actions against a container, repeated, and what their outcomes come to.
 
 pub mod action;
+pub mod http;
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -83,6 +84,8 @@ pub struct Report {
     pub decision: Option<bool>,
     /// That the probe "failed" or "errored" this time, and why.
     pub failure: Option<String>,
+    /// What is doubtful about a success.
+    pub warning: Option<String>,
 }
 
 /// One probe of one running container.
@@ -125,6 +128,7 @@ impl Prober {
                 Ok(action) => action.try_run(&self.cri, &self.container_id, limit).await,
                 Err(error) => Ok(Err(error.clone())),
             };
+            let warning = outcome.as_ref().ok().and_then(|outcome| outcome.clone().ok()).flatten();
             let (decision, failure) = match outcome {
                 Ok(outcome) => (tracker.observe(outcome.is_ok()), outcome.err().map(|why| format!("failed: {why}"))),
                 // Else a restart of containerd would have healthy containers killed.
@@ -136,8 +140,9 @@ impl Prober {
                 kind: self.kind,
                 decision,
                 failure,
+                warning,
             };
-            let silent = report.decision.is_none() && report.failure.is_none();
+            let silent = report.decision.is_none() && report.failure.is_none() && report.warning.is_none();
             if !silent && self.reports.send(report).await.is_err() {
                 return;
             }

@@ -1,9 +1,12 @@
 //! One pod on the node: what is observed of it, what is to be done about it, what is reported.
 
+pub mod admission;
 pub mod backoff;
 pub mod container;
+pub mod dns;
 pub mod env;
 pub mod exec;
+pub mod image;
 pub mod observed;
 pub mod phase;
 pub mod plan;

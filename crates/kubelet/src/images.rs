@@ -1,0 +1,17 @@
+//! Container images on the node: pulls from registries, imports of archives, the built-in pause image, and recovery after a power loss.
+
+mod access;
+pub mod archive;
+pub(crate) mod credentials;
+pub(crate) mod durable;
+mod hosts;
+mod inventory;
+pub mod pause;
+mod progress;
+pub(crate) mod pull;
+pub(crate) mod reference;
+pub mod registries;
+mod store;
+
+pub use inventory::{ListedImage, list, remove};
+pub use store::{import, import_pause};
