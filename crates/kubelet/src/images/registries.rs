@@ -91,7 +91,13 @@ impl Registries {
         }
         // A snippet would show the lines around an error, and so passwords.
         let options = serde_saphyr::options! { with_snippet: false };
-        let file: Option<File> = serde_saphyr::from_reader_with_options(yaml, options).map_err(|error| redact(&error.to_string()))?;
+        let file: Option<File> = serde_saphyr::from_reader_with_options(yaml, options).map_err(|error| {
+            let has_nbsp = String::from_utf8_lossy(yaml).contains('\u{a0}');
+            let hint = if has_nbsp { "; the file has non-breaking spaces, which YAML does not treat as spaces" } else { "" };
+            let (for_programmers, for_users) =
+                ("cannot deserialize null into string; use Option<String>", "a value is missing, or starts with ! and needs quotes");
+            format!("{}{hint}", redact(&error.to_string()).replace(for_programmers, for_users))
+        })?;
         let file = file.unwrap_or_default();
         let mut registries = Self::default();
         for (key, entry) in file.mirrors.unwrap_or_default() {
@@ -315,9 +321,10 @@ configs:
             ("configs: {a.test: {password:hunter2}}", "unknown field `password`"),
             ("configs: {a.test: {auth: {auth: hunter2}}}", "base64"),
             ("configs: {a.test: {auth: hunter2}}", "line 1"),
+            ("configs:\n  a.test:\n    auth:\n      password:\u{a0}hunter2\n", "non-breaking spaces"),
             ("configs:\n  a.test:\n    auth:\n      password: hunter2\n     username: u\n", "line 5"),
             ("configs:\n  a.test:\n    auth:\n      username: u\n      password: *hunter2\n", "line 5"),
-            ("configs:\n  a.test:\n    auth:\n      username: u\n      password: !hunter2\n", "a"),
+            ("configs:\n  a.test:\n    auth:\n      username: u\n      password: !hunter2\n", "needs quotes at line 5"),
             ("configs: {a.test: {tls: {ca_file: ca.pem}}}", "configs.a.test.tls: ca_file /nonexistent/ca.pem cannot be read"),
             ("configs: {a.test: {tls: {ca_file: /dev/null}}}", "holds no certificate"),
             ("configs: {a.test: {tls: {key_file: \"hunter2\\n\"}}}", "not its content"),
