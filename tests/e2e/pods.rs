@@ -234,7 +234,7 @@ async fn excuses(lab: &Lab) {
 
 /// A new pod with a setting that the node cannot enforce fails, and says which.
 async fn admission(lab: &Lab) {
-    lab.apply("{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: plain}, handler: runc}").await.ok();
+    lab.apply("apiVersion: node.k8s.io/v1\nkind: RuntimeClass\nmetadata: {name: plain}\nhandler: runc").await.ok();
     for (name, field, value) in [("admitted", "runtimeClassName", json!("plain")), ("rejected", "hostUsers", json!(false))] {
         let containers = json!([{"name": "c", "image": "tricorn.local/busybox:1", "command": ["sleep", "3600"]}]);
         let spec = json!({"terminationGracePeriodSeconds": 0, "containers": containers, field: value});
