@@ -109,7 +109,7 @@ async fn a_server_directory_opens_and_serves_every_object() {
     // Controllers may write the status meanwhile.
     let stable = |object: &Value| {
         let metadata = ["name", "uid", "creationTimestamp", "generation", "labels"].map(|field| &object["metadata"][field]);
-        json!([metadata, ["kind", "spec", "data", "binaryData", "rules"].map(|field| &object[field])])
+        (json!(metadata), ["kind", "spec", "data", "binaryData", "rules"].map(|field| object[field].clone()))
     };
     assert_eq!(served.iter().map(stable).collect::<Vec<_>>(), recorded["items"].as_array().unwrap().iter().map(stable).collect::<Vec<_>>());
 
