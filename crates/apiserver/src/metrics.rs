@@ -129,6 +129,7 @@ pub(crate) fn all(server: &Server) -> Result<String, Status> {
     all.register("apiserver_requested_deprecated_apis", "1 for each deprecated kind that was asked for", deprecated.clone());
     server.limits.flow.iter().for_each(|flow| flow.register(&mut all));
     server.config.audit.iter().for_each(|audit| audit.register(&mut all));
+    tricorn_client::register_metrics(&mut all);
     let objects = Family::<[(&str, String); 1], Gauge>::default();
     for endpoint in server.endpoints.load().all() {
         if let Some(count) = server.registry.count(&endpoint.stored) {

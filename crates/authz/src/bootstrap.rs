@@ -6,6 +6,7 @@ use crate::Rule;
 
 const CLUSTER: &str = include_str!("../tables/cluster.txt");
 const CONTROLLERS: &str = include_str!("../tables/controllers.txt");
+const BUILTIN_CONTROLLERS: &str = include_str!("../tables/builtin_controllers.txt");
 const NAMESPACES: &str = include_str!("../tables/namespaces.txt");
 const TRUST_BUNDLES: &str = include_str!("../tables/trust_bundles.txt");
 
@@ -16,7 +17,7 @@ const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "updat
 
 /// All bootstrap ClusterRoles, ClusterRoleBindings, Roles and RoleBindings, roles before bindings.
 pub fn bootstrap_objects() -> Vec<Value> {
-    objects(&[(CLUSTER, ""), (CONTROLLERS, "system:controller:"), (NAMESPACES, "")])
+    objects(&[(CLUSTER, ""), (CONTROLLERS, "system:controller:"), (BUILTIN_CONTROLLERS, "system:controller:"), (NAMESPACES, "")])
 }
 
 /// The role and the binding that come on top where ClusterTrustBundles are served: every service account may read them.
@@ -192,16 +193,17 @@ mod tests {
 
     #[test]
     fn every_line_of_the_tables_is_understood() {
-        for line in [CLUSTER, CONTROLLERS, NAMESPACES].iter().flat_map(|t| t.lines()).filter(|l| l.starts_with(' ')) {
+        for line in [CLUSTER, CONTROLLERS, BUILTIN_CONTROLLERS, NAMESPACES].iter().flat_map(|t| t.lines()).filter(|l| l.starts_with(' ')) {
             let words: Vec<&str> = line.split_whitespace().collect();
             assert!(rule(&words).is_some(), "{line}");
         }
         let objects = bootstrap_objects();
         let count = |kind: &str| objects.iter().filter(|o| o["kind"] == kind).count();
-        assert_eq!((count("ClusterRole"), count("Role"), count("RoleBinding")), (69, 7, 7));
+        let own = BUILTIN_CONTROLLERS.lines().filter(|line| line.starts_with("role ")).count();
+        assert_eq!((count("ClusterRole"), count("Role"), count("RoleBinding")), (69 + own, 7, 7));
         let of_controllers = |o: &&Value| o["metadata"]["name"].as_str().is_some_and(|n| n.starts_with("system:controller:"));
         let controllers = objects.iter().filter(of_controllers).filter(|o| o["kind"] == "ClusterRoleBinding").count();
-        assert_eq!((count("ClusterRoleBinding"), controllers), (50, 38));
+        assert_eq!((count("ClusterRoleBinding"), controllers), (50 + own, 38 + own));
         for binding in objects.iter().filter(|o| o["roleRef"].is_object()) {
             let role =
                 objects.iter().find(|r| r["kind"] == binding["roleRef"]["kind"] && r["metadata"]["name"] == binding["roleRef"]["name"]);

@@ -59,7 +59,7 @@ pub fn retrying<K: Send + 'static>(what: &str, events: BoxStream<'static, watche
 }
 
 /// Hands `take` all objects and then their changes, until `shutdown`; and all objects again whenever changes have been missed, as by a panic. It runs on the watching
-/// task, and must not wait. Who wants to look objects up takes a [`Shared`](crate::Shared).
+/// task, and must not wait. Who wants to look objects up takes a [`Informer`](crate::Informer).
 ///
 /// Whole objects come without their managed fields; a `K` that is metadata alone says itself what it reads.
 ///

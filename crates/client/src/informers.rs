@@ -1,58 +1,127 @@
-//! The shared caches of one client: each kind is watched once, whoever asks.
+//! The informers of one client: each resource is watched once, however many components read it.
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::fmt::Debug;
+use std::ops::Deref;
+use std::sync::{Arc, Weak};
 
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+use kube::core::ApiResource;
 use kube::runtime::watcher;
-use kube::{Api, Client};
+use kube::{Api, Client, Resource};
 use parking_lot::Mutex;
-use tokio_util::sync::CancellationToken;
+use serde::de::DeserializeOwned;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use crate::objects::Kind;
-use crate::shared::Shared;
+use crate::{Informer, Kind, PartialObjectMetadata};
+
+/// A running watch, whatever its kind.
+struct Watch {
+    stop: CancellationToken,
+    is_current: Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>,
+}
 
 struct Inner {
     client: Client,
     shutdown: CancellationToken,
-    caches: Mutex<HashMap<TypeId, Box<dyn Any + Send + Sync>>>,
+    typed: Mutex<HashMap<(TypeId, Option<String>), Box<dyn Any + Send + Sync>>>,
+    metadata: Mutex<HashMap<ApiResource, Weak<MetadataWatch>>>,
+    watches: Mutex<Vec<Watch>>,
     tasks: TaskTracker,
 }
 
-/// Shared caches, started when first asked for and fed until shutdown.
+/// Shared informers, each started when it is first asked for.
 #[derive(Clone)]
 pub struct Informers {
     inner: Arc<Inner>,
 }
 
+struct MetadataWatch {
+    informer: Informer<PartialObjectMetadata>,
+    _stop: DropGuard,
+}
+
+/// A share in the metadata informer of one resource. The watch ends when the last share is dropped.
+#[derive(Clone)]
+pub struct MetadataInformer(Arc<MetadataWatch>);
+
+impl Deref for MetadataInformer {
+    type Target = Informer<PartialObjectMetadata>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0.informer
+    }
+}
+
 impl Informers {
-    /// Caches that are fed through `client` until `shutdown`.
+    /// Informers that are fed through `client` until `shutdown`.
     pub fn new(client: Client, shutdown: CancellationToken) -> Self {
-        Self { inner: Arc::new(Inner { client, shutdown, caches: Mutex::new(HashMap::new()), tasks: TaskTracker::new() }) }
+        let (typed, metadata, watches) = Default::default();
+        Self { inner: Arc::new(Inner { client, shutdown, typed, metadata, watches, tasks: TaskTracker::new() }) }
     }
 
-    /// The cache of kind `K` in all namespaces.
-    pub fn of<K: Kind>(&self) -> Shared<K> {
-        let mut caches = self.inner.caches.lock();
-        if let Some(known) = caches.get(&TypeId::of::<K>()).and_then(|any| any.downcast_ref::<Shared<K>>()) {
-            return known.clone();
+    /// The informer of kind `K` in all namespaces.
+    pub fn of<K: Kind>(&self) -> Informer<K> {
+        self.typed(None)
+    }
+
+    /// The informer of the objects of kind `K` that have this name, in any namespace.
+    pub fn named<K: Kind>(&self, name: &str) -> Informer<K> {
+        self.typed(Some(format!("metadata.name={name}")))
+    }
+
+    /// The metadata informer of a resource that is known only at run time.
+    pub fn metadata(&self, resource: &ApiResource) -> MetadataInformer {
+        let mut running = self.inner.metadata.lock();
+        if let Some(watch) = running.get(resource).and_then(Weak::upgrade) {
+            return MetadataInformer(watch);
         }
-        let shared = self.start::<K>(watcher::Config::default());
-        caches.insert(TypeId::of::<K>(), Box::new(shared.clone()));
-        shared
+        let stop = self.inner.shutdown.child_token();
+        let informer = self.start(Api::all_with(self.inner.client.clone(), resource), None, stop.clone());
+        let watch = Arc::new(MetadataWatch { informer, _stop: stop.drop_guard() });
+        running.retain(|_, watch| watch.strong_count() > 0);
+        running.insert(resource.clone(), Arc::downgrade(&watch));
+        MetadataInformer(watch)
     }
 
-    /// A cache of the caller's own, of the objects that have this name in their namespaces.
-    pub fn named<K: Kind>(&self, name: &str) -> Shared<K> {
-        self.start(watcher::Config::default().fields(&format!("metadata.name={name}")))
+    fn typed<K: Kind>(&self, field_selector: Option<String>) -> Informer<K> {
+        let (mut running, id) = (self.inner.typed.lock(), (TypeId::of::<K>(), field_selector.clone()));
+        if let Some(informer) = running.get(&id).and_then(|any| any.downcast_ref::<Informer<K>>()) {
+            return informer.clone();
+        }
+        let informer = self.start(Api::<K>::all(self.inner.client.clone()), field_selector, self.inner.shutdown.clone());
+        running.insert(id, Box::new(informer.clone()));
+        informer
     }
 
-    fn start<K: Kind>(&self, config: watcher::Config) -> Shared<K> {
-        let shared = Shared::<K>::new();
-        let feed = shared.clone().feed(Api::all(self.inner.client.clone()), config, self.inner.shutdown.clone());
-        self.inner.tasks.spawn(feed);
-        shared
+    fn start<K>(&self, api: Api<K>, field_selector: Option<String>, stop: CancellationToken) -> Informer<K>
+    where
+        K: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
+    {
+        let informer = Informer::<K>::new();
+        let config = watcher::Config { field_selector: field_selector.clone(), ..Default::default() };
+        let (cache, url, client) = (informer.versions(), api.resource_url().to_owned(), self.inner.client.clone());
+        self.inner.tasks.spawn(informer.clone().feed(api, config, stop.clone()));
+        let is_current = move || {
+            let (cache, client, request) = (cache.clone(), client.clone(), kube::core::Request::new(url.clone()));
+            let params = kube::api::ListParams { field_selector: field_selector.clone(), ..Default::default() };
+            async move { crate::metadata::list_versions(&client, &request, &params).await.is_some_and(|listed| cache() == Some(listed)) }
+                .boxed()
+        };
+        let mut watches = self.inner.watches.lock();
+        watches.retain(|watch| !watch.stop.is_cancelled());
+        watches.push(Watch { stop, is_current: Box::new(is_current) });
+        informer
+    }
+
+    /// Whether every informer holds what the server lists now, and has run its handlers. For tests: it lists every resource.
+    pub async fn are_current(&self) -> bool {
+        let checks: Vec<_> =
+            self.inner.watches.lock().iter().filter(|watch| !watch.stop.is_cancelled()).map(|watch| (watch.is_current)()).collect();
+        join_all(checks).await.into_iter().all(|is_current| is_current)
     }
 
     /// Waits until every watch has stopped, after shutdown was asked for.

@@ -1,30 +1,39 @@
-//! How the rooms of the house that stand on the Kubernetes API reach it: one [`kube::Client`], in process or over
-//! mutual TLS with fail-over, shared watch caches, a work queue, an event recorder, the runner that ties work to
-//! leadership, and long streams. It must never know the registry, the store, or how the API server answers.
+//! How Tricorn's components reach the Kubernetes API: one [`kube::Client`], in process or over mutual TLS with fail-over,
+//! shared informers, a work queue, an event recorder, the runner that ties work to leadership, and long streams.
+//! It must not depend on the registry, the store or the API server.
 
+mod clock;
 pub mod demands;
 mod error;
 mod events;
 mod follow;
+mod informer;
 mod informers;
 pub mod leader;
+mod metadata;
+mod metrics;
 mod objects;
 mod panics;
 mod queue;
 mod remote;
-mod shared;
 pub mod streams;
 pub mod volumes;
 
+pub use clock::Clock;
 pub use error::{Context, RequestError, is_gone};
 pub use events::{EventKind, Recorder};
 pub use follow::{follow, retrying};
-pub use informers::Informers;
+pub use informer::{Change, Index, Informer, Key, Subscription};
+pub use informers::{Informers, MetadataInformer};
+pub use metadata::PartialObjectMetadata;
+pub use metrics::register_metrics;
 pub use objects::{Deletion, Kind, Objects};
 pub use panics::{persist, survive};
-pub use queue::{Next, Queue};
+pub use queue::{Next, Queue, exponential_backoff};
 pub use remote::{ClientIdentity, RemoteConfig, RemoteError, Servers, from_kubeconfig, remote, server_name};
-pub use shared::{Change, Key, Shared};
+
+/// The former name of [`Informer`].
+pub type Shared<K> = Informer<K>;
 
 use http::{Request, Response};
 use kube::client::Body;

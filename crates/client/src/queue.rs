@@ -1,8 +1,7 @@
-//! A queue of keys to look at: each at most once in the queue and in one pair of hands, with back-off.
+//! The work queue: a key is queued at most once, held by at most one worker, and retried with back-off.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::fmt::{Debug, Display};
-use std::future::Future;
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,40 +9,62 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::{Id, JoinSet};
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
+use tracing::{debug, error, warn};
 
-use crate::error::RequestError;
+use crate::metrics::QueueMetrics;
+use crate::{Clock, RequestError};
 
-/// First pause after a failure; it doubles with each one that follows.
-const BACKOFF_FIRST_MS: u64 = 10;
-/// Longest pause between two tries of the same key.
-const BACKOFF_MAX_MS: u64 = 60_000;
+/// Delay after a key's first failure; it doubles with each one that follows.
+const BACKOFF_FIRST: Duration = Duration::from_millis(10);
+/// Longest delay between two tries of the same key.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// Once the burst is used up, a queue retries one key per interval, however many keys are failing.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Retries that a queue makes before its rate limit applies.
+const RETRY_BURST: u32 = 100;
+/// Longest delay that is scheduled. Delays come from users' objects, and must not overflow an `Instant`.
+const DELAY_MAX: Duration = Duration::from_hours(24 * 365);
+/// How often the gauges of work in progress are refreshed while there is any.
+const GAUGE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What to do with a key whose work went well.
+/// What to do with a key that was reconciled without an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
     /// Nothing until something changes.
     Done,
-    /// Look again after this time, or earlier if something changes.
+    /// Reconcile again after this time, or earlier if something changes.
     After(Duration),
 }
 
+impl Next {
+    /// Reconcile again after the shortest of `delays`, if there is one.
+    pub fn earliest(delays: impl IntoIterator<Item = Option<Duration>>) -> Self {
+        delays.into_iter().flatten().min().map_or(Self::Done, Self::After)
+    }
+}
+
 struct State<K> {
-    ready: VecDeque<K>,
+    /// Keys waiting for a worker, and since when.
+    ready: VecDeque<(K, Instant)>,
     queued: HashSet<K>,
-    working: HashSet<K>,
-    /// Keys that came back while they were being worked on.
-    again: HashSet<K>,
+    /// Keys held by a worker, and since when.
+    working: HashMap<K, Instant>,
+    /// Keys that were added while a worker held them.
+    dirty: HashSet<K>,
     timers: BTreeMap<(Instant, u64), K>,
     timer_of: HashMap<K, (Instant, u64)>,
     failures: HashMap<K, u32>,
     sequence: u64,
+    /// When the token bucket of retries is full again.
+    bucket_full_at: Instant,
+    metrics: QueueMetrics,
 }
 
 struct Inner<K> {
     name: &'static str,
+    clock: Clock,
     state: Mutex<State<K>>,
     wake: Notify,
 }
@@ -60,38 +81,41 @@ impl<K> Clone for Queue<K> {
 }
 
 impl<K: Clone + Eq + Hash + Debug> Queue<K> {
-    /// An empty queue; `name` is what its log lines say.
+    /// An empty queue; `name` labels its metrics and log lines.
     pub fn new(name: &'static str) -> Self {
+        Self::with_clock(name, Clock::default())
+    }
+
+    /// An empty queue whose delays follow `clock`.
+    pub fn with_clock(name: &'static str, clock: Clock) -> Self {
         let state = State {
             ready: VecDeque::new(),
             queued: HashSet::new(),
-            working: HashSet::new(),
-            again: HashSet::new(),
+            working: HashMap::new(),
+            dirty: HashSet::new(),
             timers: BTreeMap::new(),
             timer_of: HashMap::new(),
             failures: HashMap::new(),
             sequence: 0,
+            bucket_full_at: clock.instant(),
+            metrics: QueueMetrics::of(name),
         };
-        Self { inner: Arc::new(Inner { name, state: Mutex::new(state), wake: Notify::new() }) }
+        Self { inner: Arc::new(Inner { name, clock, state: Mutex::new(state), wake: Notify::new() }) }
     }
 
-    /// Asks for a look at `key` now.
+    /// Queues `key` now.
     pub fn add(&self, key: K) {
-        let mut state = self.inner.state.lock();
-        if state.working.contains(&key) {
-            state.again.insert(key);
-        } else if state.queued.insert(key.clone()) {
-            state.ready.push_back(key);
+        if self.inner.state.lock().add(key) {
             self.inner.wake.notify_one();
         }
     }
 
-    /// Asks for a look at `key` after `delay`; the earliest of several wins.
+    /// Queues `key` after `delay`; the earliest of several delays wins.
     pub fn add_after(&self, key: K, delay: Duration) {
         if delay.is_zero() {
             return self.add(key);
         }
-        let at = Instant::now() + delay;
+        let at = self.inner.clock.instant() + delay.min(DELAY_MAX);
         let mut state = self.inner.state.lock();
         if let Some(known) = state.timer_of.get(&key).copied() {
             if known.0 <= at {
@@ -106,122 +130,187 @@ impl<K: Clone + Eq + Hash + Debug> Queue<K> {
         self.inner.wake.notify_one();
     }
 
-    /// How many keys wait for their turn, delayed ones not counted.
+    /// How many keys wait for a worker, delayed ones not counted.
     pub fn len(&self) -> usize {
         self.inner.state.lock().ready.len()
     }
 
-    /// Whether none waits.
+    /// Whether no key waits for a worker.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The next key, which is then in the caller's hands until [`Queue::done`].
+    /// Whether no key is waiting, due or being worked on.
+    pub fn is_idle(&self) -> bool {
+        let state = self.inner.state.lock();
+        state.ready.is_empty() && state.working.is_empty() && state.next_timer().is_none_or(|at| at > self.inner.clock.instant())
+    }
+
+    /// The next key, which the caller holds until [`Queue::done`].
     pub async fn next(&self) -> K {
         loop {
-            let wait_until = {
+            let next_timer = {
                 let mut state = self.inner.state.lock();
-                state.release_due(Instant::now());
-                if let Some(key) = state.ready.pop_front() {
-                    state.queued.remove(&key);
-                    state.working.insert(key.clone());
+                state.release_due(self.inner.clock.instant());
+                if let Some(key) = state.take() {
                     return key;
                 }
-                state.timers.keys().next().map(|(at, _)| *at)
+                state.next_timer()
             };
-            match wait_until {
-                Some(at) => {
-                    let _ = tokio::time::timeout_at(at, self.inner.wake.notified()).await;
-                }
+            match next_timer {
+                Some(at) => tokio::select! {
+                    () = self.inner.clock.sleep_until(at) => {}
+                    () = self.inner.wake.notified() => {}
+                },
                 None => self.inner.wake.notified().await,
             }
         }
     }
 
-    /// Gives a key back; it is queued again at once if somebody asked for it meanwhile.
+    /// Releases a key; it is queued again at once if it was added meanwhile.
     pub fn done(&self, key: &K) {
         let mut state = self.inner.state.lock();
-        state.working.remove(key);
-        if state.again.remove(key) && state.queued.insert(key.clone()) {
-            state.ready.push_back(key.clone());
+        if let Some(since) = state.working.remove(key) {
+            state.metrics.work_duration.observe(since.elapsed().as_secs_f64());
+        }
+        state.refresh_gauges();
+        if state.dirty.remove(key) && state.add(key.clone()) {
             self.inner.wake.notify_one();
         }
     }
 
-    /// Forgets the failures of a key.
+    /// Resets the back-off of a key.
     pub fn forget(&self, key: &K) {
         self.inner.state.lock().failures.remove(key);
     }
 
-    /// Counts one failure of `key` and asks for another look after the back-off; returns the count.
+    /// Counts a failure of `key` and queues it after its back-off, within the queue's rate limit. Returns its failures in a row.
     pub fn retry(&self, key: K) -> u32 {
+        let rate_limit = self.inner.state.lock().take_retry_token(self.inner.clock.instant());
+        self.retry_no_sooner(key, rate_limit)
+    }
+
+    fn retry_no_sooner(&self, key: K, least: Duration) -> u32 {
         let failures = {
             let mut state = self.inner.state.lock();
+            state.metrics.retries.inc();
             let count = state.failures.entry(key.clone()).or_insert(0);
-            *count += 1;
+            *count = count.saturating_add(1);
             *count
         };
-        let pause = (BACKOFF_FIRST_MS << (failures - 1).min(20)).min(BACKOFF_MAX_MS);
-        self.add_after(key, Duration::from_millis(pause));
+        self.add_after(key, exponential_backoff(BACKOFF_FIRST, BACKOFF_MAX, failures - 1).max(least));
         failures
     }
 }
 
+/// `first` doubled `doublings` times, up to `max`.
+pub fn exponential_backoff(first: Duration, max: Duration, doublings: u32) -> Duration {
+    first.saturating_mul(2_u32.saturating_pow(doublings)).min(max)
+}
+
 impl<K: Clone + Eq + Hash> State<K> {
-    fn release_due(&mut self, now: Instant) {
-        while let Some((slot, _)) = self.timers.first_key_value().filter(|((at, _), _)| *at <= now) {
-            let slot = *slot;
-            if let Some(key) = self.timers.remove(&slot) {
-                self.timer_of.remove(&key);
-                if self.working.contains(&key) {
-                    self.again.insert(key);
-                } else if self.queued.insert(key.clone()) {
-                    self.ready.push_back(key);
-                }
-            }
+    /// Returns whether the key has become ready for a worker.
+    fn add(&mut self, key: K) -> bool {
+        if self.working.contains_key(&key) {
+            self.dirty.insert(key);
+            return false;
         }
+        let is_new = self.queued.insert(key.clone());
+        if is_new {
+            self.ready.push_back((key, Instant::now()));
+            self.metrics.adds.inc();
+            self.metrics.depth.inc();
+        }
+        is_new
+    }
+
+    fn take(&mut self) -> Option<K> {
+        let (key, since) = self.ready.pop_front()?;
+        self.metrics.depth.dec();
+        self.metrics.queue_duration.observe(since.elapsed().as_secs_f64());
+        self.queued.remove(&key);
+        self.working.insert(key.clone(), Instant::now());
+        Some(key)
+    }
+
+    fn next_timer(&self) -> Option<Instant> {
+        self.timers.keys().next().map(|(at, _)| *at)
+    }
+
+    fn release_due(&mut self, now: Instant) {
+        while let Some(timer) = self.timers.first_entry().filter(|timer| timer.key().0 <= now) {
+            let key = timer.remove();
+            self.timer_of.remove(&key);
+            self.add(key);
+        }
+    }
+
+    /// Returns how long the rate limit delays one more retry. The debt is capped, so that the queue recovers soon after an outage.
+    fn take_retry_token(&mut self, now: Instant) -> Duration {
+        let burst_end = now + RETRY_INTERVAL * RETRY_BURST;
+        self.bucket_full_at = (self.bucket_full_at.max(now) + RETRY_INTERVAL).min(burst_end + BACKOFF_MAX);
+        self.bucket_full_at.saturating_duration_since(burst_end)
+    }
+}
+
+impl<K> State<K> {
+    fn refresh_gauges(&self) {
+        let ages = || self.working.values().map(Instant::elapsed);
+        self.metrics.unfinished_work.set(ages().sum::<Duration>().as_secs_f64());
+        self.metrics.longest_running.set(ages().max().unwrap_or_default().as_secs_f64());
+    }
+}
+
+impl<K> Drop for State<K> {
+    /// A server that has lost leadership must not keep reporting a backlog.
+    fn drop(&mut self) {
+        self.metrics.depth.dec_by(self.ready.len().try_into().unwrap_or(0));
+        self.working.clear();
+        self.refresh_gauges();
     }
 }
 
 impl<K: Clone + Eq + Hash + Debug + Display + Send + Sync + 'static> Queue<K> {
-    /// Works the queue until `shutdown`: at most `concurrency` keys at a time, a failed one again after a back-off,
-    /// its error logged once in a row. Work in progress is dropped at its next wait when `shutdown` comes.
+    /// Runs `work` on up to `concurrency` keys at a time until `shutdown`, which drops the work in progress at its next await.
+    /// A key whose work fails or panics is retried.
     pub async fn run<F, R>(self, concurrency: usize, shutdown: CancellationToken, work: F)
     where
         F: Fn(K) -> R,
         R: Future<Output = Result<Next, RequestError>> + Send + 'static,
     {
-        let mut hands: JoinSet<Result<Next, RequestError>> = JoinSet::new();
-        // What each works on: one that panics cannot say.
+        let mut workers: JoinSet<Result<Next, RequestError>> = JoinSet::new();
+        // Kept outside the tasks, since one that panics returns nothing.
         let mut keys: HashMap<Id, K> = HashMap::new();
+        let mut gauges = tokio::time::interval(GAUGE_INTERVAL);
+        gauges.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let free = hands.len() < concurrency;
+            let free = workers.len() < concurrency;
             tokio::select! {
                 () = shutdown.cancelled() => break,
-                Some(finished) = hands.join_next_with_id(), if !hands.is_empty() => match finished {
+                _ = gauges.tick(), if !workers.is_empty() => self.inner.state.lock().refresh_gauges(),
+                Some(finished) = workers.join_next_with_id(), if !workers.is_empty() => match finished {
                     Ok((id, outcome)) => {
                         if let Some(key) = keys.remove(&id) {
-                            self.settle(key, outcome);
+                            self.finish(key, outcome);
                         }
                     }
                     Err(error) => {
                         if let Some(key) = keys.remove(&error.id()) {
                             let failures = self.retry(key.clone());
-                            warn!(queue = self.inner.name, %key, %error, failures, "a worker was lost");
+                            error!(queue = self.inner.name, %key, %error, failures, "reconcile panicked; retrying");
                             self.done(&key);
                         }
                     }
                 },
                 key = self.next(), if free => {
-                    let hand = hands.spawn(work(key.clone()));
-                    keys.insert(hand.id(), key);
+                    keys.insert(workers.spawn(work(key.clone())).id(), key);
                 }
             }
         }
-        hands.shutdown().await;
+        workers.shutdown().await;
     }
 
-    fn settle(&self, key: K, outcome: Result<Next, RequestError>) {
+    fn finish(&self, key: K, outcome: Result<Next, RequestError>) {
         match outcome {
             Ok(next) => {
                 self.forget(&key);
@@ -230,12 +319,13 @@ impl<K: Clone + Eq + Hash + Debug + Display + Send + Sync + 'static> Queue<K> {
                 }
             }
             Err(error) => {
-                let failures = self.retry(key.clone());
-                // A conflict only means that the cache was behind.
+                // A conflict only means that the cache was behind: it is neither rate-limited nor worth a warning at first.
+                let failures =
+                    if error.is_conflict() { self.retry_no_sooner(key.clone(), Duration::ZERO) } else { self.retry(key.clone()) };
                 if failures == 1 && !error.is_conflict() || failures == 8 {
-                    warn!(queue = self.inner.name, %key, %error, "will be tried again");
+                    warn!(queue = self.inner.name, %key, %error, "reconcile failed; retrying");
                 } else {
-                    debug!(queue = self.inner.name, %key, %error, failures, "will be tried again");
+                    debug!(queue = self.inner.name, %key, %error, failures, "reconcile failed; retrying");
                 }
             }
         }
@@ -259,7 +349,7 @@ mod tests {
         assert_eq!(queue.next().await, "a");
         queue.add("a");
         assert_eq!(queue.next().await, "b");
-        assert_eq!(queue.len(), 0, "a is in somebody's hands");
+        assert_eq!(queue.len(), 0, "a worker holds a");
         queue.done(&"a");
         assert_eq!(queue.next().await, "a");
     }
@@ -274,6 +364,52 @@ mod tests {
         assert_eq!(queue.next().await, "a");
         assert!(start.elapsed() >= Duration::from_millis(20));
         assert!(start.elapsed() < Duration::from_secs(20));
+    }
+
+    #[tokio::test]
+    async fn delays_follow_the_clock() {
+        let clock = Clock::default();
+        let queue = Queue::with_clock("test", clock.clone());
+        queue.add_after("a", Duration::from_hours(1));
+        queue.add_after("never", Duration::MAX);
+        assert!(queue.is_idle());
+        let (key, ()) = tokio::join!(biased; queue.next(), async { clock.advance(Duration::from_hours(1)) });
+        assert_eq!((key, queue.is_idle()), ("a", false));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn retries_beyond_the_burst_are_rate_limited() {
+        let (queue, start) = (Queue::new("test"), Instant::now());
+        for key in 0..RETRY_BURST + 20 {
+            queue.retry(key);
+        }
+        for (keys, elapsed) in [(RETRY_BURST, BACKOFF_FIRST), (20, RETRY_INTERVAL * 20)] {
+            for _ in 0..keys {
+                queue.next().await;
+            }
+            assert_eq!(start.elapsed(), elapsed);
+        }
+    }
+
+    #[tokio::test]
+    async fn metrics_have_upstreams_names_and_a_dropped_queue_has_no_depth() {
+        let assert_has = |series: &str, value: u32| {
+            let (mut registry, mut text) = (prometheus_client::registry::Registry::default(), String::new());
+            crate::register_metrics(&mut registry);
+            prometheus_client::encoding::prometheus_text::encode(&mut text, &registry).unwrap();
+            assert!(text.contains(&format!("workqueue_{series}{{name=\"measured\"}} {value}\n")), "{series} in {text}");
+        };
+        let queue = Queue::new("measured");
+        ["a", "b", "a"].into_iter().for_each(|key| queue.add(key));
+        let key = queue.next().await;
+        queue.retry(key);
+        queue.done(&key);
+        assert_has("adds_total", 2);
+        for series in ["depth", "retries_total", "queue_duration_seconds_count", "work_duration_seconds_count"] {
+            assert_has(series, 1);
+        }
+        drop(queue);
+        assert_has("depth", 0);
     }
 
     #[tokio::test]

@@ -1,4 +1,12 @@
-//! What all controllers share.
+//! What all controllers share: the builder that wires one, the manager that runs them, and helpers for pods and owners.
+#![allow(dead_code, reason = "controllers are still being moved to the builder")]
+
+mod builder;
+#[cfg(test)]
+pub(crate) mod harness;
+mod manager;
+#[cfg(test)]
+mod tests;
 
 pub(crate) mod context;
 pub(crate) mod discovery;
@@ -11,4 +19,6 @@ pub(crate) mod pods;
 pub(crate) mod supervise;
 pub(crate) mod templates;
 
-pub(crate) use supervise::Supervisor as Manager;
+pub(crate) use builder::Builder;
+pub(crate) use manager::{Context, Failure, Manager};
+pub use manager::{Environment, manager_user};

@@ -15,20 +15,23 @@ mod storage;
 
 use futures::future::BoxFuture;
 
-pub use framework::context::{Config, Context};
+pub use framework::context::Config;
+pub use framework::{Environment, manager_user};
 
-/// Runs every controller until `context.shutdown` is cancelled. One that fails is started again after a pause.
-pub fn run(context: Context) -> BoxFuture<'static, ()> {
-    let mut manager = framework::Manager::new(context);
-    Box::pin(async move {
-        apps::register(&mut manager);
-        auth::register(&mut manager);
-        batch::register(&mut manager);
-        lifecycle::register(&mut manager);
-        network::register(&mut manager);
-        node::register(&mut manager);
-        policy::register(&mut manager);
-        storage::register(&mut manager);
-        manager.wait().await;
-    })
+/// Runs every controller until `environment.shutdown` is cancelled. One that fails or panics is restarted.
+pub fn run(environment: Environment) -> BoxFuture<'static, ()> {
+    let mut manager = framework::Manager::default();
+    register(&mut manager);
+    Box::pin(manager.run(environment))
+}
+
+fn register(manager: &mut framework::Manager) {
+    apps::register(manager);
+    auth::register(manager);
+    batch::register(manager);
+    lifecycle::register(manager);
+    network::register(manager);
+    node::register(manager);
+    policy::register(manager);
+    storage::register(manager);
 }

@@ -24,6 +24,8 @@ pub struct Config {
     pub node_monitor_period: Duration,
     /// Terminated pods that may stay before the oldest are deleted; 0 keeps all.
     pub terminated_pods_max: usize,
+    /// Whether the `local-path` StorageClass and its provisioner run.
+    pub local_storage: bool,
 }
 
 impl Default for Config {
@@ -35,13 +37,14 @@ impl Default for Config {
             node_monitor_grace: Duration::from_secs(40),
             node_monitor_period: Duration::from_secs(5),
             terminated_pods_max: 12_500,
+            local_storage: true,
         }
     }
 }
 
 /// The client, the shared caches, the settings and the sign to stop.
 #[derive(Clone)]
-pub struct Context {
+pub(crate) struct Context {
     /// How the API is reached.
     pub client: Client,
     /// The shared caches.

@@ -3,7 +3,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::Resource;
 use serde_json::{Value, json};
-use tricorn_client::Key;
+use tricorn_client::{Change, Key};
 
 /// The owner that is marked as the controller.
 pub(crate) fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
@@ -14,6 +14,11 @@ pub(crate) fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
 pub(crate) fn controller_key(kind: &str, meta: &ObjectMeta) -> Option<Key> {
     let owner = controller_of(meta).filter(|owner| owner.kind == kind)?;
     Some(Key::new(meta.namespace.clone().unwrap_or_default(), owner.name.clone()))
+}
+
+/// The keys of a changed object's controller and of its former one, if they are of this kind. They may be the same.
+pub(crate) fn controller_keys<K: Resource>(kind: &str, change: &Change<K>) -> impl Iterator<Item = Key> {
+    change.old().into_iter().chain([change.latest()]).filter_map(move |object| controller_key(kind, object.meta()))
 }
 
 /// A reference to `owner` as the controller of what it makes.

@@ -1,7 +1,12 @@
 //! What a controller asks of a pod: whether it counts, whether it is ready and since when.
 
-use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, PodCondition, Volume};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
+use tricorn_client::Index;
 
 /// The pod's phase, "Pending" where none is set.
 pub(crate) fn phase(pod: &Pod) -> &str {
@@ -79,6 +84,40 @@ pub(crate) fn name(pod: &Pod) -> &str {
 /// The pod's uid.
 pub(crate) fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or("")
+}
+
+/// Index function: the name of the pod's node, if it is bound.
+pub(crate) fn by_node(pod: &Pod) -> Vec<String> {
+    node(pod).map(str::to_owned).into_iter().collect()
+}
+
+/// Index function: `namespace/name` of each claim that the pod uses, those of its ephemeral volumes included.
+pub(crate) fn by_claim(pod: &Pod) -> Vec<String> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let claim = |volume: &Volume| match &volume.persistent_volume_claim {
+        Some(source) => Some(format!("{namespace}/{}", source.claim_name)),
+        None => volume.ephemeral.as_ref().map(|_| format!("{namespace}/{}-{}", name(pod), volume.name)),
+    };
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(claim).collect()
+}
+
+/// Index function for [`selected`]: one value for each label.
+pub(crate) fn by_label(pod: &Pod) -> Vec<String> {
+    label_values(pod.metadata.namespace.as_deref().unwrap_or_default(), pod.labels()).collect()
+}
+
+fn label_values(namespace: &str, labels: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
+    labels.iter().map(move |(key, value)| format!("{namespace}/{key}={value}"))
+}
+
+/// The pods of a namespace that have all of `labels`, found through the rarest label. `index` is that of [`by_label`].
+pub(crate) fn selected(index: &Index<Pod>, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<Arc<Pod>> {
+    let Some(rarest) = label_values(namespace, labels).min_by_key(|value| index.count(value)) else {
+        return index.informer().in_namespace(namespace);
+    };
+    let mut pods = index.get(&rarest);
+    pods.retain(|pod| labels.iter().all(|(key, value)| pod.labels().get(key) == Some(value)));
+    pods
 }
 
 /// Builders of pods for tests of plans.

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::coordination::v1::Lease;
-use kube::api::{Api, Patch, PatchParams, PostParams};
-use serde_json::json;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use kube::api::{Api, PostParams};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tricorn_apiserver::ApiServer;
 use tricorn_client::leader::{self, Leadership};
-use tricorn_client::{Informers, Recorder, in_process};
+use tricorn_client::{Clock, Informers, Recorder, in_process};
 use tricorn_meta::UserInfo;
 use tricorn_store::Store;
 
@@ -19,8 +18,6 @@ use tricorn_store::Store;
 /// Raft says. They are there for people to see.
 const LEASE_RENEWAL: Duration = Duration::from_secs(10);
 const LEASE_SECONDS: i32 = 30;
-/// The Leases, named as upstream's components name theirs.
-const LEASES: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
 /// What the leader's work is made from.
 #[derive(Clone)]
@@ -58,17 +55,20 @@ pub async fn run(lead: Lead, store: Store, stop: CancellationToken) {
 impl Lead {
     /// One term's work. Every write carries the term, and the store refuses it in any other.
     async fn work(self, term: u64, token: CancellationToken) {
-        // The controllers act for every user of the cluster; the scheduler needs no more than its role.
-        let controllers = self.client("system:kube-controller-manager", &["system:masters", "system:authenticated"], term);
-        let scheduler = self.client("system:kube-scheduler", &["system:authenticated"], term);
-        let informers = Informers::new(controllers.clone(), token.clone());
-        let (recorder, recording) = Recorder::new(controllers.clone(), "controllermanager", "", token.clone());
+        let api = self.api.clone();
+        let connect = move |user| in_process(api.local_service(user, Some(term)), "default");
+        let manager = connect(tricorn_controllers::manager_user());
+        let scheduler = connect(UserInfo::new("system:kube-scheduler", ["system:authenticated"]));
+        let informers = Informers::new(manager.clone(), token.clone());
+        let (recorder, recording) = Recorder::new(manager.clone(), "controllermanager", "", token.clone());
         let (scheduler_recorder, scheduler_recording) = Recorder::new(scheduler.clone(), "default-scheduler", "", token.clone());
-        let context = tricorn_controllers::Context {
-            client: controllers.clone(),
+        let leases = [("kube-controller-manager", manager), ("kube-scheduler", scheduler.clone())];
+        let controllers = tricorn_controllers::Environment {
+            connect: Arc::new(connect),
             informers: informers.clone(),
             config: self.controllers.clone(),
             recorder,
+            clock: Clock::default(),
             shutdown: token.clone(),
         };
         let placing = tricorn_scheduler::Context {
@@ -77,28 +77,23 @@ impl Lead {
             recorder: scheduler_recorder,
             shutdown: token.clone(),
         };
-        // Apart: a request in process is answered by whoever makes it, and no placement should wait for events.
+        // Own tasks: an in-process request runs on its caller's task, and scheduling must not wait for events.
         let recorders = JoinSet::from_iter([recording, scheduler_recording]);
         tokio::join!(
-            tricorn_controllers::run(context),
+            tricorn_controllers::run(controllers),
             tricorn_scheduler::run(placing),
             recorders.join_all(),
-            self.publish(controllers, token)
+            self.publish(leases, token)
         );
         informers.stopped().await;
     }
 
-    fn client(&self, user: &str, groups: &[&str], term: u64) -> kube::Client {
-        in_process(self.api.local_service(UserInfo::new(user, groups.iter().copied()), Some(term)), "default")
-    }
-
-    /// Keeps the Leases that say who leads.
-    async fn publish(&self, client: kube::Client, token: CancellationToken) {
-        let leases: Api<Lease> = Api::namespaced(client, "kube-system");
+    /// Renews the Leases that name the leader, each as the component that holds it upstream.
+    async fn publish(&self, leases: [(&str, kube::Client); 2], token: CancellationToken) {
         loop {
-            for name in LEASES {
-                if let Err(error) = self.publish_one(&leases, name).await {
-                    tracing::debug!(lease = name, %error, "publish who leads");
+            for (name, client) in &leases {
+                if let Err(error) = self.publish_one(&Api::namespaced(client.clone(), "kube-system"), name).await {
+                    tracing::debug!(lease = name, %error, "failed to renew the leader's Lease");
                 }
             }
             tokio::select! {
@@ -114,17 +109,21 @@ impl Lead {
         let spec = known.as_ref().and_then(|lease| lease.spec.clone()).unwrap_or_default();
         let same = spec.holder_identity.as_deref() == Some(&self.name);
         let transitions = spec.lease_transitions.unwrap_or(0) + i32::from(!same && known.is_some());
-        let acquired = spec.acquire_time.filter(|_| same).unwrap_or_else(|| now.clone());
-        let spec = json!({
-            "holderIdentity": self.name, "leaseDurationSeconds": LEASE_SECONDS,
-            "acquireTime": acquired, "renewTime": now, "leaseTransitions": transitions,
+        let acquired = spec.acquire_time.clone().filter(|_| same).unwrap_or_else(|| now.clone());
+        let mut lease = known.clone().unwrap_or_default();
+        lease.metadata.name = Some(name.to_owned());
+        lease.spec = Some(LeaseSpec {
+            holder_identity: Some(self.name.clone()),
+            lease_duration_seconds: Some(LEASE_SECONDS),
+            acquire_time: Some(acquired),
+            renew_time: Some(now),
+            lease_transitions: Some(transitions),
+            ..spec
         });
-        if known.is_some() {
-            leases.patch(name, &PatchParams::default(), &Patch::Merge(json!({ "spec": spec }))).await?;
-        } else {
-            let lease = serde_json::from_value(json!({"metadata": {"name": name, "namespace": "kube-system"}, "spec": spec}));
-            leases.create(&PostParams::default(), &lease.map_err(kube::Error::SerdeError)?).await?;
-        }
+        match known {
+            Some(_) => leases.replace(name, &PostParams::default(), &lease).await?,
+            None => leases.create(&PostParams::default(), &lease).await?,
+        };
         Ok(())
     }
 }

@@ -1,5 +1,8 @@
-//! One watched kind, held in memory and shared by all who read it.
+//! The cache of one watched kind, shared by all its readers.
 
+mod index;
+
+use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -12,6 +15,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::follow;
+
+pub use index::Index;
 
 /// Where an object lives: its namespace (empty for cluster-scoped kinds) and its name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -79,43 +84,57 @@ impl<K> Change<K> {
     }
 }
 
-type Handler<K> = Box<dyn Fn(&Change<K>) + Send + Sync>;
+type Handler<K> = Arc<dyn Fn(&Change<K>) + Send + Sync>;
+
+/// The resource version of each object.
+pub(crate) type Versions = BTreeMap<Key, Option<String>>;
+
+/// Removes a handler when it is dropped. It must not be dropped inside a handler of the same informer.
+#[must_use = "the handler is removed when this is dropped"]
+pub struct Subscription(Box<dyn Fn() + Send + Sync>);
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        (self.0)();
+    }
+}
 
 struct State<K> {
     objects: BTreeMap<Key, Arc<K>>,
     by_owner: HashMap<String, BTreeSet<Key>>,
     unowned: BTreeSet<Key>,
+    indexes: HashMap<TypeId, index::Entries<K>>,
 }
 
 struct Inner<K> {
     state: RwLock<State<K>>,
-    /// Held while one event is stored and told, so that a handler that comes later misses and repeats nothing. None once the feed has
-    /// ended: handlers hold their controllers, and those this cache, so that none of them would ever be dropped.
+    /// Locked while an event is stored and delivered, so that a handler added later misses and repeats nothing. `None` once the feed
+    /// has ended, which breaks the reference cycle from handler to controller to informer.
     handlers: Mutex<Option<Vec<Handler<K>>>>,
     synced: watch::Sender<bool>,
 }
 
 /// All objects of one kind, kept current by one watch. Clones share the same cache.
-pub struct Shared<K> {
+pub struct Informer<K> {
     inner: Arc<Inner<K>>,
 }
 
-impl<K> Clone for Shared<K> {
+impl<K> Clone for Informer<K> {
     fn clone(&self) -> Self {
         Self { inner: self.inner.clone() }
     }
 }
 
-impl<K: Resource + Send + Sync + 'static> Default for Shared<K> {
+impl<K: Resource + Send + Sync + 'static> Default for Informer<K> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<K: Resource + Send + Sync + 'static> Shared<K> {
-    /// An empty cache that nothing feeds yet: see [`Shared::feed`].
+impl<K: Resource + Send + Sync + 'static> Informer<K> {
+    /// An empty cache that nothing feeds yet: see [`Informer::feed`].
     pub fn new() -> Self {
-        let state = State { objects: BTreeMap::new(), by_owner: HashMap::new(), unowned: BTreeSet::new() };
+        let state = State { objects: BTreeMap::new(), by_owner: HashMap::new(), unowned: BTreeSet::new(), indexes: HashMap::new() };
         Self {
             inner: Arc::new(Inner { state: RwLock::new(state), handlers: Mutex::new(Some(Vec::new())), synced: watch::Sender::new(false) }),
         }
@@ -178,12 +197,40 @@ impl<K: Resource + Send + Sync + 'static> Shared<K> {
     /// Calls `handler` for every object that is there, as added, and then for every change, in order. It runs on the
     /// watching task, so it must be quick and must not wait; putting a key in a queue is what it is for.
     pub fn on_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
+        self.add_handler(Arc::new(handler));
+    }
+
+    /// Like [`Informer::on_change`], until the subscription is dropped.
+    pub fn subscribe(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) -> Subscription {
+        let handler: Handler<K> = Arc::new(handler);
+        let (inner, own) = (Arc::downgrade(&self.inner), Arc::downgrade(&handler));
+        self.add_handler(handler);
+        Subscription(Box::new(move || {
+            // `own` outlives the lock, since the handler may hold other subscriptions.
+            let (Some(inner), Some(own)) = (inner.upgrade(), own.upgrade()) else { return };
+            if let Some(handlers) = inner.handlers.lock().as_mut() {
+                handlers.retain(|handler| !Arc::ptr_eq(handler, &own));
+            }
+        }))
+    }
+
+    fn add_handler(&self, handler: Handler<K>) {
         let mut handlers = self.inner.handlers.lock();
         for object in self.all() {
             handler(&Change::Added(object));
         }
         if let Some(handlers) = handlers.as_mut() {
-            handlers.push(Box::new(handler));
+            handlers.push(handler.clone());
+        }
+    }
+
+    /// Returns a function that reads the cached resource versions between two events. It does not keep the cache alive.
+    pub(crate) fn versions(&self) -> impl Fn() -> Option<Versions> + Clone + Send + Sync + use<K> {
+        let inner = Arc::downgrade(&self.inner);
+        move || {
+            let inner = inner.upgrade().filter(|inner| *inner.synced.borrow())?;
+            let (_between_events, state) = (inner.handlers.lock(), inner.state.read());
+            Some(state.objects.iter().map(|(key, object)| (key.clone(), object.meta().resource_version.clone())).collect())
         }
     }
 
@@ -250,12 +297,13 @@ impl<K: Resource + Send + Sync + 'static> Shared<K> {
     }
 }
 
-impl<K: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static> Shared<K> {
+impl<K: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static> Informer<K> {
     /// Feeds the cache from a list and a watch until `shutdown`, retrying for as long as that takes.
     pub async fn feed(self, api: Api<K>, config: watcher::Config, shutdown: CancellationToken) {
         let mut fresh: Option<Vec<K>> = None;
         follow(api, config, shutdown, |event| self.take(event, &mut fresh)).await;
-        self.inner.handlers.lock().take();
+        // Dropped after the lock is released, since a handler may hold subscriptions.
+        let _handlers = self.inner.handlers.lock().take();
     }
 
     fn take(&self, event: Event<K>, fresh: &mut Option<Vec<K>>) {
@@ -278,7 +326,8 @@ fn controller_uid<K: Resource>(object: &K) -> Option<&str> {
 impl<K: Resource> State<K> {
     fn insert(&mut self, object: Arc<K>) -> Option<Arc<K>> {
         let key = Key::of(object.as_ref());
-        let old = self.remove(&key);
+        let old = self.remove_unindexed(&key);
+        self.indexes.values_mut().for_each(|index| index.update(&key, old.as_deref(), Some(&object)));
         match controller_uid(object.as_ref()) {
             Some(uid) => {
                 self.by_owner.entry(uid.to_owned()).or_default().insert(key.clone());
@@ -292,6 +341,13 @@ impl<K: Resource> State<K> {
     }
 
     fn remove(&mut self, key: &Key) -> Option<Arc<K>> {
+        let old = self.remove_unindexed(key)?;
+        self.indexes.values_mut().for_each(|index| index.update(key, Some(&old), None));
+        Some(old)
+    }
+
+    /// Removes an object but leaves the secondary indexes to the caller.
+    fn remove_unindexed(&mut self, key: &Key) -> Option<Arc<K>> {
         let old = self.objects.remove(key)?;
         match controller_uid(old.as_ref()) {
             Some(uid) => {
@@ -328,10 +384,10 @@ mod tests {
         object
     }
 
-    fn record(shared: &Shared<ConfigMap>) -> Arc<Mutex<Vec<String>>> {
+    fn record(informer: &Informer<ConfigMap>) -> Arc<Mutex<Vec<String>>> {
         let log = Arc::new(Mutex::new(Vec::new()));
         let sink = log.clone();
-        shared.on_change(move |change| {
+        informer.on_change(move |change| {
             let word = match change {
                 Change::Added(_) => "added",
                 Change::Updated { .. } => "updated",
@@ -344,56 +400,79 @@ mod tests {
 
     #[test]
     fn a_relist_tells_only_what_differs() {
-        let shared = Shared::new();
-        let log = record(&shared);
-        shared.replace_all(vec![map("a", "1", None), map("b", "1", None), map("c", "1", None)]);
+        let informer = Informer::new();
+        let log = record(&informer);
+        informer.replace_all(vec![map("a", "1", None), map("b", "1", None), map("c", "1", None)]);
         log.lock().clear();
-        shared.replace_all(vec![map("a", "1", None), map("b", "2", None), map("d", "1", None)]);
+        informer.replace_all(vec![map("a", "1", None), map("b", "2", None), map("d", "1", None)]);
         assert_eq!(*log.lock(), ["updated b", "added d", "deleted c"]);
-        assert!(shared.is_synced());
+        assert!(informer.is_synced());
     }
 
     #[test]
     fn a_relist_tells_another_object_of_the_same_name_from_a_change() {
-        let (shared, mut another) = (Shared::new(), map("a", "2", None));
+        let (informer, mut another) = (Informer::new(), map("a", "2", None));
         another.metadata.uid = Some("another".into());
-        let log = record(&shared);
-        shared.replace_all(vec![map("a", "1", None)]);
-        shared.replace_all(vec![another]);
+        let log = record(&informer);
+        informer.replace_all(vec![map("a", "1", None)]);
+        informer.replace_all(vec![another]);
         assert_eq!(*log.lock(), ["added a", "deleted a", "added a"]);
     }
 
     #[test]
     fn a_late_handler_hears_of_everything_that_is_there() {
-        let shared = Shared::new();
-        shared.apply(map("a", "1", None));
-        let log = record(&shared);
-        shared.remove(map("a", "2", None));
+        let informer = Informer::new();
+        informer.apply(map("a", "1", None));
+        let log = record(&informer);
+        informer.remove(map("a", "2", None));
         assert_eq!(*log.lock(), ["added a", "deleted a"]);
     }
 
     #[test]
     fn objects_are_found_by_their_controller() {
-        let shared = Shared::new();
-        shared.apply(map("a", "1", Some("x")));
-        shared.apply(map("b", "1", None));
-        assert_eq!(shared.controlled_by("x").len(), 1);
-        assert_eq!(shared.uncontrolled_in("default").len(), 1);
-        shared.apply(map("a", "2", None));
-        assert!(shared.controlled_by("x").is_empty());
-        assert_eq!(shared.uncontrolled_in("default").len(), 2);
-        assert!(shared.uncontrolled_in("other").is_empty());
+        let informer = Informer::new();
+        informer.apply(map("a", "1", Some("x")));
+        informer.apply(map("b", "1", None));
+        assert_eq!(informer.controlled_by("x").len(), 1);
+        assert_eq!(informer.uncontrolled_in("default").len(), 1);
+        informer.apply(map("a", "2", None));
+        assert!(informer.controlled_by("x").is_empty());
+        assert_eq!(informer.uncontrolled_in("default").len(), 2);
+        assert!(informer.uncontrolled_in("other").is_empty());
+    }
+
+    #[test]
+    fn an_index_covers_existing_objects_and_follows_changes() {
+        let informer = Informer::new();
+        informer.apply(map("a", "1", None));
+        let index = informer.index(|map: &ConfigMap| map.metadata.resource_version.iter().cloned().collect());
+        informer.apply(map("b", "1", None));
+        assert_eq!(index.count("1"), 2);
+        informer.apply(map("a", "2", None));
+        informer.remove(map("b", "3", None));
+        assert_eq!((index.values(), index.get("2")), (vec!["2".to_owned()], informer.all()));
+    }
+
+    #[test]
+    fn a_dropped_subscription_removes_only_its_own_handler() {
+        let (informer, calls) = (Informer::new(), Arc::new(Mutex::new(0)));
+        let (log, counted) = (record(&informer), calls.clone());
+        let subscription = informer.subscribe(move |_| *counted.lock() += 1);
+        informer.apply(map("a", "1", None));
+        drop(subscription);
+        informer.apply(map("b", "1", None));
+        assert_eq!((*calls.lock(), log.lock().len(), Arc::strong_count(&calls)), (1, 2, 1));
     }
 
     #[tokio::test]
     async fn a_cache_goes_with_its_feed_though_its_handlers_hold_it() {
-        let (shared, shutdown) = (Shared::<ConfigMap>::new(), CancellationToken::new());
-        let hold = |own: Shared<ConfigMap>| shared.on_change(move |_| assert!(!own.is_empty()));
-        hold(shared.clone());
+        let (informer, shutdown) = (Informer::<ConfigMap>::new(), CancellationToken::new());
+        let hold = |own: Informer<ConfigMap>| informer.on_change(move |_| assert!(!own.is_empty()));
+        hold(informer.clone());
         shutdown.cancel();
         let away = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>(std::io::Error::other("away")));
-        shared.clone().feed(Api::all(kube::Client::new(away, "default")), watcher::Config::default(), shutdown).await;
-        hold(shared.clone());
-        assert_eq!(Arc::strong_count(&shared.inner), 1);
+        informer.clone().feed(Api::all(kube::Client::new(away, "default")), watcher::Config::default(), shutdown).await;
+        hold(informer.clone());
+        assert_eq!(Arc::strong_count(&informer.inner), 1);
     }
 }
