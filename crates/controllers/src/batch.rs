@@ -6,6 +6,6 @@ use crate::framework::Manager;
 
 /// Registers this group's controllers.
 pub(crate) fn register(manager: &mut Manager) {
-    manager.start("job", job::run);
-    manager.start("ttl-after-finished", job::ttl::run);
+    manager.add("job-controller", job::run);
+    manager.add("ttl-after-finished-controller", job::ttl::run);
 }

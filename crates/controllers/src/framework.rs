@@ -1,6 +1,7 @@
 //! What all controllers share: the builder that wires one, the manager that runs them, and helpers for pods and owners.
 #![allow(dead_code, reason = "controllers are still being moved to the builder")]
 
+mod backoff;
 mod builder;
 #[cfg(test)]
 pub(crate) mod harness;
@@ -11,6 +12,7 @@ mod tests;
 pub(crate) mod context;
 pub(crate) mod discovery;
 pub(crate) mod expectations;
+pub(crate) mod labels;
 pub(crate) mod metadata;
 pub(crate) mod owners;
 pub(crate) mod parallelize;

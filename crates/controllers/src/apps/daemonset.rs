@@ -1,147 +1,117 @@
 //! The DaemonSet controller: one pod on every suitable node.
 
 mod plan;
+#[cfg(test)]
+mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
-use k8s_openapi::api::core::v1::Node;
-use kube::core::{Selector, SelectorExt};
-use kube::{Resource, ResourceExt};
-use tricorn_client::{Change, EventKind, Key, Next, Queue, RequestError, Shared};
+use k8s_openapi::api::core::v1::{Node, Pod, PodTemplateSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::ResourceExt;
+use kube::core::SelectorExt;
+use tricorn_client::{EventKind, Index, Informer, Key, Next, RequestError};
 
-use self::plan::{Plan, daemon_template, pin, plan, status};
-use crate::apps::history;
-use crate::framework::context::{Context, now};
+use self::plan::{Plan, daemon_template, pin, plan, status, target};
+use super::history::History;
 use crate::framework::owners::controller_reference;
-use crate::framework::pod_control::{Hands, claim_all};
-use crate::framework::pods;
-use crate::framework::supervise::Failure;
-use crate::framework::templates;
+use crate::framework::pod_control::{PodControl, Round, Workload};
+use crate::framework::{Builder, Context, Failure, labels, pods, templates};
 
-/// DaemonSets that are worked on at a time.
-const WORKERS: usize = 4;
+impl Workload for DaemonSet {
+    const COMPONENT: &str = "daemonset-controller";
+
+    fn label_selector(&self) -> Option<LabelSelector> {
+        Some(self.spec.as_ref()?.selector.clone())
+    }
+
+    /// A node that refuses its pod must not hold up the others.
+    fn slot(pod: &Pod) -> String {
+        target(pod).unwrap_or_default()
+    }
+}
 
 struct Controller {
-    hands: Hands,
-    sets: Shared<DaemonSet>,
-    nodes: Shared<Node>,
-    revisions: Shared<ControllerRevision>,
+    control: Arc<PodControl<DaemonSet>>,
+    nodes: Index<Node>,
+    revisions: Informer<ControllerRevision>,
 }
 
 /// Runs the controller until shutdown.
-pub(crate) async fn run(context: Context) -> Result<(), Failure> {
-    let controller = Arc::new(Controller {
-        hands: Hands::new(&context, "daemonset-controller"),
-        sets: context.informers.of(),
-        nodes: context.informers.of(),
-        revisions: context.informers.of(),
+pub(super) async fn run(context: Context) -> Result<(), Failure> {
+    let mut builder = Builder::new(&context, "daemonset");
+    let this = Arc::new(Controller {
+        control: PodControl::new(&context, &mut builder),
+        nodes: builder.index(labels::by_label),
+        revisions: builder.owns("DaemonSet"),
     });
-    controller.sets.synced().await;
-    controller.hands.pods.synced().await;
-    controller.nodes.synced().await;
-    controller.revisions.synced().await;
-    let queue = Queue::new("daemonset");
-    controller.clone().follow(&queue);
-    queue
-        .run(WORKERS, context.shutdown.clone(), move |key| {
-            let controller = controller.clone();
-            async move { controller.sync(&key).await }
-        })
-        .await;
-    Ok(())
+    let sets = this.control.owners.clone();
+    builder.on_change(this.nodes.informer(), move |change, queue| {
+        if change.old().is_none_or(|old| affects_placement(old, change.latest())) {
+            sets.all().iter().for_each(|set| queue.add(Key::of(set.as_ref())));
+        }
+    });
+    builder.reconcile(this, Controller::reconcile).await
 }
 
-/// What of a node decides whether daemon pods go there.
-fn matters(old: &Node, new: &Node) -> bool {
-    let spec = |node: &Node| node.spec.as_ref().map(|spec| (spec.taints.clone(), spec.unschedulable));
-    old.metadata.labels != new.metadata.labels || spec(old) != spec(new)
+fn affects_placement(old: &Node, new: &Node) -> bool {
+    old.metadata.labels != new.metadata.labels || old.spec.as_ref().map(|spec| &spec.taints) != new.spec.as_ref().map(|spec| &spec.taints)
 }
 
 impl Controller {
-    fn follow(self: Arc<Self>, queue: &Queue<Key>) {
-        let (wake, own) = (queue.clone(), self.clone());
-        self.sets.on_change(move |change| {
-            let key = Key::of(change.latest().as_ref());
-            if matches!(change, Change::Deleted(_)) {
-                own.hands.expectations.forget(&key);
-            }
-            wake.add(key);
-        });
-        let (wake, own) = (queue.clone(), self.clone());
-        self.nodes.on_change(move |change| {
-            if change.old().is_none_or(|old| matters(old, change.latest())) {
-                own.sets.all().iter().for_each(|set| wake.add(Key::of(set.as_ref())));
-            }
-        });
-        let (wake, own) = (queue.clone(), self.clone());
-        self.hands.pods.on_change(move |change| own.hands.expectations.follow("DaemonSet", change, &wake));
-    }
-
-    async fn sync(&self, key: &Key) -> Result<Next, RequestError> {
-        let Some(set) = self.sets.get(key) else { return Ok(Next::Done) };
+    async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
+        let control = &self.control;
+        let Some(round) = control.begin(key) else { return Ok(Next::Done) };
+        let set = round.owner.as_ref();
         let Some(spec) = &set.spec else { return Ok(Next::Done) };
-        let Ok(selector) = Selector::try_from(spec.selector.clone()) else { return Ok(Next::Done) };
-        if selector.selects_all() {
+        let Some(selector) = labels::workload_selector(&spec.selector) else {
             let text = "This daemon set is selecting all pods. A non-empty selector is required.";
-            self.hands.recorder.event(set.as_ref(), EventKind::Warning, "SelectingAll", text);
+            control.recorder.event(set, EventKind::Warning, "SelectingAll", text);
             return Ok(Next::Done);
-        }
-        let settled = self.hands.expectations.satisfied(key);
-        let owned = claim_all(&self.hands.objects, &self.hands.pods, set.as_ref(), |pod| selector.matches(pod.labels())).await?;
-        let nodes = self.nodes.all();
-        let owner = history::Owner {
-            namespace: &key.namespace,
-            reference: controller_reference(set.as_ref()),
-            template: &spec.template,
-            annotations: set.annotations(),
-            collisions: set.status.as_ref().and_then(|status| status.collision_count),
         };
-        let hash = history::hash(&owner);
-        let template = daemon_template(&set, &hash);
+        let owned = control.claim(&round).await?;
+        let history = History::claim(&control.objects, &self.revisions, set, &selector, &owned).await?;
+        let latest = history.record(&spec.template, set.status.as_ref().and_then(|status| status.collision_count)).await?;
+        let template = daemon_template(set, &latest.hash);
         if !template.metadata.as_ref().and_then(|metadata| metadata.labels.as_ref()).is_some_and(|labels| selector.matches(labels)) {
-            // Each pod would be let go as soon as it is made, and another one made in its place.
+            // Each pod would be released as soon as it is created.
             let text = "The selector does not match the labels that this daemon set's pods are given.";
-            self.hands.recorder.event(set.as_ref(), EventKind::Warning, "FailedCreate", text);
+            control.recorder.event(set, EventKind::Warning, "FailedCreate", text);
             return Ok(Next::Done);
         }
-        let (mut failure, mut due) = (None, None);
-        if settled && set.metadata.deletion_timestamp.is_none() {
-            let known = history::owned(&self.hands.objects, &self.revisions, set.as_ref(), &selector).await?;
-            history::record(&self.hands.objects, &owner, &known).await?;
-            let plan = plan(&set, &template, &nodes, &owned, &hash, now());
-            due = plan.due;
-            failure = self.carry_out(key, &set, &template, plan).await.err();
-            let mut in_use: Vec<String> = owned.iter().filter_map(|pod| pod.labels().get(history::HASH).cloned()).collect();
-            in_use.push(hash.clone());
-            history::trim(&self.hands.objects, &known, &in_use, spec.revision_history_limit.unwrap_or(10)).await?;
+        let (nodes, now) = (self.relevant_nodes(&template, &owned), control.clock.now());
+        let mut executed = Ok(());
+        if round.may_act() {
+            let plan = plan(set, &template, &nodes, &owned, &latest.hash, |node| round.is_backing_off(node), now);
+            executed = self.execute(&round, &template, plan).await;
+            history.truncate(&[&latest.name], spec.revision_history_limit).await?;
         }
-        let status = status(&set, &template, &nodes, &owned, &hash, now());
+        let mut status = status(set, &template, &nodes, &owned, &latest.hash, now);
+        status.collision_count = Some(latest.collisions).filter(|count| *count != 0);
         if set.status.as_ref() != Some(&status) {
-            let mut updated = set.as_ref().clone();
-            updated.status = Some(status);
-            self.hands.objects.update_status(&updated).await?;
+            control.objects.update_status(&DaemonSet { status: Some(status), ..set.clone() }).await?;
         }
-        let wait = spec.min_ready_seconds.unwrap_or(0);
-        let soonest = owned.iter().filter_map(|pod| pods::available_at(pod, wait)).filter(|at| *at > now()).chain(due).min();
-        let look_again = soonest.map(|at| std::time::Duration::try_from(at.duration_since(now())).unwrap_or_default());
-        failure.map_or(Ok(look_again.into_iter().chain(self.hands.expectations.left(key)).min().map_or(Next::Done, Next::After)), Err)
+        executed.map(|()| control.next(&round, pods::next_available(&owned, spec.min_ready_seconds.unwrap_or(0), now)))
     }
 
-    async fn carry_out(
-        &self,
-        key: &Key,
-        set: &DaemonSet,
-        template: &k8s_openapi::api::core::v1::PodTemplateSpec,
-        plan: Plan,
-    ) -> Result<(), RequestError> {
+    /// The nodes that match the template's `nodeSelector` or have one of the pods, ordered by name.
+    fn relevant_nodes(&self, template: &PodTemplateSpec, owned: &[Arc<Pod>]) -> Vec<Arc<Node>> {
+        let required = template.spec.as_ref().and_then(|spec| spec.node_selector.clone()).unwrap_or_default();
+        let occupied = owned.iter().filter_map(|pod| self.nodes.informer().named(&target(pod)?));
+        let nodes = labels::selected(&self.nodes, "", &required).into_iter().chain(occupied);
+        nodes.map(|node| (node.name_any(), node)).collect::<BTreeMap<_, _>>().into_values().collect()
+    }
+
+    async fn execute(&self, round: &Round<DaemonSet>, template: &PodTemplateSpec, plan: Plan) -> Result<(), RequestError> {
+        let (set, namespace) = (round.owner.as_ref(), &round.key.namespace);
         for pod in &plan.failed {
             let node = pods::node(pod).unwrap_or_default();
-            let text = format!("Found failed daemon pod {}/{} on node {node}, will try to kill it", key.namespace, pods::name(pod));
-            self.hands.recorder.event(set, EventKind::Warning, "FailedDaemonPod", text);
+            let text = format!("Found failed daemon pod {namespace}/{} on node {node}, will try to kill it", pods::name(pod));
+            self.control.recorder.event(set, EventKind::Warning, "FailedDaemonPod", text);
         }
-        let reference = controller_reference(set);
-        let pod = |place: usize| templates::pod_from(&pin(template, &plan.create[place]), &key.namespace, reference.clone());
-        self.hands.carry_out(key, &set.object_ref(&()), plan.create.len(), pod, &plan.delete).await
+        let to_create = plan.create.iter().map(|node| templates::pod_from(&pin(template, node), namespace, controller_reference(set)));
+        self.control.execute(round, to_create.collect(), plan.delete).await
     }
 }

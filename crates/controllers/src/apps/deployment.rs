@@ -6,6 +6,8 @@ mod plan;
 mod revisions;
 mod runner;
 mod status;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use numbers::scaled;
 pub(crate) use runner::run;

@@ -1,106 +1,156 @@
-//! The revisions of a pod template that DaemonSets and StatefulSets keep, as ControllerRevision objects.
+//! The ControllerRevisions in which DaemonSets and StatefulSets keep their pod templates.
+//!
+//! A revision is recognised by the template it holds, never by its name or bytes. So revisions that another release or
+//! another implementation wrote stay current, and their pods are not replaced.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::ControllerRevision;
-use k8s_openapi::api::core::v1::PodTemplateSpec;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
+use serde::Deserialize;
 use serde_json::{Value, json};
-use tricorn_client::{Deletion, Kind, Objects, RequestError, Shared};
+use tricorn_client::{Deletion, Informer, Kind, Objects, RequestError};
 
-use crate::framework::pod_control::claim_all;
+use crate::framework::owners::{claim_all, claim_candidates, controller_reference};
 use crate::framework::templates;
 
-/// Label: the revision that a pod was made from.
-pub(crate) const HASH: &str = "controller-revision-hash";
-
+/// Label of a pod: the hash (DaemonSet) or name (StatefulSet) of its revision. Label of a revision: its hash.
+pub(super) const HASH: &str = "controller-revision-hash";
 /// Annotation: why a revision was made, for `kubectl rollout history`.
 const CAUSE: &str = "kubernetes.io/change-cause";
+/// Longest part of the owner's name that leaves room for a hash in a revision's name.
+const PREFIX_CHARACTERS: usize = 242;
+/// Unused revisions that are kept if the owner sets no limit.
+const DEFAULT_LIMIT: i32 = 10;
 
-/// Whose history it is.
-pub(crate) struct Owner<'a> {
-    pub(crate) namespace: &'a str,
-    pub(crate) reference: OwnerReference,
-    pub(crate) template: &'a PodTemplateSpec,
-    pub(crate) annotations: &'a BTreeMap<String, String>,
-    pub(crate) collisions: Option<i32>,
+/// The revision of an owner's present template.
+pub(super) struct Latest {
+    pub(super) name: String,
+    pub(super) hash: String,
+    /// The owner's `status.collisionCount`, raised if the name was taken by another template.
+    pub(super) collisions: i32,
 }
 
-/// The part of the owner that a revision brings back when it is applied.
+/// The revisions of one owner, oldest first.
+pub(super) struct History<'a, O> {
+    objects: &'a Objects,
+    owner: &'a O,
+    pods: &'a [Arc<Pod>],
+    revisions: Vec<Arc<ControllerRevision>>,
+}
+
+impl<'a, O: Kind> History<'a, O> {
+    /// Claims the revisions of `owner`, whose pods are `pods`.
+    pub(super) async fn claim(
+        objects: &'a Objects,
+        cache: &Informer<ControllerRevision>,
+        owner: &'a O,
+        selector: &Selector,
+        pods: &'a [Arc<Pod>],
+    ) -> Result<Self, RequestError> {
+        let mut revisions = claim_all(objects, claim_candidates(cache, owner), owner, None, |one| selector.matches(one.labels())).await?;
+        revisions.sort_by_key(|revision| revision.revision);
+        Ok(Self { objects, owner, pods, revisions })
+    }
+
+    /// The template of the revision with this name.
+    pub(super) fn template(&self, name: &str) -> Option<PodTemplateSpec> {
+        template_of(self.revisions.iter().find(|revision| revision.name_any() == name)?)
+    }
+
+    /// Makes sure that `template` has a revision, numbered above those of all other templates.
+    pub(super) async fn record(&self, template: &PodTemplateSpec, collisions: Option<i32>) -> Result<Latest, RequestError> {
+        let holds = holds(template);
+        let (same, others): (Vec<_>, Vec<_>) = self.revisions.iter().partition(|revision| holds(revision));
+        let (number, collisions) = (others.last().map_or(0, |other| other.revision).saturating_add(1), collisions.unwrap_or(0));
+        // Of duplicates, take one that pods are running, so that they are not replaced.
+        let Some(found) = same.into_iter().max_by_key(|revision| self.has_pods(revision)) else {
+            return self.create(template, number, collisions).await;
+        };
+        if found.revision < number && self.owner.meta().deletion_timestamp.is_none() {
+            let patch = json!({"metadata": {"resourceVersion": found.metadata.resource_version}, "revision": number});
+            self.objects.merge::<ControllerRevision>(found.metadata.namespace.as_deref(), &found.name_any(), patch).await?;
+        }
+        let hash = found.labels().get(HASH).cloned().unwrap_or_else(|| hash(template, collisions));
+        Ok(Latest { name: found.name_any(), hash, collisions })
+    }
+
+    async fn create(&self, template: &PodTemplateSpec, number: i64, mut collisions: i32) -> Result<Latest, RequestError> {
+        loop {
+            let hash = hash(template, collisions);
+            let latest = Latest { name: format!("{:.PREFIX_CHARACTERS$}-{hash}", self.owner.name_any()), hash, collisions };
+            if self.owner.meta().deletion_timestamp.is_some() {
+                return Ok(latest);
+            }
+            let error = match self.objects.create(&self.new_revision(template, &latest, number)).await {
+                Err(error) if error.is_already_exists() => error,
+                Err(error) if !error.is_namespace_terminating() => return Err(error),
+                _ => return Ok(latest),
+            };
+            // Usually the cache has not shown our own revision yet.
+            match self.objects.get::<ControllerRevision>(self.owner.meta().namespace.as_deref(), &latest.name).await? {
+                Some(existing) if holds(template)(&existing) => return Ok(latest),
+                Some(_) if collisions < i32::MAX => collisions += 1,
+                _ => return Err(error),
+            }
+        }
+    }
+
+    fn new_revision(&self, template: &PodTemplateSpec, latest: &Latest, number: i64) -> ControllerRevision {
+        let mut revision = ControllerRevision { data: Some(RawExtension(data(template))), revision: number, ..Default::default() };
+        revision.metadata.name = Some(latest.name.clone());
+        revision.metadata.namespace = self.owner.namespace();
+        revision.metadata.owner_references = Some(vec![controller_reference(self.owner)]);
+        revision.metadata.labels = template.metadata.as_ref().and_then(|meta| meta.labels.clone());
+        revision.labels_mut().insert(HASH.to_owned(), latest.hash.clone());
+        revision.metadata.annotations = self.owner.annotations().get(CAUSE).map(|cause| [(CAUSE.to_owned(), cause.clone())].into());
+        revision
+    }
+
+    fn has_pods(&self, revision: &ControllerRevision) -> bool {
+        let names = [revision.labels().get(HASH), revision.metadata.name.as_ref()];
+        self.pods.iter().filter_map(|pod| pod.labels().get(HASH)).any(|label| names.contains(&Some(label)))
+    }
+
+    /// Deletes the oldest revisions beyond `limit` that have no pods and are not named in `keep`. A negative limit keeps all.
+    pub(super) async fn truncate(&self, keep: &[&str], limit: Option<i32>) -> Result<(), RequestError> {
+        let limit = usize::try_from(limit.unwrap_or(DEFAULT_LIMIT)).unwrap_or(usize::MAX);
+        let is_unused = |revision: &ControllerRevision| !keep.contains(&revision.name_any().as_str()) && !self.has_pods(revision);
+        let unused: Vec<_> = self.revisions.iter().filter(|revision| is_unused(revision)).collect();
+        for revision in &unused[..unused.len().saturating_sub(limit)] {
+            let deletion = Deletion::of_uid(revision.uid().unwrap_or_default());
+            self.objects.delete::<ControllerRevision>(revision.metadata.namespace.as_deref(), &revision.name_any(), &deletion).await?;
+        }
+        Ok(())
+    }
+}
+
+fn hash(template: &PodTemplateSpec, collisions: i32) -> String {
+    templates::hash(template, Some(collisions).filter(|count| *count != 0))
+}
+
+/// The patch that restores `template`, written as Go writes it: with sorted keys and Go's rules for empty fields.
+/// `kubectl rollout undo` and the conformance tests compare it byte by byte with a patch that they compute.
 fn data(template: &PodTemplateSpec) -> Value {
-    let mut template = serde_json::to_value(template).unwrap_or_default();
+    let mut template = json!(template);
+    if let Some(schema) = tricorn_schema::definitions().node("io.k8s.api.core.v1.PodTemplateSpec") {
+        tricorn_schema::normalize(schema, &mut template);
+    }
     template["$patch"] = json!("replace");
+    template.sort_all_objects();
     json!({"spec": {"template": template}})
 }
 
-/// The hash of the present template.
-pub(crate) fn hash(owner: &Owner<'_>) -> String {
-    templates::hash(owner.template, owner.collisions)
-}
-
-/// The name of the revision of the present template.
-pub(crate) fn name(owner: &Owner<'_>) -> String {
-    format!("{}-{}", owner.reference.name, hash(owner))
+/// Returns a test for whether a revision holds `template`, as it is or as [`data`] writes it.
+fn holds(template: &PodTemplateSpec) -> impl Fn(&ControllerRevision) -> bool {
+    let written = PodTemplateSpec::deserialize(&data(template)["spec"]["template"]).ok();
+    move |revision| template_of(revision).is_some_and(|held| held == *template || Some(&held) == written.as_ref())
 }
 
 /// The template that a revision holds.
-pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    let data = &revision.data.as_ref()?.0;
-    serde_json::from_value(data.pointer("/spec/template")?.clone()).ok()
-}
-
-/// The revisions of `set`, oldest first. Those that an earlier one with its selector has left behind become its own.
-pub(crate) async fn owned(
-    objects: &Objects,
-    revisions: &Shared<ControllerRevision>,
-    set: &impl Kind,
-    selector: &Selector,
-) -> Result<Vec<Arc<ControllerRevision>>, RequestError> {
-    let mut all = claim_all(objects, revisions, set, |revision| selector.matches(revision.labels())).await?;
-    all.sort_by_key(|revision| revision.revision);
-    Ok(all)
-}
-
-/// Makes sure that the present template has a revision, the highest one.
-pub(crate) async fn record(objects: &Objects, owner: &Owner<'_>, known: &[Arc<ControllerRevision>]) -> Result<(), RequestError> {
-    let hash = hash(owner);
-    let name = format!("{}-{hash}", owner.reference.name);
-    let highest = known.last().map_or(0, |revision| revision.revision);
-    if let Some(present) = known.iter().find(|revision| revision.name_any() == name) {
-        if present.revision < highest {
-            let patch = json!({"metadata": {"resourceVersion": present.metadata.resource_version}, "revision": highest.saturating_add(1)});
-            objects.merge::<ControllerRevision>(Some(owner.namespace), &name, patch).await?;
-        }
-        return Ok(());
-    }
-    let mut revision =
-        ControllerRevision { data: Some(RawExtension(data(owner.template))), revision: highest.saturating_add(1), ..Default::default() };
-    revision.metadata.name = Some(name);
-    revision.metadata.namespace = Some(owner.namespace.to_owned());
-    revision.metadata.owner_references = Some(vec![owner.reference.clone()]);
-    let mut labels = owner.template.metadata.as_ref().and_then(|meta| meta.labels.clone()).unwrap_or_default();
-    labels.insert(HASH.to_owned(), hash);
-    revision.metadata.labels = Some(labels);
-    revision.metadata.annotations = owner.annotations.get(CAUSE).map(|cause| [(CAUSE.to_owned(), cause.clone())].into());
-    match objects.create(&revision).await {
-        Err(error) if !error.is_already_exists() && !error.is_namespace_terminating() => Err(error),
-        _ => Ok(()),
-    }
-}
-
-/// Removes the oldest revisions beyond `limit` that no pod is of. `in_use` are hashes or names.
-pub(crate) async fn trim(objects: &Objects, known: &[Arc<ControllerRevision>], in_use: &[String], limit: i32) -> Result<(), RequestError> {
-    let hash_of = |revision: &ControllerRevision| revision.labels().get(HASH).cloned().unwrap_or_default();
-    let idle: Vec<_> =
-        known.iter().filter(|revision| !in_use.contains(&hash_of(revision)) && !in_use.contains(&revision.name_any())).collect();
-    let surplus = idle.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
-    for revision in idle.into_iter().take(surplus) {
-        let deletion = Deletion::of_uid(revision.uid().unwrap_or_default());
-        objects.delete::<ControllerRevision>(revision.metadata.namespace.as_deref(), &revision.name_any(), &deletion).await?;
-    }
-    Ok(())
+fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
+    PodTemplateSpec::deserialize(revision.data.as_ref()?.0.pointer("/spec/template")?).ok()
 }

@@ -1,6 +1,9 @@
-//! A fixed number of equal pods: ReplicaSets, and ReplicationControllers, which differ in spelling only.
+//! The ReplicaSet and ReplicationController controllers, which differ only in the shape of their objects.
 
+mod controller;
+mod kinds;
 mod plan;
-pub(crate) mod replicaset;
-pub(crate) mod replicationcontroller;
-mod sync;
+#[cfg(test)]
+mod tests;
+
+pub(super) use controller::run;

@@ -1,199 +1,194 @@
-//! The StatefulSet controller: pods with names, order and claims of their own.
+//! The StatefulSet controller: pods with stable names, an order, and claims of their own.
 
+mod claims;
 mod plan;
+#[cfg(test)]
+mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::future::join_all;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::ResourceExt;
-use kube::core::{Selector, SelectorExt};
-use tricorn_client::{Change, Deletion, EventKind, Key, Next, Objects, Queue, Recorder, RequestError, Shared};
+use serde_json::json;
+use tricorn_client::{EventKind, Informer, Key, Next, RequestError};
 
-use self::plan::{Plan, Revisions, claim_name, new_pod, ordinal, plan, status};
-use crate::apps::history;
-use crate::framework::context::{Context, now};
-use crate::framework::expectations::Expectations;
-use crate::framework::owners::controller_reference;
-use crate::framework::parallelize::{self, slow_start};
-use crate::framework::pod_control::claim_all;
-use crate::framework::pods;
-use crate::framework::supervise::Failure;
+use self::plan::{Revisions, identity_labels, new_pod, ordinal, ordinals, plan, split_ordinal, status};
+use super::history::History;
+use crate::framework::pod_control::{Action, PodControl, Round, Workload};
+use crate::framework::{Builder, Context, Failure, labels, parallelize, pods};
 
-/// StatefulSets that are worked on at a time.
-const WORKERS: usize = 4;
+impl Workload for StatefulSet {
+    const COMPONENT: &str = "statefulset-controller";
+
+    fn label_selector(&self) -> Option<LabelSelector> {
+        Some(self.spec.as_ref()?.selector.clone())
+    }
+
+    fn accepts(&self, pod: &Pod) -> bool {
+        ordinal(self, pod).is_some()
+    }
+
+    fn slot(pod: &Pod) -> String {
+        pod.name_any()
+    }
+
+    fn event_message(&self, action: Action, pod: &str, error: Option<&str>) -> String {
+        let outcome = error.map_or_else(|| "successful".to_owned(), |error| format!("failed error: {error}"));
+        format!("{action:?} Pod {pod} in StatefulSet {} {outcome}", self.name_any())
+    }
+}
 
 struct Controller {
-    objects: Objects,
-    recorder: Recorder,
-    sets: Shared<StatefulSet>,
-    pods: Shared<Pod>,
-    claims: Shared<PersistentVolumeClaim>,
-    revisions: Shared<ControllerRevision>,
-    expectations: Expectations,
+    control: Arc<PodControl<StatefulSet>>,
+    claims: Informer<PersistentVolumeClaim>,
+    revisions: Informer<ControllerRevision>,
 }
 
 /// Runs the controller until shutdown.
-pub(crate) async fn run(context: Context) -> Result<(), Failure> {
-    let controller = Arc::new(Controller {
-        objects: context.objects("statefulset-controller"),
-        recorder: context.recorder.named("statefulset-controller"),
-        sets: context.informers.of(),
-        pods: context.informers.of(),
-        claims: context.informers.of(),
-        revisions: context.informers.of(),
-        expectations: Expectations::default(),
+pub(super) async fn run(context: Context) -> Result<(), Failure> {
+    let mut builder = Builder::new(&context, "statefulset");
+    let this = Arc::new(Controller {
+        control: PodControl::new(&context, &mut builder),
+        claims: builder.reads(),
+        revisions: builder.owns("StatefulSet"),
     });
-    controller.sets.synced().await;
-    controller.pods.synced().await;
-    controller.claims.synced().await;
-    controller.revisions.synced().await;
-    let queue = Queue::new("statefulset");
-    let (wake, own) = (queue.clone(), controller.clone());
-    controller.sets.on_change(move |change| {
-        let key = Key::of(change.latest().as_ref());
-        if matches!(change, Change::Deleted(_)) {
-            own.expectations.forget(&key);
-        }
-        wake.add(key);
+    let sets = builder.index(claims::by_prefix);
+    builder.on_change(&this.claims, move |change, queue| {
+        let affected = claims::index_value(change.latest()).map(|value| sets.get(&value)).unwrap_or_default();
+        affected.iter().for_each(|set| queue.add(Key::of(set.as_ref())));
     });
-    let (wake, own) = (queue.clone(), controller.clone());
-    controller.pods.on_change(move |change| own.expectations.follow("StatefulSet", change, &wake));
-    queue
-        .run(WORKERS, context.shutdown.clone(), move |key| {
-            let controller = controller.clone();
-            async move { controller.sync(&key).await }
-        })
-        .await;
-    Ok(())
+    builder.reconcile(this, Controller::reconcile).await
 }
 
 impl Controller {
-    async fn sync(&self, key: &Key) -> Result<Next, RequestError> {
-        let Some(set) = self.sets.get(key) else { return Ok(Next::Done) };
+    async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
+        let control = &self.control;
+        let Some(round) = control.begin(key) else { return Ok(Next::Done) };
+        let set = round.owner.as_ref();
         let Some(spec) = &set.spec else { return Ok(Next::Done) };
-        let Ok(selector) = Selector::try_from(spec.selector.clone()) else { return Ok(Next::Done) };
-        let settled = self.expectations.satisfied(key);
-        // A pod with a foreign name could never take its place in the order.
-        let matches = |pod: &Pod| selector.matches(pod.labels()) && ordinal(&key.name, pod).is_some();
-        let owned = claim_all(&self.objects, &self.pods, set.as_ref(), matches).await?;
-        let owner = history::Owner {
-            namespace: &key.namespace,
-            reference: controller_reference(set.as_ref()),
-            template: &spec.template,
-            annotations: set.annotations(),
-            collisions: set.status.as_ref().and_then(|status| status.collision_count).filter(|count| *count != 0),
-        };
-        let update = history::name(&owner);
-        let current = set.status.as_ref().and_then(|status| status.current_revision.clone()).filter(|name| !name.is_empty());
-        let revisions = Revisions { current: current.unwrap_or_else(|| update.clone()), update };
-        let known = history::owned(&self.objects, &self.revisions, set.as_ref(), &selector).await?;
-        let mut failure = None;
-        if settled && set.metadata.deletion_timestamp.is_none() {
-            history::record(&self.objects, &owner, &known).await?;
-            let plan = plan(&set, &owned, &revisions, now());
-            let held = known.iter().find(|revision| revision.name_any() == revisions.current);
-            let old = held.and_then(|revision| history::template(revision)).unwrap_or_else(|| spec.template.clone());
-            failure = self.carry_out(key, &set, &old, &revisions, plan).await.err();
-            let of_pods = owned.iter().filter_map(|pod| pod.labels().get(history::HASH).cloned());
-            let in_use: Vec<String> = of_pods.chain([revisions.current.clone(), revisions.update.clone()]).collect();
-            history::trim(&self.objects, &known, &in_use, spec.revision_history_limit.unwrap_or(10)).await?;
+        let Some(selector) = labels::workload_selector(&spec.selector) else { return Ok(Next::Done) };
+        let owned = control.claim(&round).await?;
+        let history = History::claim(&control.objects, &self.revisions, set, &selector, &owned).await?;
+        let old_status = set.status.clone().unwrap_or_default();
+        let latest = history.record(&spec.template, old_status.collision_count).await?;
+        // If the current revision has been deleted, its template is lost and the latest takes its place.
+        let current = old_status.current_revision.and_then(|name| Some((history.template(&name)?, name)));
+        let (current_template, current) = current.unwrap_or_else(|| (spec.template.clone(), latest.name.clone()));
+        let revisions = Revisions { current, update: latest.name };
+        let mut executed = Ok(());
+        if round.may_act() {
+            executed = self.execute(&round, &owned, &revisions, [&current_template, &spec.template]).await;
+            history.truncate(&[&revisions.current, &revisions.update], spec.revision_history_limit).await?;
         }
-        let status = status(&set, &owned, &revisions, now());
+        let now = control.clock.now();
+        let mut status = status(set, &owned, &revisions, now);
+        status.collision_count = Some(latest.collisions);
         if set.status.as_ref() != Some(&status) {
-            let mut updated = set.as_ref().clone();
-            updated.status = Some(status);
-            self.objects.update_status(&updated).await?;
+            control.objects.update_status(&StatefulSet { status: Some(status), ..set.clone() }).await?;
         }
-        let wait = spec.min_ready_seconds.unwrap_or(0);
-        let soonest = owned.iter().filter_map(|pod| pods::available_at(pod, wait)).filter(|at| *at > now()).min();
-        let look_again = soonest.and_then(|at| std::time::Duration::try_from(at.duration_since(now())).ok());
-        failure.map_or(Ok(look_again.into_iter().chain(self.expectations.left(key)).min().map_or(Next::Done, Next::After)), Err)
+        executed.map(|()| control.next(&round, pods::next_available(&owned, spec.min_ready_seconds.unwrap_or(0), now)))
     }
 
-    async fn carry_out(
+    async fn execute(
         &self,
-        key: &Key,
-        set: &StatefulSet,
-        old: &PodTemplateSpec,
+        round: &Round<StatefulSet>,
+        owned: &[Arc<Pod>],
         revisions: &Revisions,
-        plan: Plan,
+        [current, update]: [&PodTemplateSpec; 2],
     ) -> Result<(), RequestError> {
-        if plan.create.is_empty() && plan.delete.is_empty() {
-            return Ok(());
-        }
-        self.expectations.expect(key, plan.create.len(), &plan.delete, &self.pods);
-        let present = set.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
-        let (mut failure, mut taken) = (None, None);
-        for batch in slow_start(plan.create.len()) {
-            // What has refused one, a quota perhaps, would refuse the rest.
-            if failure.is_some() {
-                batch.for_each(|_| self.expectations.created(key));
-                continue;
-            }
-            let create = |place: usize| {
-                let (at, newest) = plan.create[place];
-                let (template, revision) = if newest { (&present, &revisions.update) } else { (old, &revisions.current) };
-                self.create(key, set, at, new_pod(set, template, revision, at, controller_reference(set)))
-            };
-            for error in join_all(batch.map(create)).await.into_iter().filter_map(Result::err) {
-                // The pod that has its name may be nobody's, and then nothing tells when it has gone.
-                let kind = if error.is_already_exists() { &mut taken } else { &mut failure };
-                *kind = Some(error);
-            }
-        }
-        let deleted = parallelize::each(plan.delete, |pod| async move { self.delete(key, set, &pod).await }).await;
-        deleted.into_iter().find_map(Result::err).or(failure).or(taken).map_or(Ok(()), Err)
+        let set = round.owner.as_ref();
+        let mut plan = plan(set, owned, revisions, self.control.clock.now());
+        // Also the ordinals that have claims but no pod, so that a change to `Retain` protects those claims too.
+        let of_claims = self.claims.controlled_by(&set.uid().unwrap_or_default());
+        let mut members: BTreeMap<i32, Option<Arc<Pod>>> =
+            of_claims.iter().filter_map(|claim| Some((split_ordinal(&claim.name_any())?.1, None))).collect();
+        members.extend(owned.iter().filter_map(|pod| Some((ordinal(set, pod)?, Some(pod.clone())))));
+        let repair =
+            |(at, pod): (i32, Option<Arc<Pod>>)| async move { self.repair(set, at, pod.as_deref()).await.err().map(|error| (at, error)) };
+        let mut failures: BTreeMap<i32, RequestError> =
+            parallelize::each(members.into_iter().collect(), repair).await.into_iter().flatten().collect();
+        // A pod that is scaled away must own its claims before it goes.
+        plan.delete.retain(|pod| ordinal(set, pod).is_none_or(|at| ordinals(set).contains(&at) || !failures.contains_key(&at)));
+        plan.create.retain(|(at, _)| self.are_claims_usable(set, *at));
+        let to_create = plan.create.iter().map(|&(at, is_updated)| match is_updated {
+            true => new_pod(set, update, &revisions.update, at),
+            false => new_pod(set, current, &revisions.current, at),
+        });
+        let create_claims = |pod: &Pod| self.create_missing_claims(set, ordinal(set, pod).unwrap_or_default());
+        self.control.execute_with(round, to_create.collect(), plan.delete, create_claims).await?;
+        failures.pop_first().map_or(Ok(()), |(_, error)| Err(error))
     }
 
-    /// Makes the pod of ordinal `at`, unless the namespace is on its way out.
-    async fn create(&self, key: &Key, set: &StatefulSet, at: i32, pod: Pod) -> Result<(), RequestError> {
-        let made = match self.ensure_claims(key, set, at).await {
-            Ok(()) => self.objects.create(&pod).await.map(|_| ()),
-            Err(error) => Err(error),
-        };
-        let what = format!("create Pod {} in StatefulSet {}", pods::name(&pod), key.name);
-        let Err(error) = made else {
-            self.recorder.event(set, EventKind::Normal, "SuccessfulCreate", format!("{what} successful"));
-            return Ok(());
-        };
-        self.expectations.created(key);
-        if error.is_namespace_terminating() {
-            return Ok(());
-        }
-        if !error.is_already_exists() {
-            self.recorder.event(set, EventKind::Warning, "FailedCreate", format!("{what} failed error: {}", error.message()));
-        }
-        Err(error)
+    fn cached_claim(&self, set: &StatefulSet, template: &PersistentVolumeClaim, at: i32) -> Option<Arc<PersistentVolumeClaim>> {
+        self.claims.get(&Key::new(set.namespace().unwrap_or_default(), claims::name(set, template, at)))
     }
 
-    async fn delete(&self, key: &Key, set: &StatefulSet, pod: &Pod) -> Result<(), RequestError> {
-        let deleted = self.objects.delete::<Pod>(key.namespace(), pods::name(pod), &Deletion::of_uid(pods::uid(pod))).await;
-        deleted.inspect_err(|_| self.expectations.deleted(key, pods::uid(pod)))?;
-        let text = format!("delete Pod {} in StatefulSet {} successful", pods::name(pod), key.name);
-        self.recorder.event(set, EventKind::Normal, "SuccessfulDelete", text);
+    fn cached_claims(&self, set: &StatefulSet, at: i32) -> Vec<Arc<PersistentVolumeClaim>> {
+        claims::templates(set).iter().filter_map(|template| self.cached_claim(set, template, at)).collect()
+    }
+
+    /// A pod is not created while one of its claims is on its way out. The claim's removal queues the set again.
+    fn are_claims_usable(&self, set: &StatefulSet, at: i32) -> bool {
+        let is_going =
+            |claim: &&Arc<PersistentVolumeClaim>| claim.metadata.deletion_timestamp.is_some() || claims::awaits_collection(set, at, claim);
+        let Some(name) = self.cached_claims(set, at).iter().find(is_going).map(|claim| claim.name_any()) else { return true };
+        let message = set.event_message(Action::Create, &format!("{}-{at}", set.name_any()), Some(&format!("pvc {name} is being deleted")));
+        self.control.recorder.event(set, EventKind::Warning, "FailedCreate", message);
+        false
+    }
+
+    /// Corrects the owners of an ordinal's claims and the identity labels of its pod, and gives a pending pod the claims it lacks.
+    async fn repair(&self, set: &StatefulSet, at: i32, pod: Option<&Pod>) -> Result<(), RequestError> {
+        let PodControl { objects, recorder, .. } = self.control.as_ref();
+        for claim in self.cached_claims(set, at) {
+            let ownership = claims::ownership(set, at, pod, &claim);
+            if ownership.is_conflicting {
+                let message = format!(
+                    "PersistentVolumeClaim {} has another controller, so the retention policy does not apply to it",
+                    claim.name_any()
+                );
+                recorder.event(set, EventKind::Warning, "ConflictingController", message);
+            }
+            if let Some(owners) = ownership.update {
+                let mut claim = claim.as_ref().clone();
+                claim.metadata.owner_references = Some(owners);
+                objects.update(&claim).await?;
+            }
+        }
+        let Some(pod) = pod.filter(|pod| pods::is_active(pod) && ordinals(set).contains(&at)) else { return Ok(()) };
+        if pods::phase(pod) == "Pending" {
+            self.create_missing_claims(set, at).await?;
+        }
+        let identity = identity_labels(set, at);
+        if !labels::has_all(pod, &identity) {
+            let patch = json!({"metadata": {"uid": pod.metadata.uid, "labels": identity}});
+            objects.merge::<Pod>(pod.metadata.namespace.as_deref(), pods::name(pod), patch).await?;
+        }
         Ok(())
     }
 
-    /// The claims of a pod are made before it, and outlive it.
-    async fn ensure_claims(&self, key: &Key, set: &StatefulSet, at: i32) -> Result<(), RequestError> {
-        let spec = set.spec.clone().unwrap_or_default();
-        for template in spec.volume_claim_templates.unwrap_or_default() {
-            let name = claim_name(template.metadata.name.as_deref().unwrap_or(""), &key.name, at);
-            if self.claims.get(&Key::new(key.namespace.clone(), name.clone())).is_some() {
+    async fn create_missing_claims(&self, set: &StatefulSet, at: i32) -> Result<(), RequestError> {
+        for template in claims::templates(set) {
+            if self.cached_claim(set, template, at).is_some() {
                 continue;
             }
-            let mut claim = PersistentVolumeClaim { spec: template.spec.clone(), ..Default::default() };
-            claim.metadata.name = Some(name);
-            claim.metadata.namespace = Some(key.namespace.clone());
-            claim.metadata.annotations.clone_from(&template.metadata.annotations);
-            let mut labels = template.metadata.labels.clone().unwrap_or_default();
-            labels.extend(spec.selector.match_labels.clone().unwrap_or_default());
-            claim.metadata.labels = Some(labels);
-            match self.objects.create(&claim).await {
-                Err(error) if !error.is_already_exists() => return Err(error),
-                _ => {}
+            let (claim, name, recorder) = (claims::new_claim(set, template, at), set.name_any(), &self.control.recorder);
+            let (what, whose) = (format!("Create Claim {}", claim.name_any()), format!("Pod {name}-{at} in StatefulSet {name}"));
+            match self.control.objects.create(&claim).await {
+                Ok(_) => recorder.event(set, EventKind::Normal, "SuccessfulCreate", format!("{what} {whose} success")),
+                Err(error) if error.is_already_exists() || error.is_namespace_terminating() => {}
+                Err(error) => {
+                    recorder.event(
+                        set,
+                        EventKind::Warning,
+                        "FailedCreate",
+                        format!("{what} for {whose} failed error: {}", error.message()),
+                    );
+                    return Err(error);
+                }
             }
         }
         Ok(())

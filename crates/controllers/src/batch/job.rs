@@ -5,6 +5,8 @@ mod indexes;
 mod plan;
 mod policy;
 mod runner;
+#[cfg(test)]
+mod tests;
 pub(crate) mod ttl;
 
 pub(crate) use runner::run;

@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tricorn_client::{Change, Key, Kind, Queue, Shared};
-
-use crate::framework::owners::controller_key;
+use tricorn_client::{Change, Informer, Key, Kind};
 
 /// After this many seconds an expectation is given up: the events must have been missed.
 const GIVE_UP_SECONDS: u64 = 300;
@@ -38,17 +36,17 @@ impl Expectations {
         Duration::from_secs(GIVE_UP_SECONDS).checked_sub(open.since.elapsed())
     }
 
-    /// Before asking: `creations` new objects are expected, and that `doomed` go from `cache`.
-    pub(crate) fn expect<K: Kind>(&self, owner: &Key, creations: usize, doomed: &[Arc<K>], cache: &Shared<K>) {
+    /// Before asking: `creations` new objects are expected, and that `to_delete` go from `cache`.
+    pub(crate) fn expect<K: Kind>(&self, owner: &Key, creations: usize, to_delete: &[Arc<K>], cache: &Informer<K>) {
         let creations = i64::try_from(creations).unwrap_or(i64::MAX);
-        let deletions = doomed.iter().filter_map(|object| object.meta().uid.clone()).collect();
+        let deletions = to_delete.iter().filter_map(|object| object.meta().uid.clone()).collect();
         self.owners.lock().insert(owner.clone(), Expected { creations, deletions, since: Instant::now() });
         // What somebody else has deleted may have been seen to go before this, and will not be seen again.
         let stays = |object: &K| {
             let seen = cache.get(&Key::of(object));
             seen.is_some_and(|seen| seen.meta().uid == object.meta().uid && seen.meta().deletion_timestamp.is_none())
         };
-        for object in doomed.iter().filter(|object| !stays(object)) {
+        for object in to_delete.iter().filter(|object| !stays(object)) {
             self.deleted(owner, object.meta().uid.as_deref().unwrap_or_default());
         }
     }
@@ -62,16 +60,6 @@ impl Expectations {
         if matches!(change, Change::Deleted(_)) || meta.deletion_timestamp.is_some() {
             self.deleted(owner, meta.uid.as_deref().unwrap_or_default());
         }
-    }
-
-    /// The same for the object's controller, if that is of this kind. It is woken, and so is one that has lost the object.
-    pub(crate) fn follow<K: Kind>(&self, kind: &str, change: &Change<K>, queue: &Queue<Key>) {
-        let owner = controller_key(kind, change.latest().meta());
-        let previous = change.old().and_then(|old| controller_key(kind, old.meta())).filter(|previous| owner.as_ref() != Some(previous));
-        if let Some(owner) = &owner {
-            self.saw(owner, change);
-        }
-        previous.into_iter().chain(owner).for_each(|key| queue.add(key));
     }
 
     /// One creation was seen, or failed.
@@ -101,12 +89,12 @@ mod tests {
 
     #[test]
     fn satisfied_when_all_was_seen() {
-        let (expectations, cache) = (Expectations::default(), Shared::new());
+        let (expectations, cache) = (Expectations::default(), Informer::new());
         let owner = Key::new("default", "web");
-        let doomed = [Arc::new(pod("x", "Running"))];
+        let to_delete = [Arc::new(pod("x", "Running"))];
         cache.apply(pod("x", "Running"));
         assert!(expectations.satisfied(&owner));
-        expectations.expect(&owner, 1, &doomed, &cache);
+        expectations.expect(&owner, 1, &to_delete, &cache);
         assert!(!expectations.satisfied(&owner));
         expectations.created(&owner);
         assert!(!expectations.satisfied(&owner));
@@ -123,7 +111,7 @@ mod tests {
     fn what_is_on_its_way_out_need_not_be_gone() {
         let owner = Key::new("default", "web");
         let (there, going) = (Arc::new(pod("x", "Running")), Arc::new(deleting(pod("x", "Running"))));
-        let doomed = [there.clone()];
+        let to_delete = [there.clone()];
         for (change, is_made, is_removed) in [
             (Change::Added(there.clone()), true, false),
             (Change::Added(going.clone()), true, true),
@@ -131,10 +119,10 @@ mod tests {
             (Change::Updated { old: there.clone(), new: going }, false, true),
             (Change::Deleted(there), false, true),
         ] {
-            let (making, removing, cache) = (Expectations::default(), Expectations::default(), Shared::new());
+            let (making, removing, cache) = (Expectations::default(), Expectations::default(), Informer::new());
             cache.apply(pod("x", "Running"));
             making.expect(&owner, 1, &[], &cache);
-            removing.expect(&owner, 0, &doomed, &cache);
+            removing.expect(&owner, 0, &to_delete, &cache);
             making.saw(&owner, &change);
             removing.saw(&owner, &change);
             assert_eq!((making.satisfied(&owner), removing.satisfied(&owner)), (is_made, is_removed), "{change:?}");
@@ -144,7 +132,7 @@ mod tests {
     #[test]
     fn what_went_before_it_was_expected_to_is_not_waited_for() {
         let owner = Key::new("default", "web");
-        let doomed = [Arc::new(pod("x", "Running"))];
+        let to_delete = [Arc::new(pod("x", "Running"))];
         let mut namesake = pod("x", "Running");
         namesake.metadata.uid = Some("another".into());
         for (case, seen, satisfied) in [
@@ -153,11 +141,11 @@ mod tests {
             ("going", Some(deleting(pod("x", "Running"))), true),
             ("replaced", Some(namesake), true),
         ] {
-            let (expectations, cache) = (Expectations::default(), Shared::new());
+            let (expectations, cache) = (Expectations::default(), Informer::new());
             if let Some(seen) = seen {
                 cache.apply(seen);
             }
-            expectations.expect(&owner, 0, &doomed, &cache);
+            expectations.expect(&owner, 0, &to_delete, &cache);
             assert_eq!(expectations.satisfied(&owner), satisfied, "{case}");
         }
     }
@@ -165,23 +153,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_is_never_seen_is_given_up_when_it_was_said_to_be() {
         let (expectations, owner) = (Expectations::default(), Key::new("default", "web"));
-        expectations.expect::<k8s_openapi::api::core::v1::Pod>(&owner, 1, &[], &Shared::new());
+        expectations.expect::<k8s_openapi::api::core::v1::Pod>(&owner, 1, &[], &Informer::new());
         tokio::time::advance(Duration::from_secs(100)).await;
         assert_eq!(expectations.left(&owner), Some(Duration::from_secs(200)));
         tokio::time::advance(Duration::from_secs(201)).await;
         assert!(expectations.satisfied(&owner));
-    }
-
-    #[test]
-    fn who_loses_an_object_is_woken() {
-        let (mut old, new) = (pod("x", "Running"), Arc::new(pod("x", "Running")));
-        let owners = serde_json::json!([{"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "a", "uid": "u", "controller": true}]);
-        old.metadata.owner_references = serde_json::from_value(owners).ok();
-        let change = Change::Updated { old: Arc::new(old), new };
-        for (kind, woken) in [("DaemonSet", 1), ("StatefulSet", 0)] {
-            let queue = Queue::new("test");
-            Expectations::default().follow(kind, &change, &queue);
-            assert_eq!(queue.len(), woken);
-        }
     }
 }

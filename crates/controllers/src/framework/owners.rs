@@ -1,9 +1,12 @@
 //! Who owns what: controller references, and the question whether a controller may claim an object.
 
+use std::sync::Arc;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use kube::Resource;
+use kube::core::Status;
+use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
-use tricorn_client::{Change, Key};
+use tricorn_client::{Change, Informer, Key, Kind, Objects, RequestError};
 
 /// The owner that is marked as the controller.
 pub(crate) fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
@@ -35,7 +38,7 @@ pub(crate) fn controller_reference<K: Resource<DynamicType = ()>>(owner: &K) -> 
 
 /// What a controller should do about an object that it may own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Claim {
+enum Claim {
     /// It is ours and stays so.
     Keep,
     /// Nobody's, and it matches: take it.
@@ -47,7 +50,7 @@ pub(crate) enum Claim {
 }
 
 /// Decides about one object. `owner_deleting` is whether the claiming controller object is being deleted.
-pub(crate) fn claim(object: &ObjectMeta, owner_uid: &str, owner_deleting: bool, matches: bool) -> Claim {
+fn claim(object: &ObjectMeta, owner_uid: &str, owner_deleting: bool, matches: bool) -> Claim {
     match controller_of(object) {
         Some(owner) if owner.uid != owner_uid => Claim::Ignore,
         Some(_) if matches => Claim::Keep,
@@ -58,25 +61,65 @@ pub(crate) fn claim(object: &ObjectMeta, owner_uid: &str, owner_deleting: bool, 
     }
 }
 
-/// The merge patch that makes `reference` the controller of `object`, for exactly this incarnation and version.
-pub(crate) fn adoption_patch(object: &ObjectMeta, reference: &OwnerReference) -> Value {
-    let mut owners = object.owner_references.clone().unwrap_or_default();
-    owners.push(reference.clone());
-    owners_patch(object, &owners)
+/// The objects that `owner` controls, and the orphans of its namespace.
+pub(crate) fn claim_candidates<K: Kind>(cache: &Informer<K>, owner: &impl Kind) -> Vec<Arc<K>> {
+    [cache.controlled_by(&owner.uid().unwrap_or_default()), cache.uncontrolled_in(&owner.namespace().unwrap_or_default())].concat()
 }
 
-/// The merge patch that removes the owner `uid` from `object`.
-pub(crate) fn release_patch(object: &ObjectMeta, uid: &str) -> Value {
-    let owners: Vec<_> = object.owner_references.iter().flatten().filter(|owner| owner.uid != uid).cloned().collect();
-    owners_patch(object, &owners)
+/// The `candidates` that `owner` controls, after it has adopted the orphans that match and released the objects that no longer do.
+/// Adoption adds `finalizer`, and release removes it.
+pub(crate) async fn claim_all<K: Kind, O: Kind>(
+    objects: &Objects,
+    candidates: Vec<Arc<K>>,
+    owner: &O,
+    finalizer: Option<&str>,
+    matches: impl Fn(&K) -> bool,
+) -> Result<Vec<Arc<K>>, RequestError> {
+    let (reference, namespace) = (controller_reference(owner), owner.meta().namespace.as_deref());
+    let (mut owned, mut may_adopt) = (Vec::new(), false);
+    for object in candidates {
+        let adopt = match claim(object.meta(), &reference.uid, owner.meta().deletion_timestamp.is_some(), matches(&object)) {
+            Claim::Adopt => true,
+            Claim::Release => false,
+            Claim::Ignore => continue,
+            Claim::Keep => {
+                owned.push(object);
+                continue;
+            }
+        };
+        if adopt && !std::mem::replace(&mut may_adopt, true) {
+            confirm_not_deleted(objects, owner).await?;
+        }
+        match objects.merge(namespace, &object.name_any(), ownership_patch(object.meta(), &reference, finalizer, adopt)).await {
+            Ok(patched) => owned.extend(adopt.then(|| Arc::new(patched))),
+            Err(error) if error.is_gone() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(owned)
 }
 
-fn owners_patch(object: &ObjectMeta, owners: &[OwnerReference]) -> Value {
-    json!({"metadata": {
-        "uid": object.uid,
-        "resourceVersion": object.resource_version,
-        "ownerReferences": owners,
-    }})
+/// An owner that was deleted with `--cascade=orphan` must not take its dependents back. The cache may not show the deletion yet,
+/// so this asks the server.
+async fn confirm_not_deleted<O: Kind>(objects: &Objects, owner: &O) -> Result<(), RequestError> {
+    let live = objects.get::<O>(owner.meta().namespace.as_deref(), &owner.name_any()).await?;
+    if live.is_some_and(|live| live.uid() == owner.uid() && live.meta().deletion_timestamp.is_none()) {
+        return Ok(());
+    }
+    let source = kube::Error::Api(Status::failure("it has just been deleted", "Conflict").with_code(409).boxed());
+    Err(RequestError { operation: "adopt for", object: format!("{} {}", O::kind(&()), Key::of(owner)), source })
+}
+
+/// The merge patch that adds (`adopt`) or removes an owner and its finalizer, on exactly this version of the object.
+fn ownership_patch(object: &ObjectMeta, owner: &OwnerReference, finalizer: Option<&str>, adopt: bool) -> Value {
+    let others = object.owner_references.iter().flatten().filter(|other| other.uid != owner.uid);
+    let owners: Vec<_> = others.chain(adopt.then_some(owner)).collect();
+    let mut metadata = json!({"uid": object.uid, "resourceVersion": object.resource_version, "ownerReferences": owners});
+    if let Some(finalizer) = finalizer {
+        let others = object.finalizers.iter().flatten().map(String::as_str).filter(|other| *other != finalizer);
+        metadata["finalizers"] = others.chain(adopt.then_some(finalizer)).collect();
+    }
+    json!({"metadata": metadata})
 }
 
 #[cfg(test)]

@@ -1,153 +1,288 @@
-//! What every controller of pods works with, and how it makes and removes them.
+//! What all controllers of pods share: watching, claiming, creating and deleting pods, with expectations and back-off.
 
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
-use k8s_openapi::api::core::v1::{ObjectReference, Pod};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use kube::core::{ApiResource, DynamicObject, GroupVersionKind, Status};
-use kube::{Api, ResourceExt};
-use tricorn_client::{Context as _, Deletion, EventKind, Key, Kind, Objects, Recorder, RequestError, Shared};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::ResourceExt;
+use kube::core::SelectorExt;
+use parking_lot::Mutex;
+use tricorn_client::{Change, Clock, Deletion, EventKind, Index, Informer, Key, Kind, Next, Objects, Queue, Recorder, RequestError};
 
-use crate::framework::context::Context;
-use crate::framework::expectations::Expectations;
-use crate::framework::owners::{Claim, adoption_patch, claim, controller_reference, release_patch};
-use crate::framework::parallelize::slow_start;
-use crate::framework::pods;
+use super::backoff::Backoff;
+use super::expectations::Expectations;
+use super::owners::{claim_all, controller_of};
+use super::parallelize::slow_start;
+use super::{Builder, Context, labels, pods};
 
-/// What one controller works with.
-pub(crate) struct Hands {
+/// What a controller does to a pod. The names appear in event reasons.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Action {
+    Create,
+    Delete,
+}
+
+/// A kind whose objects own pods.
+pub(crate) trait Workload: Kind {
+    /// The source of its controller's events, and its field manager.
+    const COMPONENT: &str;
+    /// A finalizer that a pod gets when it is adopted and loses when it is released.
+    const POD_FINALIZER: Option<&str> = None;
+
+    fn label_selector(&self) -> Option<LabelSelector>;
+
+    /// Whether a pod that matches the selector can be this object's.
+    fn accepts(&self, _pod: &Pod) -> bool {
+        true
+    }
+
+    /// Pods of the same slot back off together.
+    fn slot(_pod: &Pod) -> String {
+        String::new()
+    }
+
+    /// Whether it counts towards the back-off that this pod has stopped being a replica.
+    fn is_loss(_pod: &Pod) -> bool {
+        true
+    }
+
+    /// The message of the event about an action on a pod.
+    fn event_message(&self, action: Action, pod: &str, error: Option<&str>) -> String {
+        match (action, error) {
+            (Action::Create, None) => format!("Created pod: {pod}"),
+            (Action::Delete, None) => format!("Deleted pod: {pod}"),
+            (Action::Create, Some(error)) => format!("Error creating: {error}"),
+            (Action::Delete, Some(error)) => format!("Error deleting: {error}"),
+        }
+    }
+}
+
+/// What one reconcile knows of its workload.
+pub(crate) struct Round<W> {
+    pub(crate) key: Key,
+    pub(crate) owner: Arc<W>,
+    /// Whether the cache shows all earlier creations and deletions, so that pods may be counted.
+    pub(crate) is_settled: bool,
+    delays: HashMap<String, Duration>,
+}
+
+impl<W: Workload> Round<W> {
+    /// Whether pods may be created and deleted.
+    pub(crate) fn may_act(&self) -> bool {
+        self.is_settled && self.owner.meta().deletion_timestamp.is_none()
+    }
+
+    pub(crate) fn is_backing_off(&self, slot: &str) -> bool {
+        self.delays.contains_key(slot)
+    }
+}
+
+/// What is remembered of a workload between reconciles.
+#[derive(Default)]
+struct Record {
+    uid: Option<String>,
+    generation: Option<i64>,
+    backoff: Backoff,
+}
+
+/// The pods of all workloads of kind `W`.
+pub(crate) struct PodControl<W> {
     pub(crate) objects: Objects,
     pub(crate) recorder: Recorder,
-    pub(crate) pods: Shared<Pod>,
-    pub(crate) expectations: Expectations,
+    pub(crate) clock: Clock,
+    pub(crate) owners: Informer<W>,
+    pub(crate) pods: Informer<Pod>,
+    orphans: Index<Pod>,
+    expectations: Expectations,
+    records: Mutex<HashMap<Key, Record>>,
 }
 
-impl Hands {
-    /// Those of the controller called `name`.
-    pub(crate) fn new(context: &Context, name: &str) -> Self {
-        Self {
-            objects: context.objects(name),
-            recorder: context.recorder.named(name),
-            pods: context.informers.of(),
+/// Index function: the labels of pods that have no controller.
+fn orphans_by_label(pod: &Pod) -> Vec<String> {
+    if controller_of(&pod.metadata).is_none() { labels::by_label(pod) } else { Vec::new() }
+}
+
+impl<W: Workload> PodControl<W> {
+    /// Makes `builder` queue a workload whenever it, one of its pods or a pod that it could adopt changes.
+    pub(crate) fn new(context: &Context, builder: &mut Builder) -> Arc<Self> {
+        let this = Arc::new(Self {
+            objects: context.objects_as(W::COMPONENT),
+            recorder: context.recorder.named(W::COMPONENT),
+            clock: context.clock.clone(),
+            owners: builder.watches(),
+            pods: builder.reads(),
+            orphans: builder.index(orphans_by_label),
             expectations: Expectations::default(),
+            records: Mutex::default(),
+        });
+        let own = this.clone();
+        builder.on_change(&this.pods, move |change, queue| own.pod_changed(change, queue));
+        this
+    }
+
+    /// The key of the workload that controls a pod, if the cache has it.
+    pub(crate) fn owner_of(&self, pod: &Pod) -> Option<Key> {
+        let reference = controller_of(&pod.metadata).filter(|reference| reference.kind == W::kind(&()))?;
+        let key = Key::new(pod.namespace().unwrap_or_default(), &reference.name);
+        (self.owners.get(&key)?.meta().uid.as_ref() == Some(&reference.uid)).then_some(key)
+    }
+
+    fn pod_changed(&self, change: &Change<Pod>, queue: &Queue<Key>) {
+        let (pod, is_gone) = (change.latest(), matches!(change, Change::Deleted(_)));
+        let owner = self.owner_of(pod);
+        if let Some(former) = change.old().and_then(|old| self.owner_of(old)).filter(|former| owner.as_ref() != Some(former)) {
+            self.note_loss(&former, pod);
+            queue.add(former);
+        }
+        if let Some(owner) = owner {
+            if matches!(change, Change::Added(_)) {
+                self.with_backoff(&owner, |backoff| backoff.appeared(&W::slot(pod), pods::uid(pod)));
+            }
+            if is_gone || !pods::is_active(pod) {
+                self.note_loss(&owner, pod);
+            }
+            self.expectations.saw(&owner, change);
+            queue.add(owner);
+        } else if !is_gone && is_newly_adoptable(change) {
+            let candidates = self.owners.in_namespace(&pod.namespace().unwrap_or_default());
+            let selects =
+                |owner: &W| owner.label_selector().and_then(|s| labels::workload_selector(&s)).is_some_and(|s| s.matches(pod.labels()));
+            candidates.iter().filter(|owner| selects(owner)).for_each(|owner| queue.add(Key::of(owner.as_ref())));
         }
     }
 
-    /// Makes `count` pods for `owner`, each as `pod` says by its place among them, and removes those that are `doomed`. Events tell of it
-    /// `about` the owner.
-    pub(crate) async fn carry_out(
+    fn note_loss(&self, owner: &Key, pod: &Pod) {
+        if W::is_loss(pod) {
+            self.with_backoff(owner, |backoff| backoff.lost(&W::slot(pod), pods::uid(pod), self.clock.instant()));
+        }
+    }
+
+    fn with_backoff(&self, owner: &Key, change: impl FnOnce(&mut Backoff)) {
+        if let Some(record) = self.records.lock().get_mut(owner) {
+            change(&mut record.backoff);
+        }
+    }
+
+    /// Begins a reconcile; `None` if the workload is gone. Call it before reading pods from the cache.
+    pub(crate) fn begin(&self, key: Key) -> Option<Round<W>> {
+        let (owner, mut records) = (self.owners.get(&key), self.records.lock());
+        let Some(owner) = owner else {
+            records.remove(&key);
+            self.expectations.forget(&key);
+            return None;
+        };
+        let (meta, record) = (owner.meta(), records.entry(key.clone()).or_default());
+        if record.uid != meta.uid {
+            self.expectations.forget(&key);
+        }
+        // A change of the spec may be the fix, so it ends the back-off.
+        if (&record.uid, record.generation) != (&meta.uid, meta.generation) {
+            *record = Record { uid: meta.uid.clone(), generation: meta.generation, backoff: Backoff::default() };
+        }
+        if record.backoff.take_unreported() {
+            let message = "Back-off replacing pods that keep failing or being removed; see the pods' status and events for the cause";
+            self.recorder.event(owner.as_ref(), EventKind::Warning, "BackOff", message);
+        }
+        let delays = record.backoff.delays(self.clock.instant());
+        Some(Round { is_settled: self.expectations.satisfied(&key), key, owner, delays })
+    }
+
+    /// When to reconcile again although nothing changes: after `delay`, when a back-off ends, or when expectations expire.
+    pub(crate) fn next(&self, round: &Round<W>, delay: Option<Duration>) -> Next {
+        Next::earliest([delay, round.delays.values().min().copied(), self.expectations.left(&round.key)])
+    }
+
+    /// The workload's pods, after it has adopted the orphans that match it and released the pods that no longer do.
+    pub(crate) async fn claim(&self, round: &Round<W>) -> Result<Vec<Arc<Pod>>, RequestError> {
+        let (owner, namespace) = (round.owner.as_ref(), &round.key.namespace);
+        let mut candidates = self.pods.controlled_by(owner.meta().uid.as_deref().unwrap_or_default());
+        let label_selector = owner.label_selector().unwrap_or_default();
+        let Some(selector) = labels::workload_selector(&label_selector) else { return Ok(candidates) };
+        candidates.extend(match label_selector.match_labels.filter(|labels| !labels.is_empty()) {
+            Some(required) => labels::selected(&self.orphans, namespace, &required),
+            None => self.pods.uncontrolled_in(namespace),
+        });
+        claim_all(&self.objects, candidates, owner, W::POD_FINALIZER, |pod| selector.matches(pod.labels()) && owner.accepts(pod)).await
+    }
+
+    /// Creates and deletes pods. In a slot that is backing off nothing is created, and a failed pod stays for people to look at.
+    pub(crate) async fn execute(&self, round: &Round<W>, to_create: Vec<Pod>, to_delete: Vec<Arc<Pod>>) -> Result<(), RequestError> {
+        self.execute_with(round, to_create, to_delete, |_| std::future::ready(Ok(()))).await
+    }
+
+    /// Like [`PodControl::execute`], but creates a pod only after `prepare` has succeeded for it.
+    pub(crate) async fn execute_with<F: Future<Output = Result<(), RequestError>>>(
         &self,
-        owner: &Key,
-        about: &ObjectReference,
-        count: usize,
-        pod: impl Fn(usize) -> Pod + Send + Sync,
-        doomed: &[Arc<Pod>],
+        round: &Round<W>,
+        mut to_create: Vec<Pod>,
+        mut to_delete: Vec<Arc<Pod>>,
+        prepare: impl Fn(&Pod) -> F,
     ) -> Result<(), RequestError> {
-        if count == 0 && doomed.is_empty() {
+        to_create.retain(|pod| !round.is_backing_off(&W::slot(pod)));
+        to_delete.retain(|pod| !(pods::is_terminal(pod) && round.is_backing_off(&W::slot(pod))));
+        if to_create.is_empty() && to_delete.is_empty() {
             return Ok(());
         }
-        self.expectations.expect(owner, count, doomed, &self.pods);
-        let made = self.make(owner, about, count, pod).await;
-        self.remove(owner, about, doomed).await.and(made)
+        self.expectations.expect(&round.key, to_create.len(), &to_delete, &self.pods);
+        let now = self.clock.instant();
+        self.with_backoff(&round.key, |backoff| to_create.iter().for_each(|pod| backoff.creating(W::slot(pod), now)));
+        let mut errors: Vec<RequestError> = Vec::new();
+        for batch in slow_start(to_create.len()) {
+            // Whatever refused one pod, such as a quota, would refuse the rest. A name that is taken concerns only its own pod.
+            if errors.iter().any(|error| !error.is_already_exists()) {
+                batch.for_each(|_| self.expectations.created(&round.key));
+                continue;
+            }
+            let requests: Vec<_> = to_create[batch].iter().map(|pod| self.create(round, pod, prepare(pod))).collect();
+            errors.extend(join_all(requests).await.into_iter().filter_map(Result::err));
+        }
+        let requests: Vec<_> = to_delete.iter().map(|pod| self.delete(round, pod)).collect();
+        errors.extend(join_all(requests).await.into_iter().filter_map(Result::err));
+        errors.into_iter().rfind(|error| !error.is_namespace_terminating()).map_or(Ok(()), Err)
     }
 
-    async fn make(
+    async fn create(
         &self,
-        owner: &Key,
-        about: &ObjectReference,
-        count: usize,
-        pod: impl Fn(usize) -> Pod + Send + Sync,
+        round: &Round<W>,
+        pod: &Pod,
+        prepare: impl Future<Output = Result<(), RequestError>>,
     ) -> Result<(), RequestError> {
-        for batch in slow_start(count) {
-            let done = batch.end;
-            let requests = batch.map(|place| {
-                let pod = pod(place);
-                async move { self.objects.create(&pod).await }
-            });
-            let mut failure = None;
-            for made in join_all(requests).await {
-                match made {
-                    Ok(pod) => {
-                        let text = format!("Created pod: {}", pods::name(&pod));
-                        self.recorder.event_about(about.clone(), EventKind::Normal, "SuccessfulCreate", text);
-                    }
-                    Err(error) => {
-                        self.expectations.created(owner);
-                        failure = Some(error);
-                    }
+        let created = async {
+            prepare.await?;
+            self.objects.create(pod).await
+        }
+        .await;
+        match &created {
+            Ok(created) => self.report(round, Action::Create, created, None),
+            Err(error) => {
+                self.expectations.created(&round.key);
+                if !error.is_namespace_terminating() && !error.is_already_exists() {
+                    self.report(round, Action::Create, pod, Some(error));
                 }
-            }
-            if let Some(error) = failure {
-                (done..count).for_each(|_| self.expectations.created(owner));
-                // Nothing new may come where all is to go.
-                if error.is_namespace_terminating() {
-                    return Ok(());
-                }
-                let text = format!("Error creating: {}", error.message());
-                self.recorder.event_about(about.clone(), EventKind::Warning, "FailedCreate", text);
-                return Err(error);
             }
         }
-        Ok(())
+        created.map(drop)
     }
 
-    async fn remove(&self, owner: &Key, about: &ObjectReference, doomed: &[Arc<Pod>]) -> Result<(), RequestError> {
-        let requests = doomed.iter().map(|pod| async move {
-            let deletion = Deletion::of_uid(pods::uid(pod));
-            (pod, self.objects.delete::<Pod>(owner.namespace(), pods::name(pod), &deletion).await)
-        });
-        let mut failure = None;
-        for (pod, done) in join_all(requests).await {
-            let (kind, reason, text) = match &done {
-                Ok(()) => (EventKind::Normal, "SuccessfulDelete", format!("Deleted pod: {}", pods::name(pod))),
-                Err(error) => (EventKind::Warning, "FailedDelete", format!("Error deleting: {}", error.message())),
-            };
-            self.recorder.event_about(about.clone(), kind, reason, text);
-            if done.is_err() {
-                self.expectations.deleted(owner, pods::uid(pod));
-            }
-            failure = done.err().or(failure);
-        }
-        failure.map_or(Ok(()), Err)
+    async fn delete(&self, round: &Round<W>, pod: &Pod) -> Result<(), RequestError> {
+        let deleted = self.objects.delete::<Pod>(round.key.namespace(), pods::name(pod), &Deletion::of_uid(pods::uid(pod))).await;
+        self.report(round, Action::Delete, pod, deleted.as_ref().err());
+        deleted.inspect_err(|_| self.expectations.deleted(&round.key, pods::uid(pod)))
+    }
+
+    fn report(&self, round: &Round<W>, action: Action, pod: &Pod, error: Option<&RequestError>) {
+        let (kind, outcome) = if error.is_some() { (EventKind::Warning, "Failed") } else { (EventKind::Normal, "Successful") };
+        let message = round.owner.event_message(action, pods::name(pod), error.map(RequestError::message).as_deref());
+        self.recorder.event(round.owner.as_ref(), kind, &format!("{outcome}{action:?}"), message);
     }
 }
 
-/// What `owner` controls among `all` once it has adopted what `matches` and is nobody's, and let go of what no longer does.
-pub(crate) async fn claim_all<K: Kind, O: Kind>(
-    objects: &Objects,
-    all: &Shared<K>,
-    owner: &O,
-    matches: impl Fn(&K) -> bool,
-) -> Result<Vec<Arc<K>>, RequestError> {
-    let (reference, namespace) = (controller_reference(owner), owner.meta().namespace.as_deref());
-    let mut owned = Vec::new();
-    for one in all.controlled_by(&reference.uid).into_iter().chain(all.uncontrolled_in(namespace.unwrap_or_default())) {
-        match claim(one.meta(), &reference.uid, owner.meta().deletion_timestamp.is_some(), matches(&one)) {
-            Claim::Keep => owned.push(one),
-            Claim::Adopt => {
-                let patch = adoption(objects, one.meta(), &reference).await?;
-                owned.push(Arc::new(objects.merge(namespace, &one.name_any(), patch).await?));
-            }
-            Claim::Release => drop(objects.merge::<K>(namespace, &one.name_any(), release_patch(one.meta(), &reference.uid)).await?),
-            Claim::Ignore => {}
-        }
-    }
-    Ok(owned)
-}
-
-/// The patch that makes `owner` the controller of an object. An owner that is deleted without its dependents has given them up, and a cache may not
-/// know of it yet: so the server itself is asked first, and it is an error if the owner is going or gone.
-pub(crate) async fn adoption(objects: &Objects, object: &ObjectMeta, owner: &OwnerReference) -> Result<serde_json::Value, RequestError> {
-    let (group, version) = tricorn_meta::gvk::split_api_version(&owner.api_version);
-    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, &owner.kind));
-    let api: Api<DynamicObject> =
-        Api::namespaced_with(objects.client().clone(), object.namespace.as_deref().unwrap_or_default(), &resource);
-    let staying = api.get_metadata(&owner.name).await.and_then(|now| {
-        let is_there = now.metadata.uid.as_ref() == Some(&owner.uid) && now.metadata.deletion_timestamp.is_none();
-        is_there
-            .then_some(())
-            .ok_or_else(|| kube::Error::Api(Status::failure("it has just been deleted", "Conflict").with_code(409).boxed()))
-    });
-    staying.context("adopt for", || format!("{} {}", owner.kind, owner.name)).map(|()| adoption_patch(object, owner))
+/// Whether the pod is an orphan, and is new, newly orphaned or relabelled.
+fn is_newly_adoptable(change: &Change<Pod>) -> bool {
+    let pod = change.latest();
+    controller_of(&pod.metadata).is_none()
+        && change.old().is_none_or(|old| controller_of(&old.metadata).is_some() || old.labels() != pod.labels())
 }

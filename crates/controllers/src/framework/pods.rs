@@ -1,12 +1,12 @@
 //! What a controller asks of a pod: whether it counts, whether it is ready and since when.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodCondition, Volume};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use kube::ResourceExt;
-use tricorn_client::Index;
+
+pub(crate) use super::labels::selected;
 
 /// The pod's phase, "Pending" where none is set.
 pub(crate) fn phase(pod: &Pod) -> &str {
@@ -65,6 +65,12 @@ pub(crate) fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) ->
     available_at(pod, min_ready_seconds).is_some_and(|at| at <= now)
 }
 
+/// How long it is until the next of the ready pods becomes available.
+pub(crate) fn next_available(pods: &[Arc<Pod>], min_ready_seconds: i32, now: Timestamp) -> Option<Duration> {
+    let soonest = pods.iter().filter_map(|pod| available_at(pod, min_ready_seconds)).filter(|at| *at > now).min()?;
+    Duration::try_from(soonest.duration_since(now)).ok()
+}
+
 /// How many times containers of the pod have been restarted, the most of any.
 pub(crate) fn restarts(pod: &Pod) -> i32 {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_deref()).unwrap_or_default();
@@ -101,23 +107,9 @@ pub(crate) fn by_claim(pod: &Pod) -> Vec<String> {
     pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(claim).collect()
 }
 
-/// Index function for [`selected`]: one value for each label.
+/// Index function for [`selected`].
 pub(crate) fn by_label(pod: &Pod) -> Vec<String> {
-    label_values(pod.metadata.namespace.as_deref().unwrap_or_default(), pod.labels()).collect()
-}
-
-fn label_values(namespace: &str, labels: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
-    labels.iter().map(move |(key, value)| format!("{namespace}/{key}={value}"))
-}
-
-/// The pods of a namespace that have all of `labels`, found through the rarest label. `index` is that of [`by_label`].
-pub(crate) fn selected(index: &Index<Pod>, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<Arc<Pod>> {
-    let Some(rarest) = label_values(namespace, labels).min_by_key(|value| index.count(value)) else {
-        return index.informer().in_namespace(namespace);
-    };
-    let mut pods = index.get(&rarest);
-    pods.retain(|pod| labels.iter().all(|(key, value)| pod.labels().get(key) == Some(value)));
-    pods
+    super::labels::by_label(pod)
 }
 
 /// Builders of pods for tests of plans.

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
     Affinity, Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, PodTemplateSpec, Toleration,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::Timestamp;
 use tricorn_client::demands::{matches_demands, untolerated};
 
 use crate::apps::deployment::scaled;
@@ -17,8 +17,6 @@ use crate::framework::pods;
 
 /// Most pods made or removed in one round.
 const BURST_PODS: usize = 250;
-/// A pod that has ended is replaced no sooner after it was made: a node may refuse each at once.
-const PAUSE: SignedDuration = SignedDuration::from_secs(10);
 /// Taints that daemon pods always tolerate, with the effect.
 const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
@@ -35,10 +33,8 @@ pub(super) struct Plan {
     /// Names of nodes that need a pod.
     pub(super) create: Vec<String>,
     pub(super) delete: Vec<Arc<Pod>>,
-    /// Failed pods among those to delete, for people to hear of.
+    /// Failed pods among those to delete, which get an event.
     pub(super) failed: Vec<Arc<Pod>>,
-    /// When the next pod that has ended is to be replaced.
-    pub(super) due: Option<Timestamp>,
 }
 
 /// The template with what every daemon pod gets.
@@ -96,14 +92,13 @@ pub(super) fn target(pod: &Pod) -> Option<String> {
 }
 
 /// Whether a pod should come to a node, and whether one that is there may stay.
-fn suits(template: &PodTemplateSpec, node: &Node) -> (bool, bool) {
-    let pod = Pod { spec: template.spec.clone(), ..Pod::default() };
-    let named = template.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).filter(|name| !name.is_empty());
-    if named.is_some_and(|named| Some(named) != node.metadata.name.as_deref()) || !matches_demands(&pod, node) {
+fn suits(pod: &Pod, node: &Node) -> (bool, bool) {
+    let named = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).filter(|name| !name.is_empty());
+    if named.is_some_and(|named| Some(named) != node.metadata.name.as_deref()) || !matches_demands(pod, node) {
         return (false, false);
     }
-    let may_come = untolerated(node, &pod, &["NoSchedule", "NoExecute"]).is_none();
-    let may_stay = untolerated(node, &pod, &["NoExecute"]).is_none();
+    let may_come = untolerated(node, pod, &["NoSchedule", "NoExecute"]).is_none();
+    let may_stay = untolerated(node, pod, &["NoExecute"]).is_none();
     (may_come, may_stay)
 }
 
@@ -131,17 +126,18 @@ pub(super) fn plan(
     nodes: &[Arc<Node>],
     owned: &[Arc<Pod>],
     hash: &str,
+    is_backing_off: impl Fn(&str) -> bool,
     now: Timestamp,
 ) -> Plan {
     let mut plan = Plan::default();
-    let placed = by_node(owned);
-    let rollout = Rollout::of(set, nodes.iter().filter(|node| suits(template, node).0), &placed, hash, now);
+    let (placed, sample) = (by_node(owned), Pod { spec: template.spec.clone(), ..Pod::default() });
+    let rollout = Rollout::of(set, nodes.iter().filter(|node| suits(&sample, node).0), &placed, hash, now);
     for node in nodes {
         let name = node.metadata.name.clone().unwrap_or_default();
-        let (may_come, may_stay) = suits(template, node);
+        let (may_come, may_stay) = suits(&sample, node);
         let here = placed.get(&name).map(Vec::as_slice).unwrap_or_default();
         if here.is_empty() {
-            if may_come {
+            if may_come && !is_backing_off(&name) {
                 plan.create.push(name);
             }
             continue;
@@ -152,14 +148,9 @@ pub(super) fn plan(
             plan.delete.extend(ended.into_iter().chain(alive).cloned());
             continue;
         }
-        for pod in ended {
-            match pod.metadata.creation_timestamp.as_ref().and_then(|made| made.0.checked_add(PAUSE).ok()).filter(|due| *due > now) {
-                Some(due) => plan.due = plan.due.into_iter().chain([due]).min(),
-                None => {
-                    plan.failed.extend((pods::phase(pod) == "Failed").then(|| pod.clone()));
-                    plan.delete.push(pod.clone());
-                }
-            }
+        for pod in ended.into_iter().filter(|_| !is_backing_off(&name)) {
+            plan.failed.extend((pods::phase(pod) == "Failed").then(|| pod.clone()));
+            plan.delete.push(pod.clone());
         }
         // The oldest stays where there are several; in a surge, the oldest of the present template too.
         let mut seen = BTreeSet::new();
@@ -170,7 +161,7 @@ pub(super) fn plan(
     let astray = placed.iter().filter(|(node, _)| !there.contains(node.as_str())).flat_map(|(_, pods)| pods);
     plan.delete.extend(astray.filter(|pod| pods::node(pod).is_none() && !pods::is_deleting(pod)).cloned());
     if plan.create.is_empty() && plan.delete.is_empty() {
-        rollout.go_on(&mut plan);
+        rollout.advance(&mut plan, is_backing_off);
     }
     plan.create.truncate(BURST_PODS);
     plan.delete.truncate(BURST_PODS);
@@ -219,10 +210,12 @@ impl<'a> Rollout<'a> {
     }
 
     /// Replaces old pods: all that are not available anyway, and as many others as may be.
-    fn go_on(&self, plan: &mut Plan) {
+    fn advance(&self, plan: &mut Plan, is_backing_off: impl Fn(&str) -> bool) {
         let (mut under_way, mut broken, mut candidates) = (0, Vec::new(), Vec::new());
         for (node, old, new) in self.nodes.iter().copied() {
             match (old, new) {
+                // A successor that keeps failing holds its share of the surge.
+                (Some(_), None) if self.surge > 0 && is_backing_off(node) => under_way += 1,
                 (Some((old, true)), None) => candidates.push((node, old)),
                 (Some((old, false)), None) => broken.push((node, old)),
                 // One that is not ready may hold what its successor needs.
@@ -233,8 +226,7 @@ impl<'a> Rollout<'a> {
         }
         if self.surge > 0 {
             let next = broken.into_iter().chain(candidates.into_iter().take(self.surge.saturating_sub(under_way)));
-            // A successor that has ended is none, but its pause holds.
-            plan.create.extend(next.filter(|_| plan.due.is_none()).map(|(node, _)| node.to_owned()));
+            plan.create.extend(next.map(|(node, _)| node.to_owned()));
         } else {
             let spare = self.unavailable.saturating_sub(under_way + broken.len());
             plan.delete.extend(broken.into_iter().chain(candidates.into_iter().take(spare)).map(|(_, old)| old.clone()));
@@ -251,12 +243,12 @@ pub(super) fn status(
     hash: &str,
     now: Timestamp,
 ) -> DaemonSetStatus {
-    let placed = by_node(owned);
+    let (placed, sample) = (by_node(owned), Pod { spec: template.spec.clone(), ..Pod::default() });
     let wait = set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
     let (mut desired, mut current, mut ready, mut available, mut updated, mut misplaced) = (0, 0, 0, 0, 0, 0);
     for node in nodes {
         let here = placed.get(node.metadata.name.as_deref().unwrap_or("")).map(Vec::as_slice).unwrap_or_default();
-        if !suits(template, node).0 {
+        if !suits(&sample, node).0 {
             misplaced += i32::from(!here.is_empty());
             continue;
         }
@@ -322,7 +314,7 @@ mod tests {
             node("b", json!([])),
         ];
         let owned = [Arc::new(on(pod("p", "Running"), "b"))];
-        let made = plan(&set, &template, &nodes, &owned, "h1", at(0));
+        let made = plan(&set, &template, &nodes, &owned, "h1", |_| false, at(0));
         assert_eq!(made.create, ["a", "silent"]);
         assert!(made.delete.is_empty());
         let status = status(&set, &template, &nodes, &owned, "h1", at(0));
@@ -345,9 +337,9 @@ mod tests {
         ]
         .map(Arc::new)
         .into();
-        let soon = plan(&set, &template, &nodes, &owned, "h1", at(9));
-        assert_eq!((soon.failed.len(), soon.due), (0, Some(at(10))));
-        let made = plan(&set, &template, &nodes, &owned, "h1", at(10));
+        let waiting = plan(&set, &template, &nodes, &owned, "h1", |node| node == "c", at(9));
+        assert_eq!(names(&waiting.delete), ["a2", "b1", "unbound"]);
+        let made = plan(&set, &template, &nodes, &owned, "h1", |_| false, at(10));
         assert_eq!(names(&made.delete), ["a2", "b1", "c1", "unbound"]);
         assert_eq!(names(&made.failed), ["c1"]);
         assert!(made.create.is_empty(), "c waits until its old pods are gone");
@@ -360,13 +352,13 @@ mod tests {
         let nodes = ["a", "b", "c"].map(|name| node(name, json!([])));
         let old = |name: &str, node: &str| labelled(ready(on(pod(name, "Running"), node), 1), HASH, "h1");
         let all: Vec<_> = [old("a1", "a"), old("b1", "b"), old("c1", "c")].map(Arc::new).into();
-        assert_eq!(names(&plan(&set, &template, &nodes, &all, "h2", at(9)).delete), ["a1"]);
+        assert_eq!(names(&plan(&set, &template, &nodes, &all, "h2", |_| false, at(9)).delete), ["a1"]);
         let broken = labelled(on(pod("b1", "Running"), "b"), HASH, "h1");
         let all: Vec<_> = [old("a1", "a"), broken, old("c1", "c")].map(Arc::new).into();
-        assert_eq!(names(&plan(&set, &template, &nodes, &all, "h2", at(9)).delete), ["b1"]);
+        assert_eq!(names(&plan(&set, &template, &nodes, &all, "h2", |_| false, at(9)).delete), ["b1"]);
         let fresh = labelled(on(pod("a2", "Pending"), "a"), HASH, "h2");
         let all: Vec<_> = [fresh, old("b1", "b"), old("c1", "c")].map(Arc::new).into();
-        assert!(plan(&set, &template, &nodes, &all, "h2", at(9)).delete.is_empty());
+        assert!(plan(&set, &template, &nodes, &all, "h2", |_| false, at(9)).delete.is_empty());
     }
 
     #[test]
@@ -387,7 +379,9 @@ mod tests {
             (vec![up("a1"), labelled(on(pod("a2", "Failed"), "a"), HASH, "h2"), up("b1")], "", ""),
             (vec![up("a2"), up("b2")], "", ""),
         ] {
-            let made = plan(&set, &template, &nodes, &owned.into_iter().map(Arc::new).collect::<Vec<_>>(), "h2", at(9));
+            let owned: Vec<_> = owned.into_iter().map(Arc::new).collect();
+            let has_failed = |node: &str| owned.iter().any(|pod| pods::is_terminal(pod) && pods::node(pod) == Some(node));
+            let made = plan(&set, &template, &nodes, &owned, "h2", has_failed, at(9));
             assert_eq!([made.create.concat(), names(&made.delete).concat()], [create, delete]);
         }
     }

@@ -24,7 +24,7 @@ pub(super) enum Step {
     /// Give a ReplicaSet this size, and these annotations.
     Scale { set: Arc<ReplicaSet>, to: i32, annotations: BTreeMap<String, String> },
     /// Give the newest ReplicaSet what the Deployment hands down.
-    Hand { set: Arc<ReplicaSet>, annotations: BTreeMap<String, String>, min_ready_seconds: Option<i32> },
+    Inherit { set: Arc<ReplicaSet>, annotations: BTreeMap<String, String>, min_ready_seconds: Option<i32> },
     /// Note the revision on the Deployment.
     NoteRevision(String),
     /// Remove a ReplicaSet that nobody will roll back to.
@@ -105,8 +105,8 @@ impl Planner<'_> {
     }
 
     fn roll(&self) -> Vec<Step> {
-        let mut steps = self.settle_new(true);
-        if steps.iter().any(|step| matches!(step, Step::Create(_) | Step::Hand { .. })) {
+        let mut steps = self.sync_new_set(true);
+        if steps.iter().any(|step| matches!(step, Step::Create(_) | Step::Inherit { .. })) {
             return self.with_rollout_status(steps);
         }
         match self.rolling() {
@@ -117,7 +117,7 @@ impl Planner<'_> {
     }
 
     fn recreate(&self, all_pods: &[Arc<Pod>]) -> Vec<Step> {
-        let mut steps = self.settle_new(false);
+        let mut steps = self.sync_new_set(false);
         let shrinking: Vec<Step> = self.sets.old.iter().filter(|set| size(set) > 0).map(|set| self.scale(set, 0)).collect();
         if !shrinking.is_empty() {
             steps.extend(shrinking);
@@ -127,7 +127,7 @@ impl Planner<'_> {
             return self.with_rollout_status(steps);
         }
         if self.sets.new.is_none() {
-            return self.with_rollout_status(self.settle_new(true));
+            return self.with_rollout_status(self.sync_new_set(true));
         }
         match self.resize_new() {
             Some(step) => steps.push(step),
@@ -145,7 +145,7 @@ impl Planner<'_> {
     }
 
     /// Makes the newest ReplicaSet if `create`, or hands down what changed, and notes the revision.
-    fn settle_new(&self, create: bool) -> Vec<Step> {
+    fn sync_new_set(&self, create: bool) -> Vec<Step> {
         let next = next_revision(&self.sets.old);
         let mut steps = Vec::new();
         let min_ready = self.deployment.spec.as_ref().and_then(|spec| spec.min_ready_seconds);
@@ -156,7 +156,7 @@ impl Planner<'_> {
                 let same_annotations = set.metadata.annotations.as_ref() == Some(&annotations);
                 let same_wait = set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0) == min_ready.unwrap_or(0);
                 if !same_annotations || !same_wait {
-                    steps.push(Step::Hand { set: set.clone(), annotations, min_ready_seconds: min_ready });
+                    steps.push(Step::Inherit { set: set.clone(), annotations, min_ready_seconds: min_ready });
                 }
                 revision
             }
@@ -261,7 +261,7 @@ impl Planner<'_> {
 
     /// Scaling without a rollout: while paused, or when only `spec.replicas` changed.
     fn scale_only(&self) -> Vec<Step> {
-        let mut steps = self.settle_new(false);
+        let mut steps = self.sync_new_set(false);
         steps.extend(self.spread());
         let paused = self.deployment.spec.as_ref().and_then(|spec| spec.paused).unwrap_or(false);
         if paused {

@@ -59,7 +59,7 @@ fn words(steps: &[Step]) -> Vec<String> {
     let word = |step: &Step| match step {
         Step::Create(set) => Some(format!("create {}", size(set))),
         Step::Scale { set, to, .. } => Some(format!("scale r{} {}->{to}", revisions::revision(set), size(set))),
-        Step::Hand { set, .. } => Some(format!("hand r{}", revisions::revision(set))),
+        Step::Inherit { set, .. } => Some(format!("hand r{}", revisions::revision(set))),
         Step::NoteRevision(revision) => Some(format!("note {revision}")),
         Step::Delete(set) => Some(format!("delete r{}", revisions::revision(set))),
         Step::Status(_) => None,
@@ -122,7 +122,7 @@ fn a_rolling_update_stays_within_its_margins() {
                     }
                     Step::Status(status) => deployment.status = Some(*status),
                     Step::NoteRevision(revision) => deployment = noted(deployment, &revision),
-                    Step::Hand { .. } | Step::Delete(_) => {}
+                    Step::Inherit { .. } | Step::Delete(_) => {}
                 }
             }
             let pods: i32 = sets.iter().map(|set| size(set)).sum();
@@ -166,7 +166,7 @@ fn going_back_takes_the_old_set_and_a_new_revision() {
     let sets = Sets::of(&back, vec![made_by(&old, 1, 0, 0, 1), made_by(&new, 2, 2, 2, 2)]);
     let steps = plan(&back, &sets, &[], at(10));
     assert_eq!(words(&steps), ["hand r1", "note 3"]);
-    let Step::Hand { annotations, .. } = &steps[0] else { panic!("{steps:?}") };
+    let Step::Inherit { annotations, .. } = &steps[0] else { panic!("{steps:?}") };
     assert_eq!(annotations[REVISION], "3");
     assert_eq!(annotations["deployment.kubernetes.io/revision-history"], "1");
 }

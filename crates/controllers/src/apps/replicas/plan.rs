@@ -1,10 +1,10 @@
-//! How many pods to make, which to remove, and what to say about them.
+//! How many pods to create, which to delete, and the status.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
+use k8s_openapi::api::apps::v1::{ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 
@@ -32,7 +32,7 @@ pub(super) struct Counts {
     pub(super) terminating: i32,
 }
 
-/// Compares the owned pods with the wish. `on_node` counts the pods of all sibling owners by node, so that scaling down
+/// Compares the owned pods with the desired number. `on_node` counts the pods of all sibling owners by node, so that scaling down
 /// during a rollout evens out the nodes.
 pub(super) fn plan(desired: i32, owned: &[Arc<Pod>], on_node: &HashMap<String, usize>, now: Timestamp) -> Plan {
     let active: Vec<Arc<Pod>> = owned.iter().filter(|pod| pods::is_active(pod)).cloned().collect();
@@ -107,11 +107,37 @@ pub(super) fn count(owned: &[Arc<Pod>], min_ready_seconds: i32, now: Timestamp, 
     counts
 }
 
-/// How long until the next ready pod becomes available.
-pub(super) fn next_available(owned: &[Arc<Pod>], min_ready_seconds: i32, now: Timestamp) -> Option<Duration> {
-    let active = owned.iter().filter(|pod| pods::is_active(pod));
-    let soonest = active.filter_map(|pod| pods::available_at(pod, min_ready_seconds)).filter(|at| *at > now).min()?;
-    Duration::try_from(soonest.duration_since(now)).ok()
+/// The status that follows `old`. `failure` is the reason and message of a refused request, for the condition `ReplicaFailure`.
+pub(super) fn status(
+    old: ReplicaSetStatus,
+    generation: Option<i64>,
+    counts: &Counts,
+    failure: Option<(&str, String)>,
+    now: Timestamp,
+) -> ReplicaSetStatus {
+    const FAILURE: &str = "ReplicaFailure";
+    let mut conditions = old.conditions.unwrap_or_default();
+    conditions
+        .retain(|known| known.type_ != FAILURE || failure.as_ref().is_some_and(|(reason, _)| known.reason.as_deref() == Some(reason)));
+    if let Some((reason, message)) = failure.filter(|_| conditions.iter().all(|known| known.type_ != FAILURE)) {
+        conditions.push(ReplicaSetCondition {
+            type_: FAILURE.into(),
+            status: "True".into(),
+            reason: Some(reason.into()),
+            message: Some(message),
+            last_transition_time: Some(now.into()),
+        });
+    }
+    let nonzero = |count: i32| Some(count).filter(|count| *count != 0);
+    ReplicaSetStatus {
+        replicas: counts.replicas,
+        fully_labeled_replicas: nonzero(counts.fully_labeled),
+        ready_replicas: nonzero(counts.ready),
+        available_replicas: nonzero(counts.available),
+        terminating_replicas: Some(counts.terminating),
+        observed_generation: generation,
+        conditions: Some(conditions).filter(|all| !all.is_empty()),
+    }
 }
 
 #[cfg(test)]
@@ -174,8 +200,8 @@ mod tests {
         let counts = count(&owned, 30, at(110), |_| true);
         let expected = Counts { replicas: 1, fully_labeled: 1, ready: 1, available: 0, terminating: 1 };
         assert_eq!(counts, expected);
-        assert_eq!(next_available(&owned, 30, at(110)), Some(Duration::from_secs(20)));
+        assert_eq!(pods::next_available(&owned, 30, at(110)), Some(std::time::Duration::from_secs(20)));
         assert_eq!(count(&owned, 30, at(130), |_| true).available, 1);
-        assert_eq!(next_available(&owned, 30, at(130)), None);
+        assert_eq!(pods::next_available(&owned, 30, at(130)), None);
     }
 }

@@ -1,14 +1,17 @@
 //! One step at a time: which pod of a StatefulSet is made or removed next, and the counts.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
 
+use super::claims;
 use crate::apps::history::HASH;
+use crate::framework::owners::controller_reference;
 use crate::framework::pods;
 use crate::framework::templates;
 
@@ -35,9 +38,21 @@ pub(super) struct Revisions {
     pub(super) update: String,
 }
 
-/// The ordinal at the end of a pod's name, if it is one of the set's.
-pub(super) fn ordinal(set: &str, pod: &Pod) -> Option<i32> {
-    pods::name(pod).strip_prefix(set)?.strip_prefix('-')?.parse().ok()
+/// Splits a name such as `db-2` into its prefix and ordinal.
+pub(super) fn split_ordinal(name: &str) -> Option<(&str, i32)> {
+    let (prefix, digits) = name.rsplit_once('-')?;
+    digits.parse().ok().filter(|ordinal: &i32| ordinal.to_string() == digits).map(|ordinal| (prefix, ordinal))
+}
+
+/// The ordinal of a pod, if its name is one of the set's.
+pub(super) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
+    split_ordinal(pods::name(pod)).filter(|(prefix, _)| Some(*prefix) == set.metadata.name.as_deref()).map(|(_, ordinal)| ordinal)
+}
+
+/// The ordinals that should have a pod.
+pub(super) fn ordinals(set: &StatefulSet) -> Range<i32> {
+    let first = set.spec.as_ref().and_then(|spec| spec.ordinals.as_ref()?.start).unwrap_or(0);
+    first..first.saturating_add(set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1))
 }
 
 fn revision(pod: &Pod) -> Option<&str> {
@@ -45,7 +60,6 @@ fn revision(pod: &Pod) -> Option<&str> {
 }
 
 struct Shape {
-    name: String,
     first: i32,
     end: i32,
     parallel: bool,
@@ -58,13 +72,12 @@ struct Shape {
 impl Shape {
     fn of(set: &StatefulSet) -> Self {
         let spec = set.spec.clone().unwrap_or_default();
-        let first = spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0);
+        let Range { start: first, end } = ordinals(set);
         let strategy = spec.update_strategy.unwrap_or_default();
         let partition = strategy.rolling_update.and_then(|rolling| rolling.partition).unwrap_or(0);
         Self {
-            name: set.metadata.name.clone().unwrap_or_default(),
             first,
-            end: first.saturating_add(spec.replicas.unwrap_or(1)),
+            end,
             parallel: spec.pod_management_policy.as_deref() == Some("Parallel"),
             on_delete: strategy.type_.as_deref() == Some("OnDelete"),
             partition: first.saturating_add(partition),
@@ -80,7 +93,7 @@ impl Shape {
 /// The next steps. With ordered pods there is at most one, and none while a pod before it is not available.
 pub(super) fn plan(set: &StatefulSet, owned: &[Arc<Pod>], revisions: &Revisions, now: Timestamp) -> Plan {
     let shape = Shape::of(set);
-    let by_ordinal: BTreeMap<i32, &Arc<Pod>> = owned.iter().filter_map(|pod| Some((ordinal(&shape.name, pod)?, pod))).collect();
+    let by_ordinal: BTreeMap<i32, &Arc<Pod>> = owned.iter().filter_map(|pod| Some((ordinal(set, pod)?, pod))).collect();
     let healthy = |pod: &Pod| !pods::is_deleting(pod) && pods::phase(pod) == "Running" && pods::is_available(pod, shape.wait, now);
     let mut plan = Plan::default();
     for at in shape.first..shape.end {
@@ -95,18 +108,15 @@ pub(super) fn plan(set: &StatefulSet, owned: &[Arc<Pod>], revisions: &Revisions,
             return plan;
         }
     }
-    let surplus = by_ordinal.iter().rev().filter(|(at, _)| !shape.is_wanted(**at));
-    for (_, pod) in surplus {
-        if pods::is_deleting(pod) {
-            if shape.parallel {
-                continue;
-            }
-            return plan;
+    let mut surplus = by_ordinal.iter().filter(|(at, _)| !shape.is_wanted(**at)).map(|(_, pod)| *pod);
+    if shape.parallel {
+        plan.delete.extend(surplus.rev().filter(|pod| !pods::is_deleting(pod)).cloned());
+    } else if let Some(highest) = surplus.next_back() {
+        // An unhealthy pod may go only if all below it are healthy: otherwise the application may need it to recover.
+        if !pods::is_deleting(highest) && (healthy(highest) || surplus.all(|pod| healthy(pod))) {
+            plan.delete.push(highest.clone());
         }
-        plan.delete.push((*pod).clone());
-        if !shape.parallel {
-            return plan;
-        }
+        return plan;
     }
     if shape.on_delete || !plan.create.is_empty() || !plan.delete.is_empty() {
         return plan;
@@ -130,7 +140,7 @@ pub(super) fn plan(set: &StatefulSet, owned: &[Arc<Pod>], revisions: &Revisions,
 pub(super) fn status(set: &StatefulSet, owned: &[Arc<Pod>], revisions: &Revisions, now: Timestamp) -> StatefulSetStatus {
     let shape = Shape::of(set);
     let old = set.status.clone().unwrap_or_default();
-    let ours: Vec<&Arc<Pod>> = owned.iter().filter(|pod| ordinal(&shape.name, pod).is_some()).collect();
+    let ours: Vec<&Arc<Pod>> = owned.iter().filter(|pod| ordinal(set, pod).is_some()).collect();
     let count = |filter: &dyn Fn(&Pod) -> bool| i32::try_from(ours.iter().filter(|pod| filter(pod)).count()).unwrap_or(i32::MAX);
     let running = |pod: &Pod| pods::phase(pod) == "Running" && pods::is_ready(pod);
     let (replicas, ready) = (count(&|_| true), count(&running));
@@ -153,46 +163,34 @@ pub(super) fn status(set: &StatefulSet, owned: &[Arc<Pod>], revisions: &Revision
         current_revision: Some(current_revision),
         update_revision: Some(revisions.update.clone()),
         observed_generation: set.metadata.generation,
-        collision_count: Some(old.collision_count.unwrap_or(0)),
+        collision_count: old.collision_count,
         conditions: old.conditions,
     }
 }
 
-/// The name of the claim that pod `ordinal` has for a claim template.
-pub(super) fn claim_name(template: &str, set: &str, ordinal: i32) -> String {
-    format!("{template}-{set}-{ordinal}")
+/// The labels by which Services and the pod itself tell it from the set's other pods.
+pub(super) fn identity_labels(set: &StatefulSet, ordinal: i32) -> BTreeMap<String, String> {
+    [(POD_NAME.to_owned(), format!("{}-{ordinal}", set.name_any())), (POD_INDEX.to_owned(), ordinal.to_string())].into()
 }
 
-/// Pod `ordinal`, with the identity that it keeps for good.
-pub(super) fn new_pod(set: &StatefulSet, template: &PodTemplateSpec, revision: &str, ordinal: i32, owner: OwnerReference) -> Pod {
-    let name = set.metadata.name.clone().unwrap_or_default();
-    let mut pod = templates::pod_from(template, set.metadata.namespace.as_deref().unwrap_or(""), owner);
-    let own = format!("{name}-{ordinal}");
+/// Pod `ordinal`, with its stable name, host name and claims.
+pub(super) fn new_pod(set: &StatefulSet, template: &PodTemplateSpec, revision: &str, ordinal: i32) -> Pod {
+    let mut pod = templates::pod_from(template, &set.namespace().unwrap_or_default(), controller_reference(set));
     pod.metadata.generate_name = None;
-    pod.metadata.name = Some(own.clone());
-    let labels = pod.metadata.labels.get_or_insert_with(BTreeMap::new);
-    labels.insert(POD_NAME.to_owned(), own.clone());
-    labels.insert(POD_INDEX.to_owned(), ordinal.to_string());
-    labels.insert(HASH.to_owned(), revision.to_owned());
-    let spec = set.spec.clone().unwrap_or_default();
-    let claims = spec.volume_claim_templates.unwrap_or_default();
-    let pod_spec = pod.spec.get_or_insert_with(Default::default);
-    pod_spec.hostname = Some(own);
-    pod_spec.subdomain = spec.service_name.filter(|name| !name.is_empty());
-    let names: Vec<String> = claims.iter().filter_map(|claim| claim.metadata.name.clone()).collect();
-    let mut volumes: Vec<Volume> = names
-        .iter()
-        .map(|claim| Volume {
-            name: claim.clone(),
-            persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
-                claim_name: claim_name(claim, &name, ordinal),
-                read_only: None,
-            }),
-            ..Volume::default()
-        })
-        .collect();
-    volumes.extend(pod_spec.volumes.take().into_iter().flatten().filter(|volume| !names.contains(&volume.name)));
-    pod_spec.volumes = Some(volumes).filter(|volumes| !volumes.is_empty());
+    pod.metadata.name = Some(format!("{}-{ordinal}", set.name_any()));
+    pod.labels_mut().extend(identity_labels(set, ordinal));
+    pod.labels_mut().insert(HASH.to_owned(), revision.to_owned());
+    let spec = pod.spec.get_or_insert_default();
+    spec.hostname.clone_from(&pod.metadata.name);
+    spec.subdomain = set.spec.as_ref().and_then(|spec| spec.service_name.clone()).filter(|name| !name.is_empty());
+    let claim_volume = |template| {
+        let source = PersistentVolumeClaimVolumeSource { claim_name: claims::name(set, template, ordinal), read_only: None };
+        Volume { name: template.name_any(), persistent_volume_claim: Some(source), ..Volume::default() }
+    };
+    let mut volumes: Vec<Volume> = claims::templates(set).iter().map(claim_volume).collect();
+    let is_replaced = |volume: &Volume| claims::templates(set).iter().any(|template| template.name_any() == volume.name);
+    volumes.extend(spec.volumes.take().into_iter().flatten().filter(|volume| !is_replaced(volume)));
+    spec.volumes = Some(volumes).filter(|volumes| !volumes.is_empty());
     pod
 }
 
@@ -257,6 +255,18 @@ mod tests {
     }
 
     #[test]
+    fn ordered_pods_are_not_scaled_down_while_others_are_unhealthy() {
+        let (none, one) = (set(json!({"replicas": 0})), set(json!({"replicas": 1})));
+        let unready = |name| Arc::new(pod(name, "Running"));
+        let all_unready = ["db-0", "db-1", "db-2"].map(unready);
+        assert!(words(&none, &all_unready, "r1").is_empty());
+        assert!(words(&one, &[unready("db-0"), up("db-1", "r1")], "r1").is_empty());
+        assert_eq!(words(&none, &[up("db-0", "r1"), unready("db-1")], "r1"), ["-db-1"], "the only unhealthy pod may go");
+        let parallel = set(json!({"replicas": 0, "podManagementPolicy": "Parallel"}));
+        assert_eq!(words(&parallel, &all_unready, "r1"), ["-db-2", "-db-1", "-db-0"]);
+    }
+
+    #[test]
     fn a_rolling_update_goes_down_to_its_partition() {
         let all = [up("db-0", "r1"), up("db-1", "r1"), up("db-2", "r1")];
         let rolling =
@@ -285,7 +295,7 @@ mod tests {
     #[test]
     fn a_pod_keeps_its_name_and_its_claims() {
         let set = set(json!({"replicas": 1, "serviceName": "db", "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {}}]}));
-        let pod = new_pod(&set, &set.spec.as_ref().unwrap().template, "r1", 4, OwnerReference { name: "db".into(), ..Default::default() });
+        let pod = new_pod(&set, &set.spec.as_ref().unwrap().template, "r1", 4);
         assert_eq!(pod.metadata.name.as_deref(), Some("db-4"));
         let spec = pod.spec.unwrap();
         assert_eq!((spec.hostname.as_deref(), spec.subdomain.as_deref()), (Some("db-4"), Some("db")));

@@ -305,7 +305,7 @@ impl<'a> Planner<'a> {
             return Some(end);
         }
         if !self.is_deleting() {
-            self.staff(streak);
+            self.scale(streak);
         }
         let enough = match self.spec.completions {
             Some(completions) => self.successes() >= completions,
@@ -393,7 +393,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Makes or removes pods so that as many run as should.
-    fn staff(&mut self, streak: &Streak) {
+    fn scale(&mut self, streak: &Streak) {
         let (active, parallelism) = (self.active.len(), self.spec.parallelism.unwrap_or(1));
         let wanted = match self.spec.completions {
             _ if self.is_suspended() => 0,
@@ -466,9 +466,9 @@ impl<'a> Planner<'a> {
     fn note(&mut self, end: Option<&End>) {
         let mut noted = self.plan.status.uncounted_terminated_pods.take().unwrap_or_default();
         let mut room = NOTED_PODS.saturating_sub(noted.succeeded.iter().chain(&noted.failed).flatten().count());
-        let doomed: BTreeSet<&str> = self.plan.delete.iter().map(|pod| pods::uid(pod)).collect();
+        let to_delete: BTreeSet<&str> = self.plan.delete.iter().map(|pod| pods::uid(pod)).collect();
         // They come first: a pod that is deleted before it is let go would count as failed.
-        let (first, others): (Vec<_>, Vec<_>) = self.uncounted().partition(|pod| doomed.contains(pods::uid(pod)));
+        let (first, others): (Vec<_>, Vec<_>) = self.uncounted().partition(|pod| to_delete.contains(pods::uid(pod)));
         let all_go = end.is_some() || self.is_deleting();
         // What still runs when the Job fails has failed with it.
         let all_fail = end.is_some_and(|end| !end.succeeds);
@@ -478,7 +478,7 @@ impl<'a> Planner<'a> {
             let succeeded = pods::phase(pod) == "Succeeded";
             let failed = !succeeded && (all_fail || self.has_failed(pod));
             let is_kept = self.index_of(pod).and_then(|index| self.last_failed.get(&index)).is_some_and(|kept| pods::uid(kept) == uid);
-            if !(all_go || succeeded || failed && !is_kept || doomed.contains(uid)) {
+            if !(all_go || succeeded || failed && !is_kept || to_delete.contains(uid)) {
                 continue;
             }
             let list = match (succeeded, failed) {

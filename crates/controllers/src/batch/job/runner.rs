@@ -1,38 +1,45 @@
-//! Carries out the plan of a Job.
+//! Executes the plan of a Job.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::core::{Selector, SelectorExt};
-use kube::{Resource, ResourceExt};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference};
+use kube::ResourceExt;
 use parking_lot::Mutex;
 use serde_json::json;
-use tricorn_client::{Change, Key, Next, Queue, RequestError, Shared};
+use tricorn_client::{Change, Key, Next, RequestError};
 
 use super::backoff::Streak;
 use super::plan::{FAILURES, FINALIZER, IGNORED, INDEX, Plan, Start, finished, plan, tracked};
-use crate::framework::context::{Context, now};
-use crate::framework::owners::{Claim, claim, controller_of, controller_reference, release_patch};
-use crate::framework::pod_control::{Hands, adoption};
-use crate::framework::pods;
-use crate::framework::supervise::Failure;
-use crate::framework::templates;
+use crate::framework::owners::{controller_of, controller_reference};
+use crate::framework::pod_control::{PodControl, Workload};
+use crate::framework::{Builder, Context, Failure, pods, templates};
 
-/// Jobs that are worked on at a time.
+/// Jobs that are reconciled at a time.
 const WORKERS: usize = 8;
-/// Pods without a Job that are let go at a time.
-const SWEEPERS: usize = 4;
 /// Variable that tells a container its index.
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 /// Longest prefix that the server puts a suffix to: a longer one would lose its index.
 const PREFIX_CHARACTERS: usize = 58;
 
+impl Workload for Job {
+    const COMPONENT: &str = "job-controller";
+    const POD_FINALIZER: Option<&str> = Some(FINALIZER);
+
+    fn label_selector(&self) -> Option<LabelSelector> {
+        self.spec.as_ref()?.selector.clone()
+    }
+
+    /// The plan has its own back-off for the pods that it can count. That leaves those that vanish without the finalizer.
+    fn is_loss(pod: &Pod) -> bool {
+        !tracked(pod) && !pods::is_terminal(pod)
+    }
+}
+
 struct Controller {
-    hands: Hands,
-    jobs: Shared<Job>,
+    control: Arc<PodControl<Job>>,
     /// Of unfinished Jobs.
     memories: Mutex<HashMap<Key, Memory>>,
 }
@@ -48,23 +55,24 @@ struct Memory {
 
 /// Runs the controller until shutdown.
 pub(crate) async fn run(context: Context) -> Result<(), Failure> {
-    let controller =
-        Arc::new(Controller { hands: Hands::new(&context, "job-controller"), jobs: context.informers.of(), memories: Mutex::default() });
-    controller.jobs.synced().await;
-    controller.hands.pods.synced().await;
-    let (queue, strays) = (Queue::new("job"), Queue::new("job-strays"));
-    controller.clone().follow(&queue, &strays);
-    let sweeper = controller.clone();
-    let sweeping = strays.run(SWEEPERS, context.shutdown.clone(), move |key| {
-        let sweeper = sweeper.clone();
-        async move { sweeper.sweep(&key).await }
+    let mut jobs = Builder::new(&context, "job").workers(WORKERS);
+    let this = Arc::new(Controller { control: PodControl::new(&context, &mut jobs), memories: Mutex::default() });
+
+    // A second queue, of pods that still have the finalizer although no Job will count them.
+    let mut orphans = Builder::new(&context, "job_orphan_pod");
+    let own = this.clone();
+    orphans.on_change(&this.control.pods, move |change, queue| {
+        if own.is_orphan(change.latest()) {
+            queue.add(Key::of(change.latest().as_ref()));
+        }
     });
-    let working = queue.run(WORKERS, context.shutdown.clone(), move |key| {
-        let controller = controller.clone();
-        async move { controller.sync(&key).await }
+    let pods = this.control.pods.clone();
+    orphans.on_change(&this.control.owners, move |change, queue| {
+        if let Change::Deleted(job) = change {
+            pods.controlled_by(&job.uid().unwrap_or_default()).iter().for_each(|pod| queue.add(Key::of(pod.as_ref())));
+        }
     });
-    futures::future::join(working, sweeping).await;
-    Ok(())
+    tokio::try_join!(jobs.reconcile(this.clone(), Controller::reconcile), orphans.reconcile(this, Controller::release_orphan)).map(drop)
 }
 
 /// Other groups have Jobs too.
@@ -80,167 +88,62 @@ fn revision(job: &Job) -> u64 {
     job.metadata.resource_version.as_ref().and_then(|version| version.parse().ok()).unwrap_or(0)
 }
 
-fn selector_of(job: &Job) -> Option<Selector> {
-    let selector = job.spec.as_ref()?.selector.clone()?;
-    Selector::try_from(selector).ok().filter(|selector| !selector.selects_all())
-}
-
-fn other_finalizers(pod: &Pod) -> Vec<&str> {
-    pod.metadata.finalizers.iter().flatten().map(String::as_str).filter(|finalizer| *finalizer != FINALIZER).collect()
-}
-
 impl Controller {
-    fn follow(self: Arc<Self>, queue: &Queue<Key>, strays: &Queue<Key>) {
-        let (wake, sweep, own) = (queue.clone(), strays.clone(), self.clone());
-        self.jobs.on_change(move |change| {
-            let job = change.latest();
-            let key = Key::of(job.as_ref());
-            if matches!(change, Change::Deleted(_)) {
-                own.hands.expectations.forget(&key);
-                let left = own.hands.pods.controlled_by(job.metadata.uid.as_deref().unwrap_or_default());
-                left.iter().for_each(|pod| sweep.add(Key::of(pod.as_ref())));
-            }
-            wake.add(key);
-        });
-        let (wake, sweep, own) = (queue.clone(), strays.clone(), self.clone());
-        self.hands.pods.on_change(move |change| {
-            let pod = change.latest();
-            let owner = own.job_of(pod);
-            if let Some(previous) = change.old().and_then(|old| own.job_of(old)).filter(|previous| owner.as_ref() != Some(previous)) {
-                wake.add(previous);
-            }
-            if own.is_stray(pod) {
-                sweep.add(Key::of(pod.as_ref()));
-            }
-            let Some(owner) = owner else {
-                if controller_of(&pod.metadata).is_none() && !matches!(change, Change::Deleted(_)) {
-                    own.matching_jobs(pod).into_iter().for_each(|job| wake.add(job));
-                }
-                return;
-            };
-            own.hands.expectations.saw(&owner, change);
-            wake.add(owner);
-        });
+    /// Whether a pod has the finalizer but no Job to count it. A Job that is missing may only not be cached yet, so its pod counts as
+    /// an orphan only once it is being deleted.
+    fn is_orphan(&self, pod: &Pod) -> bool {
+        let is_gone = |owner: &OwnerReference| is_job(owner) && pods::is_deleting(pod) && self.control.owner_of(pod).is_none();
+        tracked(pod) && controller_of(&pod.metadata).is_none_or(is_gone)
     }
 
-    /// The Job that controls a pod, if it is there.
-    fn job_of(&self, pod: &Pod) -> Option<Key> {
-        let owner = controller_of(&pod.metadata).filter(|owner| is_job(owner))?;
-        let key = Key::new(pod.metadata.namespace.as_deref().unwrap_or_default(), owner.name.as_str());
-        let job = self.jobs.get(&key)?;
-        (job.metadata.uid.as_ref() == Some(&owner.uid)).then_some(key)
-    }
-
-    /// The Jobs that might adopt a pod.
-    fn matching_jobs(&self, pod: &Pod) -> Vec<Key> {
-        let all = self.jobs.in_namespace(pod.metadata.namespace.as_deref().unwrap_or_default());
-        all.iter().filter(|job| selector_of(job).is_some_and(|s| s.matches(pod.labels()))).map(|job| Key::of(job.as_ref())).collect()
-    }
-
-    /// Whether a pod waits to be counted by nobody. A Job that is not there may only not be seen yet: such a pod waits until it is
-    /// deleted.
-    fn is_stray(&self, pod: &Pod) -> bool {
-        let is_lost = |owner: &OwnerReference| is_job(owner) && pods::is_deleting(pod) && self.job_of(pod).is_none();
-        tracked(pod) && controller_of(&pod.metadata).is_none_or(is_lost)
-    }
-
-    async fn sweep(&self, key: &Key) -> Result<Next, RequestError> {
-        if let Some(pod) = self.hands.pods.get(key).filter(|pod| self.is_stray(pod)) {
-            self.release(&pod).await?;
+    async fn release_orphan(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
+        if let Some(pod) = self.control.pods.get(&key).filter(|pod| self.is_orphan(pod)) {
+            self.remove_finalizer(&pod).await?;
         }
         Ok(Next::Done)
     }
 
-    async fn sync(&self, key: &Key) -> Result<Next, RequestError> {
-        let Some(job) = self.jobs.get(key) else {
-            self.memories.lock().remove(key);
-            // Pods that were asked for while it was deleted are never seen as its own.
-            self.hands.expectations.forget(key);
+    async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
+        let control = &self.control;
+        let Some(round) = control.begin(key.clone()).filter(|round| !is_managed_elsewhere(&round.owner)) else {
+            self.memories.lock().remove(&key);
             return Ok(Next::Done);
         };
-        if is_managed_elsewhere(&job) {
+        let job = round.owner.as_ref();
+        let known = self.memories.lock().get(&key).filter(|known| known.uid == job.metadata.uid).cloned();
+        let mut memory = known.unwrap_or_else(|| Memory { uid: job.uid(), ..Memory::default() });
+        if revision(job) < memory.written {
+            // The cached status is stale, and would miss pods that the newer one has counted and released. That one queues the Job again.
             return Ok(Next::Done);
         }
-        let mut known = self.memories.lock().get(key).cloned();
-        if known.take_if(|known| known.uid != job.metadata.uid).is_some() {
-            self.memories.lock().remove(key);
-            self.hands.expectations.forget(key);
-        }
-        let mut memory = known.unwrap_or_else(|| Memory { uid: job.metadata.uid.clone(), ..Memory::default() });
-        if revision(&job) < memory.written {
-            // Pods that the newer status has noted may have lost their finalizer: by the older one they would never have been. The
-            // newer one wakes us when it comes.
-            return Ok(Next::Done);
-        }
-        let is_finished = finished(&job).is_some();
-        let settled = self.hands.expectations.satisfied(key);
-        let owned = match &job.metadata.uid {
-            Some(uid) if is_finished => self.hands.pods.controlled_by(uid),
-            _ => self.claim_pods(key, &job).await?,
-        };
-        let Plan { status, release, delete, create, look_again, events } = plan(&job, &owned, &mut memory.streak, settled, now());
+        let is_finished = finished(job).is_some();
+        let owned = if is_finished { control.pods.controlled_by(&job.uid().unwrap_or_default()) } else { control.claim(&round).await? };
+        let Plan { status, release, delete, create, look_again, events } =
+            plan(job, &owned, &mut memory.streak, round.is_settled, control.clock.now());
         if is_finished {
-            self.memories.lock().remove(key);
+            self.memories.lock().remove(&key);
         } else {
             self.memories.lock().insert(key.clone(), memory);
         }
         if job.status.as_ref() != Some(&status) {
-            let mut updated = job.as_ref().clone();
-            updated.status = Some(status);
-            let written = revision(&self.hands.objects.update_status(&updated).await?);
-            if let Some(memory) = self.memories.lock().get_mut(key) {
+            let written = revision(&control.objects.update_status(&Job { status: Some(status), ..job.clone() }).await?);
+            if let Some(memory) = self.memories.lock().get_mut(&key) {
                 memory.written = written;
             }
             for (kind, reason, text) in events {
-                self.hands.recorder.event(job.as_ref(), kind, &reason, text);
+                control.recorder.event(job, kind, &reason, text);
             }
         }
-        let released = futures::future::join_all(release.iter().map(|pod| self.release(pod))).await;
+        let released = futures::future::join_all(release.iter().map(|pod| self.remove_finalizer(pod))).await;
         released.into_iter().collect::<Result<(), _>>()?;
-        let pod = |place: usize| new_pod(&job, &create[place]);
-        self.hands.carry_out(key, &job.object_ref(&()), create.len(), pod, &delete).await?;
-        Ok(look_again.into_iter().chain(self.hands.expectations.left(key)).min().map_or(Next::Done, Next::After))
+        control.execute(&round, create.iter().map(|start| new_pod(job, start)).collect(), delete).await?;
+        Ok(control.next(&round, look_again))
     }
 
-    /// The pods of a Job. It adopts those that match it and are nobody's, and gives up those that do not match it any more.
-    async fn claim_pods(&self, key: &Key, job: &Job) -> Result<Vec<Arc<Pod>>, RequestError> {
-        let uid = job.metadata.uid.as_deref().unwrap_or_default();
-        let Some(selector) = selector_of(job) else { return Ok(self.hands.pods.controlled_by(uid)) };
-        let deleting = job.metadata.deletion_timestamp.is_some();
-        let mut owned = Vec::new();
-        for pod in self.hands.pods.controlled_by(uid).into_iter().chain(self.hands.pods.uncontrolled_in(&key.namespace)) {
-            match claim(&pod.metadata, uid, deleting, selector.matches(pod.labels())) {
-                Claim::Keep => owned.push(pod),
-                Claim::Adopt => owned.push(self.adopt(key, job, &pod).await?),
-                Claim::Release => {
-                    let mut patch = release_patch(&pod.metadata, uid);
-                    patch["metadata"]["finalizers"] = json!(other_finalizers(&pod));
-                    self.patch_if_there(&pod, patch).await?;
-                }
-                Claim::Ignore => {}
-            }
-        }
-        Ok(owned)
-    }
-
-    /// Makes a pod the Job's.
-    async fn adopt(&self, key: &Key, job: &Job, pod: &Pod) -> Result<Arc<Pod>, RequestError> {
-        let mut finalizers = other_finalizers(pod);
-        finalizers.push(FINALIZER);
-        let mut patch = adoption(&self.hands.objects, &pod.metadata, &controller_reference(job)).await?;
-        patch["metadata"]["finalizers"] = json!(finalizers);
-        self.hands.objects.merge::<Pod>(key.namespace(), pods::name(pod), patch).await.map(Arc::new)
-    }
-
-    /// Takes the finalizer off a pod.
-    async fn release(&self, pod: &Pod) -> Result<(), RequestError> {
-        let meta = &pod.metadata;
-        let patch = json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version, "finalizers": other_finalizers(pod)}});
-        self.patch_if_there(pod, patch).await
-    }
-
-    async fn patch_if_there(&self, pod: &Pod, patch: serde_json::Value) -> Result<(), RequestError> {
-        match self.hands.objects.merge::<Pod>(pod.metadata.namespace.as_deref(), pods::name(pod), patch).await {
+    async fn remove_finalizer(&self, pod: &Pod) -> Result<(), RequestError> {
+        let (meta, others) = (&pod.metadata, Vec::from_iter(pod.finalizers().iter().filter(|finalizer| *finalizer != FINALIZER)));
+        let patch = json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version, "finalizers": others}});
+        match self.control.objects.merge::<Pod>(meta.namespace.as_deref(), pods::name(pod), patch).await {
             Err(error) if !error.is_gone() => Err(error),
             _ => Ok(()),
         }

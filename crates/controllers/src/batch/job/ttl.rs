@@ -1,37 +1,27 @@
 //! Deletes Jobs some time after they have ended, if they ask for it.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use kube::api::PropagationPolicy;
-use tricorn_client::{Change, Deletion, Key, Next, Objects, Queue, RequestError, Shared};
+use tricorn_client::{Clock, Deletion, Informer, Key, Next, Objects, RequestError};
 
 use super::plan::finished;
-use crate::framework::context::{Context, now};
-use crate::framework::supervise::Failure;
+use crate::framework::{Builder, Context, Failure};
+
+struct Controller {
+    objects: Objects,
+    clock: Clock,
+    jobs: Informer<Job>,
+}
 
 /// Runs the controller until shutdown.
 pub(crate) async fn run(context: Context) -> Result<(), Failure> {
-    let objects = Arc::new(context.objects("ttl-after-finished-controller"));
-    let jobs = context.informers.of::<Job>();
-    jobs.synced().await;
-    let queue = Queue::new("ttl-after-finished");
-    let wake = queue.clone();
-    jobs.on_change(move |change| {
-        if !matches!(change, Change::Deleted(_)) && expiry(change.latest()).is_some() {
-            wake.add(Key::of(change.latest().as_ref()));
-        }
-    });
-    queue
-        .run(2, context.shutdown.clone(), move |key| {
-            let (objects, jobs) = (objects.clone(), jobs.clone());
-            async move { sync(&objects, &jobs, &key).await }
-        })
-        .await;
-    Ok(())
+    let mut builder = Builder::new(&context, "ttl_jobs_to_delete");
+    let this = Arc::new(Controller { objects: context.objects(), clock: context.clock.clone(), jobs: builder.watches() });
+    builder.reconcile(this, reconcile).await
 }
 
 /// When an ended Job goes, if it does.
@@ -41,16 +31,16 @@ fn expiry(job: &Job) -> Option<Timestamp> {
     end.checked_add(SignedDuration::from_secs(i64::from(seconds))).ok()
 }
 
-async fn sync(objects: &Objects, jobs: &Shared<Job>, key: &Key) -> Result<Next, RequestError> {
-    let Some(job) = jobs.get(key).filter(|job| job.metadata.deletion_timestamp.is_none()) else { return Ok(Next::Done) };
+async fn reconcile(this: Arc<Controller>, key: Key) -> Result<Next, RequestError> {
+    let Some(job) = this.jobs.get(&key).filter(|job| job.metadata.deletion_timestamp.is_none()) else { return Ok(Next::Done) };
     let Some(at) = expiry(&job) else { return Ok(Next::Done) };
-    let left = Duration::try_from(at.duration_since(now())).unwrap_or_default();
+    let left = this.clock.until(at);
     if !left.is_zero() {
         return Ok(Next::After(left));
     }
     let mut deletion = Deletion::of_uid(job.uid().unwrap_or_default()).propagation(PropagationPolicy::Foreground);
     deletion.resource_version = job.resource_version();
-    objects.delete::<Job>(key.namespace(), &key.name, &deletion).await.map(|()| Next::Done)
+    this.objects.delete::<Job>(key.namespace(), &key.name, &deletion).await.map(|()| Next::Done)
 }
 
 #[cfg(test)]
