@@ -200,7 +200,7 @@ mod tests {
         let objects = bootstrap_objects();
         let count = |kind: &str| objects.iter().filter(|o| o["kind"] == kind).count();
         let own = BUILTIN_CONTROLLERS.lines().filter(|line| line.starts_with("role ")).count();
-        assert_eq!((count("ClusterRole"), count("Role"), count("RoleBinding")), (69 + own, 7, 7));
+        assert_eq!((count("ClusterRole"), count("Role"), count("RoleBinding")), (69 + own, 8, 8));
         let of_controllers = |o: &&Value| o["metadata"]["name"].as_str().is_some_and(|n| n.starts_with("system:controller:"));
         let controllers = objects.iter().filter(of_controllers).filter(|o| o["kind"] == "ClusterRoleBinding").count();
         assert_eq!((count("ClusterRoleBinding"), controllers), (50 + own, 38 + own));
