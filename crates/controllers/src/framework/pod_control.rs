@@ -143,14 +143,15 @@ impl<W: Workload> PodControl<W> {
             }
             if is_gone || !pods::is_active(pod) {
                 self.note_loss(&owner, pod);
+            } else if is_relabelled(change) && self.owners.get(&owner).is_some_and(|workload| !selects(workload.as_ref(), pod)) {
+                // Counted now, since the reconcile that releases the pod would replace it before the release is seen.
+                self.with_backoff(&owner, |backoff| backoff.lost(&W::slot(pod), pods::uid(pod), self.clock.instant()));
             }
             self.expectations.saw(&owner, change);
             queue.add(owner);
         } else if !is_gone && is_newly_adoptable(change) {
             let candidates = self.owners.in_namespace(&pod.namespace().unwrap_or_default());
-            let selects =
-                |owner: &W| owner.label_selector().and_then(|s| labels::workload_selector(&s)).is_some_and(|s| s.matches(pod.labels()));
-            candidates.iter().filter(|owner| selects(owner)).for_each(|owner| queue.add(Key::of(owner.as_ref())));
+            candidates.iter().filter(|owner| selects(owner.as_ref(), pod)).for_each(|owner| queue.add(Key::of(owner.as_ref())));
         }
     }
 
@@ -280,9 +281,17 @@ impl<W: Workload> PodControl<W> {
     }
 }
 
-/// Whether the pod is an orphan, and is new, newly orphaned or relabelled.
+fn selects(owner: &impl Workload, pod: &Pod) -> bool {
+    owner.label_selector().and_then(|selector| labels::workload_selector(&selector)).is_some_and(|selector| selector.matches(pod.labels()))
+}
+
+/// Whether the pod is new or its labels have changed.
+fn is_relabelled(change: &Change<Pod>) -> bool {
+    change.old().is_none_or(|old| old.labels() != change.latest().labels())
+}
+
+/// Whether the pod is an orphan, and is new, relabelled or newly orphaned.
 fn is_newly_adoptable(change: &Change<Pod>) -> bool {
-    let pod = change.latest();
-    controller_of(&pod.metadata).is_none()
-        && change.old().is_none_or(|old| controller_of(&old.metadata).is_some() || old.labels() != pod.labels())
+    let is_owned = |pod: &Arc<Pod>| controller_of(&pod.metadata).is_some();
+    !is_owned(change.latest()) && (is_relabelled(change) || change.old().is_some_and(is_owned))
 }
