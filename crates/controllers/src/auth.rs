@@ -3,12 +3,27 @@
 mod cluster_roles;
 mod root_ca;
 mod service_account;
+#[cfg(test)]
+mod tests;
+
+use k8s_openapi::api::core::v1::Namespace;
+use tricorn_client::{Change, Informer, Key, Kind, Queue};
 
 use crate::framework::Manager;
 
 /// Registers this group's controllers.
 pub(crate) fn register(manager: &mut Manager) {
-    manager.start("serviceaccount", service_account::run);
-    manager.start("root-ca-publisher", root_ca::run);
-    manager.start("clusterrole-aggregation", cluster_roles::run);
+    manager.add("service-account-controller", service_account::run);
+    manager.add("root-ca-cert-publisher", root_ca::run);
+    manager.add("clusterrole-aggregation-controller", cluster_roles::run);
+}
+
+/// Whether the namespace exists and is not terminating.
+fn is_active(namespaces: &Informer<Namespace>, key: &Key) -> bool {
+    namespaces.get(key).is_some_and(|namespace| namespace.metadata.deletion_timestamp.is_none())
+}
+
+/// Queues the namespace of a changed object.
+fn enqueue_namespace<K: Kind>(change: &Change<K>, queue: &Queue<Key>) {
+    queue.add(Key::new("", change.latest().meta().namespace.clone().unwrap_or_default()));
 }

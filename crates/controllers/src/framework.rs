@@ -10,10 +10,8 @@ mod manager;
 mod tests;
 
 pub(crate) mod context;
-pub(crate) mod discovery;
 pub(crate) mod expectations;
 pub(crate) mod labels;
-pub(crate) mod metadata;
 pub(crate) mod owners;
 pub(crate) mod parallelize;
 pub(crate) mod pod_control;

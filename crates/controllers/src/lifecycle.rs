@@ -1,18 +1,22 @@
 //! Controllers that clean up and account for objects of any kind.
 
+mod discovery;
+mod dynamic;
 mod flow_schemas;
 mod garbage;
 mod namespace;
 mod podgc;
 mod resource_quota;
+#[cfg(test)]
+mod tests;
 
 use crate::framework::Manager;
 
 /// Registers this group's controllers.
 pub(crate) fn register(manager: &mut Manager) {
-    manager.start("namespace", namespace::run);
-    manager.start("pod-garbage-collector", podgc::run);
-    manager.start("garbage-collector", garbage::run);
-    manager.start("resourcequota", resource_quota::run);
-    manager.start("flowschemas", flow_schemas::run);
+    manager.add("namespace-controller", namespace::run);
+    manager.add("pod-garbage-collector", podgc::run);
+    manager.add("generic-garbage-collector", garbage::run);
+    manager.add("resourcequota-controller", resource_quota::run);
+    manager.add("flow-schema-controller", flow_schemas::run);
 }

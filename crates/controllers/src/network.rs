@@ -1,13 +1,20 @@
-//! Controllers of Services: endpoints and Service CIDRs.
+//! Controllers of Services: Endpoints, EndpointSlices and Service CIDRs.
 
-mod endpointslice;
+mod backends;
+mod endpoint_slices;
+mod endpoints;
+mod mirroring;
 mod service_cidrs;
+mod slices;
+#[cfg(test)]
+mod tests;
 
 use crate::framework::Manager;
 
 /// Registers this group's controllers.
 pub(crate) fn register(manager: &mut Manager) {
-    manager.start("endpointslice", endpointslice::slices::run);
-    manager.start("endpoints", endpointslice::legacy::run);
-    manager.start("service-cidrs", service_cidrs::run);
+    manager.add("endpointslice-controller", endpoint_slices::run);
+    manager.add("endpointslicemirroring-controller", mirroring::run);
+    manager.add("endpoint-controller", endpoints::run);
+    manager.add("service-cidrs-controller", service_cidrs::run);
 }

@@ -2,12 +2,21 @@
 
 mod ipam;
 mod lifecycle;
+mod taint_eviction;
+#[cfg(test)]
+mod tests;
+
+use k8s_openapi::api::core::v1::{Node, Taint};
 
 use crate::framework::Manager;
 
-/// Registers this group's controllers.
+/// Registers this group's controllers. They share one identity, as upstream.
 pub(crate) fn register(manager: &mut Manager) {
-    manager.start("node-ipam", ipam::run);
-    manager.start("node-lifecycle", lifecycle::watch::run);
-    manager.start("taint-eviction", lifecycle::evict::run);
+    manager.add("node-controller", ipam::run);
+    manager.add("node-controller", lifecycle::run);
+    manager.add("node-controller", taint_eviction::run);
+}
+
+fn taints(node: &Node) -> &[Taint] {
+    node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! ClusterRoles that are made of others: their rules are the sum of the rules of all that they select.
+//! Sets the rules of each aggregated ClusterRole to the union of the rules of the roles that it selects.
 
 use std::sync::Arc;
 
@@ -6,42 +6,52 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
 use serde_json::json;
-use tricorn_client::{Key, Next, Objects, Queue, RequestError, Shared};
+use tricorn_client::{Informer, Key, Next, Objects, RequestError};
 
-use crate::framework::context::Context;
-use crate::framework::supervise::Failure;
+use crate::framework::{Builder, Context, Failure};
+
+/// The only value of the index of aggregated roles.
+const AGGREGATED: &str = "aggregated";
+
+struct Controller {
+    roles: Informer<ClusterRole>,
+    objects: Objects,
+}
 
 /// Runs the controller until shutdown.
-pub(crate) async fn run(context: Context) -> Result<(), Failure> {
-    let objects = Arc::new(context.objects("clusterrole-aggregation-controller"));
-    let roles = context.informers.of::<ClusterRole>();
-    roles.synced().await;
-    let queue = Queue::new("clusterrole-aggregation");
-    let (wake, all) = (queue.clone(), roles.clone());
-    roles.on_change(move |change| {
-        let changed = change.latest();
-        for role in all.all().iter().filter(|role| role.aggregation_rule.is_some()) {
-            let before = change.old().is_some_and(|old| selects(role, old));
-            if role.metadata.name == changed.metadata.name || before || selects(role, changed) {
-                wake.add(Key::of(role.as_ref()));
+pub(super) async fn run(context: Context) -> Result<(), Failure> {
+    let mut builder = Builder::new(&context, "ClusterRoleAggregator");
+    let this = Controller { roles: builder.watches(), objects: context.objects() };
+    let aggregated = builder.index(|role: &ClusterRole| Vec::from_iter(role.aggregation_rule.as_ref().map(|_| AGGREGATED.to_owned())));
+    builder.on_change(&this.roles, move |change, queue| {
+        for role in aggregated.get(AGGREGATED) {
+            if change.old().into_iter().chain([change.latest()]).any(|changed| selects(&role, changed)) {
+                queue.add(Key::of(role.as_ref()));
             }
         }
     });
-    queue
-        .run(2, context.shutdown.clone(), move |key| {
-            let (objects, roles) = (objects.clone(), roles.clone());
-            async move { sync(&objects, &roles, &key).await }
-        })
-        .await;
-    Ok(())
+    builder.reconcile(Arc::new(this), Controller::reconcile).await
+}
+
+impl Controller {
+    async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
+        let Some(role) = self.roles.get(&key).filter(|role| role.aggregation_rule.is_some()) else { return Ok(Next::Done) };
+        let rules = aggregate(&role, &self.roles.all());
+        // Order is ignored, or roles that select each other would keep copying each other's order.
+        let current = role.rules.as_deref().unwrap_or_default();
+        if current.len() != rules.len() || !rules.iter().all(|rule| current.contains(rule)) {
+            let patch = json!({"metadata": {"resourceVersion": role.metadata.resource_version}, "rules": rules});
+            self.objects.merge::<ClusterRole>(None, &key.name, patch).await?;
+        }
+        Ok(Next::Done)
+    }
 }
 
 fn selects(role: &ClusterRole, other: &ClusterRole) -> bool {
     let rule = role.aggregation_rule.as_ref();
     let selectors = rule.and_then(|rule| rule.cluster_role_selectors.as_deref()).unwrap_or_default();
-    let matches = |selector: &Selector| selector.matches(other.labels());
-    let parsed = selectors.iter().filter_map(|selector| Selector::try_from(selector.clone()).ok());
-    role.metadata.name != other.metadata.name && parsed.into_iter().any(|selector| matches(&selector))
+    let mut parsed = selectors.iter().filter_map(|selector| Selector::try_from(selector.clone()).ok());
+    role.metadata.name != other.metadata.name && parsed.any(|selector| selector.matches(other.labels()))
 }
 
 /// The rules of all selected roles, in the order of their names, each rule once.
@@ -53,18 +63,6 @@ fn aggregate(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Vec<PolicyRule> {
         }
     }
     rules
-}
-
-async fn sync(objects: &Objects, roles: &Shared<ClusterRole>, key: &Key) -> Result<Next, RequestError> {
-    let Some(role) = roles.get(key).filter(|role| role.aggregation_rule.is_some()) else { return Ok(Next::Done) };
-    let rules = aggregate(&role, &roles.all());
-    // In any order: roles that select each other would go on taking each other's.
-    let has = role.rules.as_deref().unwrap_or_default();
-    if has.len() == rules.len() && rules.iter().all(|rule| has.contains(rule)) {
-        return Ok(Next::Done);
-    }
-    let patch = json!({"metadata": {"resourceVersion": role.metadata.resource_version}, "rules": rules});
-    objects.merge::<ClusterRole>(None, &key.name, patch).await.map(|_| Next::Done)
 }
 
 #[cfg(test)]

@@ -1,80 +1,58 @@
-//! Every namespace has a ConfigMap with the CA that signs for the API server, so that pods can tell whom they talk to.
+//! Publishes the API server's CA as a ConfigMap in every namespace, so that pods can verify the server.
 
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
-use tricorn_client::{Key, Next, Objects, Queue, RequestError, Shared};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use tricorn_client::{Informer, Key, Next, Objects, RequestError};
 
-use crate::auth::service_account::is_active;
-use crate::framework::context::Context;
-use crate::framework::supervise::Failure;
+use super::{enqueue_namespace, is_active};
+use crate::framework::{Builder, Context, Failure};
 
-/// Namespaces that are worked on at a time.
-const WORKERS: usize = 4;
-/// The ConfigMap.
 const NAME: &str = "kube-root-ca.crt";
-/// Its key.
-const FIELD: &str = "ca.crt";
+const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints such as the \
+    internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes clusters.";
 
 struct Controller {
-    objects: Objects,
-    namespaces: Shared<Namespace>,
-    maps: Shared<ConfigMap>,
+    namespaces: Informer<Namespace>,
+    config_maps: Informer<ConfigMap>,
     ca_pem: String,
+    objects: Objects,
 }
 
 /// Runs the controller until shutdown.
-pub(crate) async fn run(context: Context) -> Result<(), Failure> {
-    if context.config.root_ca_pem.is_empty() {
-        context.shutdown.cancelled().await;
-        return Ok(());
-    }
-    let controller = Arc::new(Controller {
-        objects: context.objects("root-ca-certificate-publisher"),
-        namespaces: context.informers.of(),
-        maps: context.informers.named(NAME),
+pub(super) async fn run(context: Context) -> Result<(), Failure> {
+    let mut builder = Builder::new(&context, "root_ca_cert_publisher");
+    let this = Controller {
+        namespaces: builder.watches(),
+        config_maps: context.informers.named(NAME),
         ca_pem: context.config.root_ca_pem.clone(),
-    });
-    controller.namespaces.synced().await;
-    controller.maps.synced().await;
-    let queue = Queue::new("root-ca-publisher");
-    let wake = queue.clone();
-    controller.namespaces.on_change(move |change| wake.add(Key::of(change.latest().as_ref())));
-    let wake = queue.clone();
-    controller.maps.on_change(move |change| wake.add(Key::new("", Key::of(change.latest().as_ref()).namespace)));
-    queue
-        .run(WORKERS, context.shutdown.clone(), move |key| {
-            let controller = controller.clone();
-            async move { controller.sync(&key).await }
-        })
-        .await;
-    Ok(())
+        objects: context.objects(),
+    };
+    builder.on_change(&this.config_maps, enqueue_namespace);
+    builder.reconcile(Arc::new(this), Controller::reconcile).await
 }
 
 impl Controller {
-    async fn sync(&self, key: &Key) -> Result<Next, RequestError> {
-        if !is_active(self.namespaces.get(key).as_ref()) {
+    async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
+        if self.ca_pem.is_empty() || !is_active(&self.namespaces, &key) {
             return Ok(Next::Done);
         }
-        let data = [(FIELD.to_owned(), self.ca_pem.clone())].into();
-        let outcome = match self.maps.get(&Key::new(key.name.clone(), NAME)) {
-            Some(map) if map.data.as_ref() == Some(&data) => return Ok(Next::Done),
-            Some(map) => {
-                let mut map = map.as_ref().clone();
-                map.data = Some(data);
-                map.binary_data = None;
-                self.objects.update(&map).await
-            }
+        let data = Some([("ca.crt".to_owned(), self.ca_pem.clone())].into());
+        let result = match self.config_maps.get(&Key::new(&key.name, NAME)) {
+            Some(current) if current.data == data => return Ok(Next::Done),
+            Some(current) => self.objects.update(&ConfigMap { data, binary_data: None, ..current.as_ref().clone() }).await,
             None => {
-                let mut map = ConfigMap { data: Some(data), ..ConfigMap::default() };
-                map.metadata.namespace = Some(key.name.clone());
-                map.metadata.name = Some(NAME.to_owned());
-                let about = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes clusters.";
-                map.metadata.annotations = Some([("kubernetes.io/description".to_owned(), about.to_owned())].into());
-                self.objects.create(&map).await
+                let metadata = ObjectMeta {
+                    namespace: Some(key.name),
+                    name: Some(NAME.to_owned()),
+                    annotations: Some([("kubernetes.io/description".to_owned(), DESCRIPTION.to_owned())].into()),
+                    ..ObjectMeta::default()
+                };
+                self.objects.create(&ConfigMap { metadata, data, ..ConfigMap::default() }).await
             }
         };
-        match outcome {
+        match result {
             Err(error) if !error.is_already_exists() && !error.is_namespace_terminating() => Err(error),
             _ => Ok(Next::Done),
         }

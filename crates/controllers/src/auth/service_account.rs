@@ -1,64 +1,40 @@
-//! Every namespace has a ServiceAccount `default`.
+//! Creates the ServiceAccount `default` in every namespace.
 
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
-use tricorn_client::{Change, Key, Next, Objects, Queue, RequestError, Shared};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use tricorn_client::{Informer, Key, Next, Objects, RequestError};
 
-use crate::framework::context::Context;
-use crate::framework::supervise::Failure;
+use super::{enqueue_namespace, is_active};
+use crate::framework::{Builder, Context, Failure};
 
-/// Namespaces that are worked on at a time.
-const WORKERS: usize = 4;
-/// The account that pods use unless they name another.
-const ACCOUNT: &str = "default";
+/// The account of pods that name no other.
+const NAME: &str = "default";
+
+struct Controller {
+    namespaces: Informer<Namespace>,
+    accounts: Informer<ServiceAccount>,
+    objects: Objects,
+}
 
 /// Runs the controller until shutdown.
-pub(crate) async fn run(context: Context) -> Result<(), Failure> {
-    let objects = Arc::new(context.objects("service-account-controller"));
-    let namespaces = context.informers.of::<Namespace>();
-    let accounts = context.informers.of::<ServiceAccount>();
-    namespaces.synced().await;
-    accounts.synced().await;
-    let queue = Queue::new("serviceaccount");
-    let wake = queue.clone();
-    namespaces.on_change(move |change| wake.add(Key::of(change.latest().as_ref())));
-    let wake = queue.clone();
-    accounts.on_change(move |change| {
-        if let Change::Deleted(account) = change {
-            wake.add(Key::new("", account.metadata.namespace.clone().unwrap_or_default()));
+pub(super) async fn run(context: Context) -> Result<(), Failure> {
+    let mut builder = Builder::new(&context, "serviceaccount");
+    let this = Controller { namespaces: builder.watches(), accounts: context.informers.named(NAME), objects: context.objects() };
+    builder.on_change(&this.accounts, enqueue_namespace);
+    builder.reconcile(Arc::new(this), Controller::reconcile).await
+}
+
+impl Controller {
+    async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
+        if !is_active(&self.namespaces, &key) || self.accounts.get(&Key::new(&key.name, NAME)).is_some() {
+            return Ok(Next::Done);
         }
-    });
-    queue
-        .run(WORKERS, context.shutdown.clone(), move |key| {
-            let (objects, namespaces, accounts) = (objects.clone(), namespaces.clone(), accounts.clone());
-            async move { sync(&objects, &namespaces, &accounts, &key).await }
-        })
-        .await;
-    Ok(())
-}
-
-/// Whether a namespace is there and stays.
-pub(crate) fn is_active(namespace: Option<&Arc<Namespace>>) -> bool {
-    let phase = |namespace: &Namespace| namespace.status.as_ref().and_then(|status| status.phase.clone());
-    namespace.is_some_and(|ns| ns.metadata.deletion_timestamp.is_none() && phase(ns).as_deref() != Some("Terminating"))
-}
-
-async fn sync(
-    objects: &Objects,
-    namespaces: &Shared<Namespace>,
-    accounts: &Shared<ServiceAccount>,
-    key: &Key,
-) -> Result<Next, RequestError> {
-    let present = accounts.get(&Key::new(key.name.clone(), ACCOUNT)).is_some();
-    if present || !is_active(namespaces.get(key).as_ref()) {
-        return Ok(Next::Done);
-    }
-    let mut account = ServiceAccount::default();
-    account.metadata.namespace = Some(key.name.clone());
-    account.metadata.name = Some(ACCOUNT.to_owned());
-    match objects.create(&account).await {
-        Err(error) if !error.is_already_exists() && !error.is_namespace_terminating() => Err(error),
-        _ => Ok(Next::Done),
+        let metadata = ObjectMeta { namespace: Some(key.name), name: Some(NAME.to_owned()), ..ObjectMeta::default() };
+        match self.objects.create(&ServiceAccount { metadata, ..ServiceAccount::default() }).await {
+            Err(error) if !error.is_already_exists() && !error.is_namespace_terminating() => Err(error),
+            _ => Ok(Next::Done),
+        }
     }
 }

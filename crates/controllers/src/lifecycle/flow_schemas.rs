@@ -1,76 +1,64 @@
-//! Tells in the status of each FlowSchema whether the priority level that it names is there.
+//! Reports in the status of each FlowSchema whether its priority level exists.
 
 use std::sync::Arc;
 
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, FlowSchemaCondition, PriorityLevelConfiguration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt;
 use serde_json::json;
-use tricorn_client::{Change, Key, Next, Objects, Queue, RequestError, Shared};
+use tricorn_client::{Clock, Informer, Key, Next, Objects, RequestError};
 
-use crate::framework::context::{Context, now};
-use crate::framework::supervise::Failure;
+use crate::framework::{Builder, Context, Failure};
 
-const WORKERS: usize = 2;
 const CONDITION: &str = "Dangling";
+/// Upstream's field manager for this condition.
+const FIELD_MANAGER: &str = "api-priority-and-fairness-config-consumer-v1";
+
+struct Controller {
+    schemas: Informer<FlowSchema>,
+    levels: Informer<PriorityLevelConfiguration>,
+    objects: Objects,
+    clock: Clock,
+}
 
 /// Runs the controller until shutdown.
-pub(crate) async fn run(context: Context) -> Result<(), Failure> {
-    let objects = Arc::new(context.objects("api-priority-and-fairness-config-consumer-v1"));
-    let (schemas, levels) = (context.informers.of::<FlowSchema>(), context.informers.of::<PriorityLevelConfiguration>());
-    schemas.synced().await;
-    levels.synced().await;
-    let queue = Queue::new("flowschemas");
-    let wake = queue.clone();
-    schemas.on_change(move |change| {
-        if !matches!(change, Change::Deleted(_)) {
-            wake.add(Key::of(change.latest().as_ref()));
-        }
+pub(super) async fn run(context: Context) -> Result<(), Failure> {
+    let mut builder = Builder::new(&context, "flow_schema");
+    let objects = Objects::new(context.client.clone(), FIELD_MANAGER);
+    let this = Controller { schemas: builder.watches(), levels: builder.reads(), objects, clock: context.clock.clone() };
+    let by_level = builder.index(|schema: &FlowSchema| Vec::from_iter(level(schema).map(str::to_owned)));
+    builder.on_change(&this.levels, move |change, queue| {
+        by_level.get(&change.latest().name_any()).iter().for_each(|schema| queue.add(Key::of(schema.as_ref())));
     });
-    let (wake, all) = (queue.clone(), schemas.clone());
-    levels.on_change(move |change| {
-        if !matches!(change, Change::Updated { .. }) {
-            let name = change.latest().metadata.name.as_deref();
-            all.all().iter().filter(|schema| level(schema) == name).for_each(|schema| wake.add(Key::of(schema.as_ref())));
-        }
-    });
-    queue
-        .run(WORKERS, context.shutdown.clone(), move |key| {
-            let (objects, schemas, levels) = (objects.clone(), schemas.clone(), levels.clone());
-            async move { sync(&objects, &schemas, &levels, &key).await }
-        })
-        .await;
-    Ok(())
+    builder.reconcile(Arc::new(this), Controller::reconcile).await
 }
 
 fn level(schema: &FlowSchema) -> Option<&str> {
     schema.spec.as_ref().map(|spec| spec.priority_level_configuration.name.as_str())
 }
 
-async fn sync(
-    objects: &Objects,
-    schemas: &Shared<FlowSchema>,
-    levels: &Shared<PriorityLevelConfiguration>,
-    key: &Key,
-) -> Result<Next, RequestError> {
-    let Some(schema) = schemas.get(key) else { return Ok(Next::Done) };
-    let Some(level) = level(&schema) else { return Ok(Next::Done) };
-    let Some(condition) = plan(&schema, level, levels.named(level).is_some()) else { return Ok(Next::Done) };
-    let condition = FlowSchemaCondition { last_transition_time: Some(Time(now())), ..condition };
-    match objects.strategic_status::<FlowSchema>(None, &key.name, json!({"status": {"conditions": [condition]}})).await {
-        Err(error) if !error.is_not_found() => Err(error),
-        _ => Ok(Next::Done),
+impl Controller {
+    async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
+        let Some(schema) = self.schemas.get(&key) else { return Ok(Next::Done) };
+        let condition = level(&schema).and_then(|level| plan(&schema, level, self.levels.named(level).is_some()));
+        let Some(condition) = condition else { return Ok(Next::Done) };
+        let condition = FlowSchemaCondition { last_transition_time: Some(Time(self.clock.now())), ..condition };
+        match self.objects.strategic_status::<FlowSchema>(None, &key.name, json!({"status": {"conditions": [condition]}})).await {
+            Err(error) if !error.is_not_found() => Err(error),
+            _ => Ok(Next::Done),
+        }
     }
 }
 
-/// What the status should say, without a time; `None` if it does.
-fn plan(schema: &FlowSchema, level: &str, is_there: bool) -> Option<FlowSchemaCondition> {
-    let (status, reason, words) =
-        if is_there { ("False", "Found", "and it exists") } else { ("True", "NotFound", "but there is no such object") };
-    let message = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {words}");
-    let conditions = schema.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let told = conditions.into_iter().find(|condition| condition.type_.as_deref() == Some(CONDITION));
-    let says_so = told.is_some_and(|told| told.status.as_deref() == Some(status) && told.message.as_ref() == Some(&message));
-    (!says_so).then(|| FlowSchemaCondition {
+/// The condition to write, without its time; `None` if the schema has it already.
+fn plan(schema: &FlowSchema, level: &str, exists: bool) -> Option<FlowSchemaCondition> {
+    let (status, reason, ending) =
+        if exists { ("False", "Found", "and it exists") } else { ("True", "NotFound", "but there is no such object") };
+    let message = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {ending}");
+    let mut conditions = schema.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let current = conditions.find(|condition| condition.type_.as_deref() == Some(CONDITION));
+    let is_current = current.is_some_and(|current| current.status.as_deref() == Some(status) && current.message.as_ref() == Some(&message));
+    (!is_current).then(|| FlowSchemaCondition {
         type_: Some(CONDITION.to_owned()),
         status: Some(status.to_owned()),
         reason: Some(reason.to_owned()),
@@ -86,7 +74,7 @@ mod tests {
     use k8s_openapi::api::flowcontrol::v1::FlowSchemaStatus;
 
     #[test]
-    fn a_schema_is_told_once_that_its_level_came_or_went() {
+    fn the_condition_is_written_only_when_it_changes() {
         let mut schema = FlowSchema::default();
         let found = plan(&schema, "exempt", true).unwrap();
         assert_eq!(

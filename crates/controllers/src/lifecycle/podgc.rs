@@ -1,149 +1,185 @@
-//! Removes pods that nobody else will remove: of nodes that are gone, never bound and deleted, on nodes out of service,
-//! and ended ones beyond a limit.
-
-mod plan;
+//! Deletes the pods that no kubelet will: those of a node that is gone or out of service, and those deleted before they were scheduled.
+//! It also limits the number of terminated pods.
+//!
+//! A forced deletion lets a StatefulSet start a second pod with the same identity, so a node is read from the API server first.
 
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use serde_json::json;
-use tricorn_client::{Change, Deletion, EventKind, Key, Next, Objects, Queue, Recorder, RequestError, Shared};
+use tokio::time::Instant;
+use tricorn_client::{Change, Clock, Deletion, Index, Informer, Key, Next, Objects, Queue, RequestError};
 
-use self::plan::{Why, doomed};
-use crate::framework::context::{Context, now};
-use crate::framework::parallelize;
-use crate::framework::pods;
-use crate::framework::supervise::Failure;
+use crate::framework::{Builder, Context, Failure, parallelize, pods};
 
-/// A node must be gone for this long before its pods go too, in seconds: it may only be registering anew.
-const QUARANTINE_SECONDS: u64 = 40;
-/// Pause between a change and the look at it, in milliseconds, so that many changes make one look.
-const GATHER_MS: u64 = 500;
+/// How long a node must be missing before its pods are deleted. It may only be registering again.
+const QUARANTINE: Duration = Duration::from_secs(40);
+/// Delay before terminated pods are sorted, so that many terminations cost one sort.
+const BATCH_DELAY: Duration = Duration::from_millis(500);
+/// The taint with which an administrator states that a node is shut down.
+const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+/// The only value of the index of terminated pods.
+const TERMINATED: &str = "terminated";
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Work {
+    /// Check whether this node is missing or out of service.
+    Node(String),
+    /// Check whether this pod was deleted before it was scheduled.
+    Unscheduled(Key),
+    /// Check the number of terminated pods.
+    Terminated,
+}
+
+impl fmt::Display for Work {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Node(name) => write!(f, "pods of node {name}"),
+            Self::Unscheduled(key) => write!(f, "pod {key}"),
+            Self::Terminated => f.write_str("terminated pods"),
+        }
+    }
+}
 
 struct Controller {
+    nodes: Informer<Node>,
+    pods_by_node: Index<Pod>,
+    terminated: Index<Pod>,
+    /// How many terminated pods may stay; 0 keeps all.
+    terminated_max: usize,
+    missing_since: Mutex<HashMap<String, Instant>>,
     objects: Objects,
-    recorder: Recorder,
-    nodes: Shared<Node>,
-    pods: Shared<Pod>,
-    threshold: usize,
-    /// Since when each missing node has been missing.
-    missing: Mutex<HashMap<String, Instant>>,
+    clock: Clock,
 }
 
 /// Runs the controller until shutdown.
-pub(crate) async fn run(context: Context) -> Result<(), Failure> {
-    let controller = Arc::new(Controller {
-        objects: context.objects("pod-garbage-collector"),
-        recorder: context.recorder.named("pod-garbage-collector"),
-        nodes: context.informers.of(),
-        pods: context.informers.of(),
-        threshold: context.config.terminated_pods_max,
-        missing: Mutex::default(),
+pub(super) async fn run(context: Context) -> Result<(), Failure> {
+    let mut builder = Builder::<Work>::new(&context, "podgc");
+    let this = Arc::new(Controller {
+        nodes: builder.reads(),
+        pods_by_node: builder.index(pods::by_node),
+        terminated: builder.index(|pod: &Pod| Vec::from_iter(pods::is_terminal(pod).then(|| TERMINATED.to_owned()))),
+        terminated_max: context.config.terminated_pods_max,
+        missing_since: Mutex::default(),
+        objects: context.objects(),
+        clock: context.clock.clone(),
     });
-    controller.nodes.synced().await;
-    controller.pods.synced().await;
-    let queue = Queue::new("podgc");
-    let all = Key::new("", "all");
-    let gather = Duration::from_millis(GATHER_MS);
-    let (wake, key) = (queue.clone(), all.clone());
-    controller.nodes.on_change(move |change| {
-        let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());
-        if change.old().is_none_or(|old| taints(old) != taints(change.latest())) {
-            wake.add_after(key.clone(), gather);
+    let own = this.clone();
+    builder.on_change(&this.nodes, move |change, queue| {
+        let node = change.latest();
+        own.missing_since.lock().remove(&node.name_any());
+        if matches!(change, Change::Deleted(_)) || is_out_of_service(node) {
+            queue.add(Work::Node(node.name_any()));
         }
     });
-    let (wake, key, own) = (queue.clone(), all, controller.clone());
-    controller.pods.on_change(move |change| {
-        let pod = change.latest();
-        let lost = pods::node(pod).is_some_and(|node| own.nodes.named(node).is_none());
-        let unbound = pods::is_deleting(pod) && pods::node(pod).is_none();
-        let ended = pods::is_terminal(pod) && change.old().is_none_or(|old| !pods::is_terminal(old));
-        if !matches!(change, Change::Deleted(_)) && (lost || unbound || ended || pods::is_deleting(pod)) {
-            wake.add_after(key.clone(), gather);
-        }
-    });
-    queue
-        .run(1, context.shutdown.clone(), move |_| {
-            let controller = controller.clone();
-            async move { controller.sweep().await }
-        })
-        .await;
-    Ok(())
+    let own = this.clone();
+    builder.on_change(this.pods_by_node.informer(), move |change, queue| own.pod_changed(change, queue));
+    builder.reconcile(this, Controller::reconcile).await
+}
+
+fn is_out_of_service(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    taints.any(|taint| taint.key == OUT_OF_SERVICE) && !conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+fn is_deleted_unscheduled(pod: &Pod) -> bool {
+    pods::is_deleting(pod) && pods::node(pod).is_none()
 }
 
 impl Controller {
-    async fn sweep(&self) -> Result<Next, RequestError> {
-        let all = self.pods.all();
-        let nodes = self.nodes.all();
-        let next = self.note_missing(&all, &nodes).await?;
-        let gone = |name: &str| {
-            let since = self.missing.lock().get(name).copied();
-            since.is_some_and(|since| since.elapsed() >= Duration::from_secs(QUARANTINE_SECONDS))
-        };
-        let removed =
-            parallelize::each(doomed(&all, &nodes, self.threshold, gone), |(pod, why)| async move { self.remove(&pod, why).await });
-        removed.await.into_iter().collect::<Result<(), _>>()?;
-        Ok(next.map_or(Next::Done, Next::After))
-    }
-
-    /// Keeps track of nodes that pods are bound to but that are not there, and tells when to look again.
-    async fn note_missing(&self, all: &[Arc<Pod>], nodes: &[Arc<Node>]) -> Result<Option<Duration>, RequestError> {
-        let wait = Duration::from_secs(QUARANTINE_SECONDS);
-        let named: std::collections::HashSet<&str> = all.iter().filter_map(|pod| pods::node(pod)).collect();
-        let absent: Vec<&str> = named.into_iter().filter(|name| !nodes.iter().any(|node| node.name_any() == *name)).collect();
-        let mut next = None;
-        let mut over = Vec::new();
+    fn pod_changed(&self, change: &Change<Pod>, queue: &Queue<Work>) {
+        let (Change::Added(pod) | Change::Updated { new: pod, .. }) = change else { return };
+        if let Some(name) = pods::node(pod)
+            && self.nodes.named(name).is_none_or(|node| pods::is_deleting(pod) && is_out_of_service(&node))
         {
-            let mut missing = self.missing.lock();
-            missing.retain(|name, _| absent.contains(&name.as_str()));
-            for name in absent {
-                let since = *missing.entry(name.to_owned()).or_insert_with(Instant::now);
-                match wait.checked_sub(since.elapsed()).filter(|left| !left.is_zero()) {
-                    Some(left) => next = Some(next.map_or(left, |other: Duration| other.min(left))),
-                    None => over.push(name.to_owned()),
-                }
-            }
+            queue.add(Work::Node(name.to_owned()));
         }
-        // The cache may be behind: ask once more before pods are lost.
-        for name in over {
-            if self.objects.get::<Node>(None, &name).await?.is_some() {
-                self.missing.lock().remove(&name);
-            }
+        if is_deleted_unscheduled(pod) {
+            queue.add(Work::Unscheduled(Key::of(pod.as_ref())));
         }
-        Ok(next)
+        if self.terminated_max > 0 && pods::is_terminal(pod) {
+            queue.add_after(Work::Terminated, BATCH_DELAY);
+        }
     }
 
-    async fn remove(&self, pod: &Pod, why: Why) -> Result<(), RequestError> {
-        let namespace = pod.metadata.namespace.as_deref();
-        let name = pods::name(pod);
-        if !pods::is_terminal(pod) && why != Why::Terminated {
+    async fn reconcile(self: Arc<Self>, work: Work) -> Result<Next, RequestError> {
+        match work {
+            Work::Node(name) => self.reconcile_node(name).await,
+            Work::Unscheduled(key) => {
+                let pod = self.pods_by_node.informer().get(&key).filter(|pod| is_deleted_unscheduled(pod));
+                self.delete_all(Vec::from_iter(pod), None).await
+            }
+            Work::Terminated if self.terminated.count(TERMINATED) <= self.terminated_max => Ok(Next::Done),
+            Work::Terminated => {
+                let mut oldest = self.terminated.get(TERMINATED);
+                oldest.sort_by_key(|pod| pod.creation_timestamp());
+                oldest.truncate(oldest.len().saturating_sub(self.terminated_max));
+                self.delete_all(oldest, None).await
+            }
+        }
+    }
+
+    async fn reconcile_node(&self, name: String) -> Result<Next, RequestError> {
+        let mut pods = self.pods_by_node.get(&name);
+        if pods.is_empty() {
+            self.missing_since.lock().remove(&name);
+            return Ok(Next::Done);
+        }
+        if let Some(node) = self.nodes.named(&name) {
+            self.missing_since.lock().remove(&name);
+            pods.retain(|pod| pods::is_deleting(pod));
+            let may_force = !pods.is_empty() && is_out_of_service(&node);
+            if may_force && self.objects.get::<Node>(None, &name).await?.is_some_and(|latest| is_out_of_service(&latest)) {
+                return self.delete_all(pods, Some("PodGC: node is out of service")).await;
+            }
+            return Ok(Next::Done);
+        }
+        let now = self.clock.instant();
+        let end = *self.missing_since.lock().entry(name.clone()).or_insert(now) + QUARANTINE;
+        if now < end {
+            return Ok(Next::After(end - now));
+        }
+        if self.objects.get::<Node>(None, &name).await?.is_none() {
+            self.delete_all(pods, Some("PodGC: node no longer exists")).await?;
+        }
+        // The next look finds no pods, and forgets the node.
+        Ok(Next::After(QUARANTINE))
+    }
+
+    /// `disruption` is the message of the `DisruptionTarget` condition for pods that are still running.
+    async fn delete_all(&self, pods: Vec<Arc<Pod>>, disruption: Option<&str>) -> Result<Next, RequestError> {
+        let results = parallelize::each(pods, |pod| async move { self.delete(&pod, disruption).await }).await;
+        match results.into_iter().filter_map(Result::err).find(|error| !error.is_gone()) {
+            Some(error) => Err(error),
+            None => Ok(Next::Done),
+        }
+    }
+
+    async fn delete(&self, pod: &Pod, disruption: Option<&str>) -> Result<(), RequestError> {
+        let (namespace, name) = (pod.metadata.namespace.as_deref(), pods::name(pod));
+        // A Job counts a pod only once it has a terminal phase.
+        if !pods::is_terminal(pod) {
             let mut status = json!({"phase": "Failed"});
-            if let Some(message) = why.message() {
+            if let Some(message) = disruption {
                 status["conditions"] = json!([{
                     "type": "DisruptionTarget",
                     "status": "True",
                     "reason": "DeletionByPodGC",
                     "message": message,
-                    "lastTransitionTime": Time(now()),
+                    "lastTransitionTime": Time(self.clock.now()),
                 }]);
             }
-            let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": status});
-            match self.objects.strategic_status::<Pod>(namespace, name, patch).await {
-                Err(error) if error.is_gone() => return Ok(()),
-                Err(error) => return Err(error),
-                Ok(_) => {}
-            }
+            // With the version: a pod that has succeeded since it was cached must not be turned into a failure.
+            let metadata = json!({"resourceVersion": pod.metadata.resource_version});
+            self.objects.strategic_status::<Pod>(namespace, name, json!({"metadata": metadata, "status": status})).await?;
         }
-        let deletion = Deletion::of_uid(pods::uid(pod)).grace(0);
-        self.recorder.event(pod, EventKind::Normal, "PodGC", why.message().unwrap_or("PodGC: pod has ended"));
-        match self.objects.delete::<Pod>(namespace, name, &deletion).await {
-            Err(error) if !error.is_conflict() => Err(error),
-            _ => Ok(()),
-        }
+        self.objects.delete::<Pod>(namespace, name, &Deletion::of_uid(pods::uid(pod)).grace(0)).await
     }
 }

@@ -1,5 +1,4 @@
-//! Says of each ServiceCIDR that Services may have its addresses. One that is deleted stays for as long as a Service has an address that is in
-//! no other.
+//! Marks ServiceCIDRs as ready, and keeps a deleted one for as long as a Service has an address that no other contains.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -10,119 +9,96 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::api::ListParams;
 use serde_json::json;
-use tricorn_client::{Change, Key, Next, Objects, Queue, RequestError};
+use tricorn_client::{Clock, Informer, Key, Next, Objects, RequestError};
 use tricorn_meta::ServiceAddresses;
 
-use crate::framework::context::{Context, now};
-use crate::framework::supervise::Failure;
+use crate::framework::{Builder, Context, Failure};
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
-/// Selects the addresses that the API server has given to Services.
-const GIVEN: &str = "ipaddress.kubernetes.io/managed-by=ipallocator.k8s.io";
-/// How often it is looked whether a range that is to go is still needed.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+/// Selects the addresses that the API server has allocated to Services.
+const ALLOCATED: &str = "ipaddress.kubernetes.io/managed-by=ipallocator.k8s.io";
+/// How often to check whether a deleted range is still in use.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What the condition Ready says: status, reason, message.
+/// Status, reason and message of the Ready condition.
 type Ready = (&'static str, &'static str, &'static str);
 const READY: Ready = ("True", "", "Kubernetes Service CIDR is ready");
-const NEEDED: Ready =
+const IN_USE: Ready =
     ("False", "Terminating", "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR");
 
+struct Controller {
+    ranges: Informer<ServiceCIDR>,
+    objects: Objects,
+    clock: Clock,
+}
+
 /// Runs the controller until shutdown.
-pub(crate) async fn run(context: Context) -> Result<(), Failure> {
-    let objects = Arc::new(context.objects("service-cidr-controller"));
-    let ranges = context.informers.of::<ServiceCIDR>();
-    ranges.synced().await;
-    let queue = Queue::new("servicecidrs");
-    let wake = queue.clone();
-    ranges.on_change(move |change| {
-        if !matches!(change, Change::Deleted(_)) {
-            wake.add(Key::of(change.latest().as_ref()));
-        }
-    });
-    // One at a time: of two ranges with the same addresses one may go, and not both.
-    queue
-        .run(1, context.shutdown.clone(), move |key| {
-            let (objects, range) = (objects.clone(), ranges.get(&key));
-            async move {
-                match range {
-                    Some(range) if range.metadata.deletion_timestamp.is_some() => let_go(&objects, &range).await,
-                    Some(range) => open(&objects, &range).await,
-                    None => Ok(Next::Done),
-                }
+pub(super) async fn run(context: Context) -> Result<(), Failure> {
+    // One worker: of two deleted ranges with the same addresses, only one may go.
+    let mut builder = Builder::new(&context, "service_cidrs").workers(1);
+    let this = Controller { ranges: builder.watches(), objects: context.objects(), clock: context.clock.clone() };
+    builder.reconcile(Arc::new(this), Controller::reconcile).await
+}
+
+impl Controller {
+    async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
+        let Some(range) = self.ranges.get(&key) else { return Ok(Next::Done) };
+        let has_finalizer = range.finalizers().iter().any(|name| name == FINALIZER);
+        match (range.metadata.deletion_timestamp.is_some(), has_finalizer) {
+            (false, false) => self.set_finalizer(&range, true).await?,
+            (false, true) => self.set_ready(&range, READY).await?,
+            (true, true) if self.is_in_use(&key.name).await? => {
+                self.set_ready(&range, IN_USE).await?;
+                return Ok(Next::After(POLL_INTERVAL));
             }
-        })
-        .await;
-    Ok(())
-}
-
-/// Holds a range, and then lets Services have its addresses.
-async fn open(objects: &Objects, range: &ServiceCIDR) -> Result<Next, RequestError> {
-    let mut finalizers = range.finalizers().to_vec();
-    if !finalizers.iter().any(|name| name == FINALIZER) {
-        finalizers.push(FINALIZER.to_owned());
-        hold(objects, range, &finalizers).await?;
+            (true, true) => self.set_finalizer(&range, false).await?,
+            (true, false) => {}
+        }
+        Ok(Next::Done)
     }
-    tell(objects, range, READY).await?;
-    Ok(Next::Done)
-}
 
-/// Takes the finalizer off a range that nobody needs. The API server gives out no address of a range that is deleted, so what it lists now is all.
-async fn let_go(objects: &Objects, range: &ServiceCIDR) -> Result<Next, RequestError> {
-    let mut finalizers = range.finalizers().to_vec();
-    if !finalizers.iter().any(|name| name == FINALIZER) {
-        return Ok(Next::Done);
+    /// The API server allocates no address from a deleted range, so a fresh list is complete.
+    async fn is_in_use(&self, name: &str) -> Result<bool, RequestError> {
+        let allocated = self.objects.list::<IPAddress>(None, &ListParams::default().labels(ALLOCATED)).await?;
+        let allocated: Vec<Ipv4Addr> = allocated.iter().filter_map(|address| address.name_any().parse().ok()).collect();
+        Ok(is_needed(name, &self.objects.list::<ServiceCIDR>(None, &ListParams::default()).await?.items, &allocated))
     }
-    let given = objects.list::<IPAddress>(None, &ListParams::default().labels(GIVEN)).await?;
-    let given: Vec<Ipv4Addr> = given.iter().filter_map(|address| address.name_any().parse().ok()).collect();
-    let ranges = objects.list::<ServiceCIDR>(None, &ListParams::default()).await?;
-    if is_needed(&range.name_any(), &ranges.items, &given) {
-        tell(objects, range, NEEDED).await?;
-        return Ok(Next::After(LOOK_INTERVAL));
+
+    async fn set_finalizer(&self, range: &ServiceCIDR, present: bool) -> Result<(), RequestError> {
+        let others = range.finalizers().iter().map(String::as_str).filter(|name| *name != FINALIZER);
+        let finalizers = Vec::from_iter(others.chain(present.then_some(FINALIZER)));
+        let patch = json!({"metadata": {"finalizers": finalizers, "resourceVersion": range.resource_version()}});
+        unless_gone(self.objects.merge(None, &range.name_any(), patch).await)
     }
-    finalizers.retain(|name| name != FINALIZER);
-    hold(objects, range, &finalizers).await?;
-    Ok(Next::Done)
-}
 
-/// Writes the finalizers; whoever changed the range meanwhile makes it be looked at again.
-async fn hold(objects: &Objects, range: &ServiceCIDR, finalizers: &[String]) -> Result<(), RequestError> {
-    let patch = json!({"metadata": {"finalizers": finalizers, "resourceVersion": range.resource_version()}});
-    unless_gone(objects.merge(None, &range.name_any(), patch).await)
-}
-
-/// Writes the condition, unless it says so already.
-async fn tell(objects: &Objects, range: &ServiceCIDR, what: Ready) -> Result<(), RequestError> {
-    if says(range, what) {
-        return Ok(());
+    async fn set_ready(&self, range: &ServiceCIDR, (status, reason, message): Ready) -> Result<(), RequestError> {
+        let mut conditions = range.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        if conditions.any(|old| old.type_ == "Ready" && old.status == status && old.reason == reason && old.message == message) {
+            return Ok(());
+        }
+        let now = Time(self.clock.now());
+        let condition = json!({"type": "Ready", "status": status, "reason": reason, "message": message, "lastTransitionTime": now});
+        unless_gone(self.objects.strategic_status(None, &range.name_any(), json!({"status": {"conditions": [condition]}})).await)
     }
-    let (status, reason, message) = what;
-    let condition = json!({"type": "Ready", "status": status, "reason": reason, "message": message, "lastTransitionTime": Time(now())});
-    unless_gone(objects.strategic_status(None, &range.name_any(), json!({"status": {"conditions": [condition]}})).await)
 }
 
-fn unless_gone(written: Result<ServiceCIDR, RequestError>) -> Result<(), RequestError> {
-    match written {
+fn unless_gone(result: Result<ServiceCIDR, RequestError>) -> Result<(), RequestError> {
+    match result {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
     }
 }
 
-fn says(range: &ServiceCIDR, (status, reason, message): Ready) -> bool {
-    let mut conditions = range.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|one| one.type_ == "Ready" && one.status == status && one.reason == reason && one.message == message)
-}
-
 /// Whether one of the addresses is in the range of this name, and in no other.
-fn is_needed(name: &str, ranges: &[ServiceCIDR], given: &[Ipv4Addr]) -> bool {
-    given.iter().any(|address| {
-        let mut around = ranges.iter().filter(|range| gives(range, *address));
-        around.next().is_some_and(|range| range.name_any() == name) && around.next().is_none()
+fn is_needed(name: &str, ranges: &[ServiceCIDR], allocated: &[Ipv4Addr]) -> bool {
+    allocated.iter().any(|address| {
+        let mut containing = ranges.iter().filter(|range| contains(range, *address));
+        containing.next().is_some_and(|range| range.name_any() == name) && containing.next().is_none()
     })
 }
 
 /// Whether a Service may have the address from the range.
-fn gives(range: &ServiceCIDR, address: Ipv4Addr) -> bool {
+fn contains(range: &ServiceCIDR, address: Ipv4Addr) -> bool {
     let mut blocks = range.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten());
     blocks.any(|block| ServiceAddresses::parse(block).is_some_and(|block| block.contains(address)))
 }
@@ -137,17 +113,6 @@ mod tests {
     }
 
     #[test]
-    fn a_range_says_one_thing() {
-        let (status, reason, message) = NEEDED;
-        let mut told = range("a", &[]);
-        assert!(!says(&told, NEEDED));
-        let since = "2026-01-01T00:00:00Z";
-        let condition = json!({"type": "Ready", "status": status, "reason": reason, "message": message, "lastTransitionTime": since});
-        told.status = Some(serde_json::from_value(json!({"conditions": [condition]})).unwrap());
-        assert!(says(&told, NEEDED) && !says(&told, READY));
-    }
-
-    #[test]
     fn a_range_is_needed_for_addresses_that_are_in_no_other() {
         // The blocks of another range, the addresses that Services have, and whether 10.1.0.0/24 is needed.
         let cases: [(&[&str], &[&str], bool); 10] = [
@@ -158,15 +123,15 @@ mod tests {
             (&["10.0.0.0/8"], &["10.1.0.5"], false),
             (&["10.1.0.0/29"], &["10.1.0.5"], false),
             (&["10.1.0.0/29"], &["10.1.0.5", "10.1.0.9"], true),
-            // The last address of a block is not its to give.
+            // The last address of a block is never allocated.
             (&["10.1.0.0/29"], &["10.1.0.7"], true),
             (&["fd00::/112", "10.1.0.0/16"], &["10.1.0.5"], false),
             (&["10.1.0.5/32"], &["10.1.0.5"], true),
         ];
-        for (blocks, given, expected) in cases {
+        for (blocks, allocated, expected) in cases {
             let ranges = [range("a", &["fd00::/112", "10.1.0.0/24"]), range("b", blocks)];
-            let given: Vec<Ipv4Addr> = given.iter().map(|address| address.parse().unwrap()).collect();
-            assert_eq!(is_needed("a", &ranges, &given), expected, "{blocks:?} {given:?}");
+            let allocated: Vec<Ipv4Addr> = allocated.iter().map(|address| address.parse().unwrap()).collect();
+            assert_eq!(is_needed("a", &ranges, &allocated), expected, "{blocks:?} {allocated:?}");
         }
     }
 }

@@ -1,5 +1,162 @@
-//! Watches over nodes: notices those that fall silent, taints them, and evicts what does not tolerate that.
+//! Marks nodes whose heartbeats have stopped, and keeps their taints in step with their conditions.
+//!
+//! The time since a heartbeat is measured on this server's clock, from when it saw the heartbeat, so clock skew does no harm.
 
-pub(crate) mod evict;
 mod plan;
-pub(crate) mod watch;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt;
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::time::Instant;
+use tricorn_client::{Change, Clock, EventKind, Index, Key, Next, Objects, Queue, Recorder, RequestError};
+
+use self::plan::{condition, desired_taints, eviction_interval, is_evicting, readiness, unknown_conditions};
+use super::taints;
+use crate::framework::{Builder, Context, Failure, parallelize, pods};
+
+const WORKERS: usize = 8;
+/// The namespace in which kubelets renew their leases.
+const LEASE_NAMESPACE: &str = "kube-node-lease";
+/// The values of the index of nodes.
+const READY: &str = "ready";
+const NOT_READY: &str = "not-ready";
+
+struct Controller {
+    nodes: Index<Node>,
+    pods_by_node: Index<Pod>,
+    grace: Duration,
+    period: Duration,
+    /// When the last heartbeat of each node was seen.
+    heartbeats: Mutex<HashMap<String, Instant>>,
+    /// When any node last renewed its lease.
+    last_renewal: Mutex<Instant>,
+    /// When a node was last given a NoExecute taint.
+    last_eviction: Mutex<Option<Instant>>,
+    objects: Objects,
+    recorder: Recorder,
+    clock: Clock,
+}
+
+/// Runs the controller until shutdown.
+pub(super) async fn run(context: Context) -> Result<(), Failure> {
+    let mut builder = Builder::new(&context, "node_lifecycle_controller").workers(WORKERS);
+    let this = Arc::new(Controller {
+        nodes: builder.index(|node: &Node| vec![if readiness(node) == "True" { READY } else { NOT_READY }.to_owned()]),
+        pods_by_node: builder.index(pods::by_node),
+        grace: context.config.node_monitor_grace,
+        period: context.config.node_monitor_period,
+        heartbeats: Mutex::default(),
+        last_renewal: Mutex::new(context.clock.instant()),
+        last_eviction: Mutex::default(),
+        objects: context.objects(),
+        recorder: context.recorder.clone(),
+        clock: context.clock.clone(),
+    });
+    let own = this.clone();
+    builder.on_change(this.nodes.informer(), move |change, queue| own.node_changed(change, queue));
+    let own = this.clone();
+    builder.on_change(&context.informers.of(), move |change, _| own.lease_changed(change));
+    builder.reconcile(this, Controller::reconcile).await
+}
+
+impl Controller {
+    fn node_changed(&self, change: &Change<Node>, queue: &Queue<Key>) {
+        let node = change.latest();
+        let heartbeat = |node: &Node| condition(node, "Ready").and_then(|ready| ready.last_heartbeat_time.clone());
+        let is_deleted = matches!(change, Change::Deleted(_));
+        if is_deleted {
+            self.heartbeats.lock().remove(&node.name_any());
+        } else if change.old().is_none_or(|old| heartbeat(old) != heartbeat(node)) {
+            self.heartbeats.lock().insert(node.name_any(), self.clock.instant());
+        }
+        queue.add(Key::of(node.as_ref()));
+        // Evictions stop when the last ready node is lost, and resume with the first that is back.
+        let is_transition = is_deleted || change.old().is_some_and(|old| readiness(old) != readiness(node));
+        if is_transition && self.nodes.count(READY) <= 1 {
+            self.nodes.get(NOT_READY).iter().for_each(|node| queue.add(Key::of(node.as_ref())));
+        }
+    }
+
+    fn lease_changed(&self, change: &Change<Lease>) {
+        let (Change::Added(lease) | Change::Updated { new: lease, .. }) = change else { return };
+        let renewed = |lease: &Lease| lease.spec.as_ref().and_then(|spec| spec.renew_time.clone());
+        if lease.metadata.namespace.as_deref() == Some(LEASE_NAMESPACE) && change.old().is_none_or(|old| renewed(old) != renewed(lease)) {
+            let now = self.clock.instant();
+            self.heartbeats.lock().entry(lease.name_any()).and_modify(|seen| *seen = now);
+            *self.last_renewal.lock() = now;
+        }
+    }
+
+    async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
+        let Some(mut node) = self.nodes.informer().get(&key).map(Arc::unwrap_or_clone) else { return Ok(Next::Done) };
+        let silence = self.heartbeats.lock().get(&key.name).map_or(Duration::ZERO, |seen| self.clock.instant() - *seen);
+        let is_silent = silence >= self.grace;
+        if is_silent && let Some(conditions) = unknown_conditions(&node, self.clock.now()) {
+            node.status.get_or_insert_default().conditions = Some(conditions);
+            node = self.objects.update_status(&node).await.inspect_err(|error| self.excuse_store_outage(error))?;
+            self.recorder.event(&node, EventKind::Normal, "NodeNotReady", format!("Node {key} status is now: NodeNotReady"));
+        }
+        // A node whose heartbeats have resumed is about to post its status.
+        let is_lost = readiness(&node) == "False" || (readiness(&node) != "True" && is_silent);
+        let evict = (is_lost || is_evicting(&node)) && self.may_evict(&node);
+        let desired = desired_taints(&node, evict, self.clock.now());
+        if desired != taints(&node) {
+            let patch = json!({"metadata": {"resourceVersion": node.metadata.resource_version}, "spec": {"taints": desired}});
+            self.objects.merge::<Node>(None, &key.name, patch).await?;
+        }
+        if readiness(&node) != "True" {
+            let mut ready = self.pods_by_node.get(&key.name);
+            ready.retain(|pod| pods::is_ready(pod));
+            let this = &self;
+            parallelize::each(ready, |pod| async move { this.mark_not_ready(&pod).await }).await.into_iter().collect::<Result<(), _>>()?;
+        }
+        let delay = if is_silent || (is_lost && !evict) { self.period } else { self.grace.saturating_sub(silence) };
+        Ok(Next::After(delay.max(Duration::from_millis(50))))
+    }
+
+    /// While the store takes no writes, as when it is full, no kubelet can send a heartbeat, so all nodes get a new grace period. If
+    /// other nodes still renew their leases, the store is not to blame.
+    fn excuse_store_outage(&self, error: &RequestError) {
+        let now = self.clock.instant();
+        if error.is_of_server() && now - *self.last_renewal.lock() > self.grace / 2 {
+            self.heartbeats.lock().values_mut().for_each(|seen| *seen = now);
+        }
+    }
+
+    /// Whether a node that is not ready may get or keep its NoExecute taint. Granting a new one uses up the rate limit.
+    fn may_evict(&self, node: &Node) -> bool {
+        // The cache may not show yet that this node has just been marked.
+        let cached = self.nodes.informer().get(&Key::of(node));
+        let ready = self.nodes.count(READY).saturating_sub(usize::from(cached.is_some_and(|cached| readiness(&cached) == "True")));
+        // With no ready node, evicted pods would have nowhere to go.
+        if ready == 0 || is_evicting(node) {
+            return ready > 0;
+        }
+        let (mut last, now, total) = (self.last_eviction.lock(), self.clock.instant(), self.nodes.informer().len());
+        let interval = eviction_interval(total.saturating_sub(ready), total);
+        let is_due = interval.is_some_and(|interval| last.is_none_or(|last| now - last >= interval));
+        if is_due {
+            *last = Some(now);
+        }
+        is_due
+    }
+
+    /// Takes a pod out of its Services, which its unreachable kubelet cannot do.
+    async fn mark_not_ready(&self, pod: &Pod) -> Result<(), RequestError> {
+        let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": Time(self.clock.now())});
+        let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
+        match self.objects.strategic_status::<Pod>(pod.metadata.namespace.as_deref(), pods::name(pod), patch).await {
+            Ok(_) => self.recorder.event(pod, EventKind::Warning, "NodeNotReady", "Node is not ready"),
+            Err(error) if error.is_gone() || error.is_conflict() => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}

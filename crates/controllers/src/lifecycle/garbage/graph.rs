@@ -1,195 +1,259 @@
-//! Who owns whom, over all kinds.
+//! Which objects own which, across all kinds. Pure.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::fmt;
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use tricorn_client::PartialObjectMetadata;
 
-/// Finalizer: the owner goes after those dependents that block it.
-pub(super) const FOREGROUND: &str = "foregroundDeletion";
-/// Finalizer: dependents stay and lose this owner.
-pub(super) const ORPHAN: &str = "orphan";
+use super::plan::{FOREGROUND, ORPHAN, is_deleting_with};
+use crate::lifecycle::discovery::ServedResource;
 
-/// Where an object is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Identity {
-    pub(super) api_version: Arc<str>,
-    pub(super) kind: Arc<str>,
-    /// Empty for cluster-scoped objects.
-    pub(super) namespace: String,
-    pub(super) name: String,
-    pub(super) uid: String,
+/// An item of the collector's queue.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Work {
+    /// Check the owners of the object with this UID.
+    Collect(String),
+    /// Finish the foreground and orphan deletions in this namespace, which is empty for cluster-scoped owners.
+    Finalize(String),
 }
 
-impl Identity {
-    /// Where the owner of an object in `namespace` is said to be.
-    pub(super) fn of_owner(owner: &OwnerReference, namespace: &str) -> Self {
-        let (api_version, kind) = (owner.api_version.as_str().into(), owner.kind.as_str().into());
-        Self { api_version, kind, namespace: namespace.to_owned(), name: owner.name.clone(), uid: owner.uid.clone() }
+impl fmt::Display for Work {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Collect(uid) => write!(f, "object {uid}"),
+            Self::Finalize(namespace) => write!(f, "owners in namespace {namespace:?}"),
+        }
     }
-}
-
-/// Who has told of an object: a watch, in one of its lists or behind it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Sighting {
-    pub(super) watch: u32,
-    /// How many lists that watch had begun.
-    pub(super) list: u32,
 }
 
 /// An object in the graph.
 #[derive(Clone, Debug)]
-pub(super) struct Item {
-    pub(super) id: Identity,
-    pub(super) owners: Vec<OwnerReference>,
-    pub(super) dependents: BTreeSet<String>,
-    /// Owners that were seen to be deleted. Their kind may go next, and then nobody can be asked for them.
-    pub(super) lost: Vec<String>,
-    pub(super) deleting: bool,
-    /// It is being deleted and waits for its dependents.
-    pub(super) foreground: bool,
-    orphaning: bool,
-    seen: Option<Sighting>,
+pub(super) struct Node {
+    pub(super) resource: Arc<ServedResource>,
+    pub(super) object: Arc<PartialObjectMetadata>,
 }
 
-impl Item {
-    fn rumoured(id: Identity) -> Box<Self> {
-        let (owners, dependents, lost) = Default::default();
-        Box::new(Self { id, owners, dependents, lost, deleting: false, foreground: false, orphaning: false, seen: None })
+/// The API group that a reference names. Its version does not matter: all versions serve the same objects.
+pub(super) fn group_of(reference: &OwnerReference) -> &str {
+    reference.api_version.split_once('/').map_or("", |(group, _)| group)
+}
+
+impl Node {
+    pub(super) fn meta(&self) -> &ObjectMeta {
+        &self.object.metadata
     }
 
-    /// Whether it is only known from the references of others so far.
-    pub(super) fn is_rumoured(&self) -> bool {
-        self.seen.is_none()
+    /// Empty for a cluster-scoped object.
+    pub(super) fn namespace(&self) -> &str {
+        self.meta().namespace.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.meta().name.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn uid(&self) -> &str {
+        self.meta().uid.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn owners(&self) -> &[OwnerReference] {
+        self.meta().owner_references.as_deref().unwrap_or_default()
+    }
+
+    /// Whether the object is being deleted in the foreground, and so waits for its dependents.
+    pub(super) fn is_waiting(&self) -> bool {
+        is_deleting_with(self.meta(), FOREGROUND)
+    }
+
+    /// Whether the object is being deleted and its dependents are to stay.
+    pub(super) fn is_orphaning(&self) -> bool {
+        is_deleting_with(self.meta(), ORPHAN)
+    }
+
+    /// Whether objects in `namespace` can have this object as their owner.
+    pub(super) fn can_own_in(&self, namespace: &str) -> bool {
+        self.namespace().is_empty() || self.namespace() == namespace
+    }
+
+    /// Whether `reference`, in an object of `namespace`, means this object.
+    fn is_target_of(&self, reference: &OwnerReference, namespace: &str) -> bool {
+        let resource = &self.resource.resource;
+        (self.uid(), self.name()) == (reference.uid.as_str(), reference.name.as_str())
+            && (resource.group.as_str(), &resource.kind) == (group_of(reference), &reference.kind)
+            && self.can_own_in(namespace)
     }
 }
 
-/// Objects, by uid, that have to be looked at.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Wake {
-    pub(super) delete: Vec<String>,
-    pub(super) orphan: Vec<String>,
+/// Where an owner was looked for. An owner that is absent in one place may exist in another under the same UID.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Location {
+    pub(super) resource: String,
+    pub(super) namespace: String,
+    pub(super) name: String,
 }
 
-/// All objects by uid. Nothing else is kept of them.
+/// What is known about a UID that owner references name. It is dropped with the last such reference.
+#[derive(Debug, Default)]
+struct Referenced {
+    dependents: BTreeSet<String>,
+    /// Where the API server said that the owner does not exist, so that its other dependents need not ask.
+    absent: HashSet<Location>,
+    /// The owner, if a watch reported its deletion.
+    deleted: Option<Node>,
+}
+
+/// All watched objects and the references between them.
 #[derive(Debug, Default)]
 pub(super) struct Graph {
-    /// In boxes, since up to half of a map's places are empty.
-    items: HashMap<String, Box<Item>>,
-}
-
-fn has_finalizer(meta: &ObjectMeta, name: &str) -> bool {
-    meta.finalizers.iter().flatten().any(|finalizer| finalizer == name)
+    nodes: HashMap<String, Node>,
+    referenced: HashMap<String, Referenced>,
+    /// Namespace and UID of the objects that are waiting or orphaning.
+    finalizing: BTreeSet<(String, String)>,
 }
 
 impl Graph {
-    /// One object.
-    pub(super) fn get(&self, uid: &str) -> Option<&Item> {
-        self.items.get(uid).map(Box::as_ref)
+    pub(super) fn get(&self, uid: &str) -> Option<&Node> {
+        self.nodes.get(uid)
     }
 
-    /// An object is new or has changed.
-    pub(super) fn upsert(&mut self, id: Identity, meta: &ObjectMeta, seen: Sighting) -> Wake {
-        let mut wake = Wake::default();
-        let uid = id.uid.clone();
-        let owners = meta.owner_references.clone().unwrap_or_default();
-        let before = self.items.get_mut(&uid).map(|item| std::mem::take(&mut item.owners)).unwrap_or_default();
-        let (had, has): (HashSet<_>, HashSet<_>) =
-            (before.iter().map(|old| &old.uid).collect(), owners.iter().map(|new| new.uid.clone()).collect());
-        for gone in before.iter().filter(|old| !has.contains(&old.uid)) {
-            self.unlink(&gone.uid, &uid, &mut wake);
+    /// The owner that `reference`, in an object of `namespace`, means.
+    pub(super) fn owner(&self, reference: &OwnerReference, namespace: &str) -> Option<&Node> {
+        self.get(&reference.uid).filter(|owner| owner.is_target_of(reference, namespace))
+    }
+
+    /// Whether a watch reported the deletion of that owner.
+    pub(super) fn saw_deleted(&self, reference: &OwnerReference, namespace: &str) -> bool {
+        let deleted = self.referenced.get(&reference.uid).and_then(|referenced| referenced.deleted.as_ref());
+        deleted.is_some_and(|owner| owner.is_target_of(reference, namespace))
+    }
+
+    pub(super) fn is_absent(&self, uid: &str, location: &Location) -> bool {
+        self.referenced.get(uid).is_some_and(|referenced| referenced.absent.contains(location))
+    }
+
+    pub(super) fn mark_absent(&mut self, uid: &str, location: Location) {
+        if let Some(referenced) = self.referenced.get_mut(uid) {
+            referenced.absent.insert(location);
         }
-        let blocks = |owner: &&OwnerReference| owner.block_owner_deletion == Some(true);
-        let blocked: HashSet<_> = before.iter().filter(blocks).map(|old| &old.uid).collect();
-        for unblocked in owners.iter().filter(|new| !blocks(new) && blocked.contains(&new.uid)) {
-            if self.items.get(&unblocked.uid).is_some_and(|owner| owner.foreground) {
-                wake.delete.push(unblocked.uid.clone());
+    }
+
+    /// The objects with a reference to this UID, valid or not.
+    pub(super) fn dependents(&self, uid: &str) -> impl Iterator<Item = &Node> + use<'_> {
+        self.referenced.get(uid).into_iter().flat_map(|referenced| &referenced.dependents).filter_map(|uid| self.get(uid))
+    }
+
+    /// Adds or updates an object, and returns the work that this causes.
+    pub(super) fn insert(&mut self, node: Node) -> Vec<Work> {
+        let uid = node.uid().to_owned();
+        let old = self.nodes.insert(uid.clone(), node.clone());
+        let mut work = Vec::new();
+        if old.as_ref().map_or(&[][..], Node::owners) != node.owners() {
+            for reference in node.owners() {
+                self.referenced.entry(reference.uid.clone()).or_default().dependents.insert(uid.clone());
+            }
+            if let Some(old) = &old {
+                self.unlink(old, node.owners(), &mut work);
+            }
+            if !node.owners().iter().all(|reference| self.owner(reference, node.namespace()).is_some_and(|owner| !owner.is_waiting())) {
+                work.push(Work::Collect(uid.clone()));
             }
         }
-        for owner in owners.iter().filter(|new| !had.contains(&new.uid)) {
-            let known = self.items.entry(owner.uid.clone()).or_insert_with(|| {
-                wake.delete.push(owner.uid.clone());
-                Item::rumoured(Identity::of_owner(owner, &id.namespace))
-            });
-            known.dependents.insert(uid.clone());
+        let state = |node: &Node| (node.is_waiting(), node.is_orphaning());
+        if old.as_ref().map(state).unwrap_or_default() != state(&node) {
+            if node.is_waiting() {
+                work.extend(self.collect_dependents(&uid));
+            }
+            let entry = (node.namespace().to_owned(), uid);
+            if node.is_waiting() || node.is_orphaning() {
+                work.push(Work::Finalize(entry.0.clone()));
+                self.finalizing.insert(entry);
+            } else {
+                self.finalizing.remove(&entry);
+            }
         }
-        let item = self.items.entry(uid.clone()).or_insert_with(|| Item::rumoured(id.clone()));
-        let mistaken = item.is_rumoured() && item.id != id;
-        item.seen = Some(seen);
-        item.id = id;
-        item.lost.retain(|lost| has.contains(lost));
-        item.owners = owners;
-        item.deleting = meta.deletion_timestamp.is_some();
-        if mistaken {
-            // Some dependents name this uid under other coordinates; they have to find out by asking.
-            wake.delete.extend(item.dependents.iter().cloned());
-        }
-        if item.deleting && has_finalizer(meta, FOREGROUND) && !item.foreground {
-            item.foreground = true;
-            wake.delete.extend(item.dependents.iter().cloned());
-            wake.delete.push(uid.clone());
-        }
-        if item.deleting && has_finalizer(meta, ORPHAN) && !item.orphaning {
-            item.orphaning = true;
-            wake.orphan.push(uid);
-        }
-        wake
+        work
     }
 
-    /// `dependent` is no longer one of the object `uid`.
-    fn unlink(&mut self, uid: &str, dependent: &str, wake: &mut Wake) {
-        let Some(owner) = self.items.get_mut(uid) else { return };
-        owner.dependents.remove(dependent);
-        if owner.foreground {
-            wake.delete.push(uid.to_owned());
-        } else if owner.is_rumoured() && owner.dependents.is_empty() {
-            // Of an unknown kind it would be asked for without end.
-            self.items.remove(uid);
-        }
-    }
-
-    /// An object was seen to be deleted.
-    pub(super) fn deleted(&mut self, uid: &str) -> Wake {
-        for dependent in self.get(uid).map(|item| item.dependents.clone()).unwrap_or_default() {
-            self.items.entry(dependent).and_modify(|dependent| dependent.lost.push(uid.to_owned()));
+    /// Removes an object whose deletion a watch reported.
+    pub(super) fn delete(&mut self, uid: &str) -> Vec<Work> {
+        if let Some(referenced) = self.referenced.get_mut(uid) {
+            referenced.deleted = self.nodes.get(uid).cloned();
         }
         self.remove(uid)
     }
 
-    /// An object is gone, or nothing is known of it any more.
-    pub(super) fn remove(&mut self, uid: &str) -> Wake {
-        let mut wake = Wake::default();
-        let Some(item) = self.items.remove(uid) else { return wake };
-        for reference in &item.owners {
-            self.unlink(&reference.uid, uid, &mut wake);
+    /// Removes the objects of a resource that is no longer watched. They may still exist.
+    pub(super) fn forget_resource(&mut self, resource: &Arc<ServedResource>) -> Vec<Work> {
+        let of_resource = self.nodes.values().filter(|node| Arc::ptr_eq(&node.resource, resource));
+        let uids: Vec<String> = of_resource.map(|node| node.uid().to_owned()).collect();
+        uids.iter().flat_map(|uid| self.remove(uid)).collect()
+    }
+
+    fn remove(&mut self, uid: &str) -> Vec<Work> {
+        let Some(node) = self.nodes.remove(uid) else { return Vec::new() };
+        self.finalizing.remove(&(node.namespace().to_owned(), uid.to_owned()));
+        let mut work = self.collect_dependents(uid).collect();
+        self.unlink(&node, &[], &mut work);
+        work
+    }
+
+    fn collect_dependents(&self, uid: &str) -> impl Iterator<Item = Work> + use<'_> {
+        self.dependents(uid).map(|dependent| Work::Collect(dependent.uid().to_owned()))
+    }
+
+    /// Drops the references of `old` that are not in `kept`. A waiting owner may be unblocked by either kind.
+    fn unlink(&mut self, old: &Node, kept: &[OwnerReference], work: &mut Vec<Work>) {
+        let kept: HashSet<&String> = kept.iter().map(|reference| &reference.uid).collect();
+        for reference in old.owners() {
+            let waiting = self.get(&reference.uid).filter(|owner| owner.is_waiting());
+            work.extend(waiting.map(|owner| Work::Finalize(owner.namespace().to_owned())));
+            if !kept.contains(&reference.uid)
+                && let Some(referenced) = self.referenced.get_mut(&reference.uid)
+            {
+                referenced.dependents.remove(old.uid());
+                if referenced.dependents.is_empty() {
+                    self.referenced.remove(&reference.uid);
+                }
+            }
         }
-        wake.delete.extend(item.dependents);
-        wake
     }
 
-    /// What a watch has told of before the list `now`, and not since, is gone.
-    pub(super) fn remove_before(&mut self, now: Sighting) -> Wake {
-        let is_gone = |item: &Item| item.seen.is_some_and(|seen| seen.watch == now.watch && seen.list < now.list);
-        let gone: Vec<String> = self.items.values().filter(|item| is_gone(item)).map(|item| item.id.uid.clone()).collect();
-        Wake { delete: gone.iter().flat_map(|uid| self.remove(uid).delete).collect(), orphan: Vec::new() }
+    /// The dependents that `owner` must wait for. An invalid reference blocks nothing, since its object is never deleted for this owner.
+    fn blockers<'a>(&'a self, owner: &'a Node) -> impl Iterator<Item = &'a Node> {
+        self.dependents(owner.uid()).filter(|dependent| {
+            let mut blocking = dependent.owners().iter().filter(|reference| reference.block_owner_deletion == Some(true));
+            blocking.any(|reference| owner.is_target_of(reference, dependent.namespace()))
+        })
     }
 
-    /// Dependents that keep their owner, which is being deleted, from going.
-    pub(super) fn blocking(&self, uid: &str) -> Vec<&Item> {
-        let Some(owner) = self.items.get(uid) else { return Vec::new() };
-        let blocks = |item: &&Item| item.owners.iter().any(|owner| owner.uid == uid && owner.block_owner_deletion == Some(true));
-        owner.dependents.iter().filter_map(|dependent| self.get(dependent)).filter(blocks).collect()
-    }
-
-    /// Whether a dependent is being deleted, and waits for dependents of its own.
-    pub(super) fn has_waiting_dependent(&self, uid: &str) -> bool {
-        self.get(uid).is_some_and(|owner| owner.dependents.iter().filter_map(|dependent| self.get(dependent)).any(|item| item.foreground))
-    }
-
-    /// All dependents.
-    pub(super) fn dependents(&self, uid: &str) -> Vec<Item> {
-        let Some(owner) = self.items.get(uid) else { return Vec::new() };
-        owner.dependents.iter().filter_map(|dependent| self.get(dependent)).cloned().collect()
+    /// The owners in `namespace` whose deletion can be finished: those that orphan, those that wait for nothing, and those that are
+    /// deadlocked because every chain of their blockers ends in a cycle of waiting objects.
+    pub(super) fn ready_to_finalize(&self, namespace: &str) -> Vec<Node> {
+        let entries = self.finalizing.range((namespace.to_owned(), String::new())..).take_while(|(of, _)| of == namespace);
+        let mut ready = Vec::new();
+        // Owners that wait only for other waiting owners, and who waits for each of those.
+        let mut deadlocked = HashMap::new();
+        let mut awaited_by: HashMap<&str, Vec<&str>> = HashMap::new();
+        let mut progressing = Vec::new();
+        for owner in entries.filter_map(|(_, uid)| self.get(uid)) {
+            if !owner.is_waiting() || self.blockers(owner).next().is_none() {
+                ready.push(owner.clone());
+                progressing.push(owner.uid());
+            } else if self.blockers(owner).all(|blocker| blocker.is_waiting() && blocker.namespace() == namespace) {
+                deadlocked.insert(owner.uid(), owner);
+                self.blockers(owner).for_each(|blocker| awaited_by.entry(blocker.uid()).or_default().push(owner.uid()));
+            } else {
+                progressing.push(owner.uid());
+            }
+        }
+        while let Some(uid) = progressing.pop() {
+            deadlocked.remove(uid);
+            progressing.extend(awaited_by.remove(uid).unwrap_or_default());
+        }
+        ready.extend(deadlocked.into_values().cloned());
+        ready
     }
 }
 
@@ -197,101 +261,87 @@ impl Graph {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
-    use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-    use k8s_openapi::jiff::Timestamp;
+    use crate::lifecycle::garbage::tests::resource;
+    use serde_json::json;
 
-    const SEEN: Sighting = Sighting { watch: 1, list: 1 };
-
-    fn id(name: &str) -> Identity {
-        Identity { api_version: "v1".into(), kind: "ConfigMap".into(), namespace: "default".into(), name: name.into(), uid: name.into() }
+    /// A ConfigMap whose UID is its name, with blocking references to `owners`, being deleted if it has a finalizer.
+    fn node(key: &str, owners: &[&str], finalizer: Option<&str>) -> Node {
+        let (namespace, name) = key.split_once('/').unwrap_or(("default", key));
+        let reference = |name| json!({"apiVersion": "v1", "kind": "ConfigMap", "name": name, "uid": name, "blockOwnerDeletion": true});
+        let metadata = json!({
+            "namespace": namespace, "name": name, "uid": name, "ownerReferences": Vec::from_iter(owners.iter().map(reference)),
+            "finalizers": Vec::from_iter(finalizer), "deletionTimestamp": finalizer.map(|_| "2026-01-01T00:00:00Z"),
+        });
+        Node { resource: resource("v1", "ConfigMap"), object: Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap()) }
     }
 
-    fn owned_by(owners: &[(&str, bool)]) -> ObjectMeta {
-        let reference = |(name, blocks): &(&str, bool)| OwnerReference {
-            api_version: "v1".into(),
-            kind: "ConfigMap".into(),
-            name: (*name).into(),
-            uid: (*name).into(),
-            block_owner_deletion: Some(*blocks),
-            ..Default::default()
-        };
-        ObjectMeta { owner_references: Some(owners.iter().map(reference).collect()), ..Default::default() }
+    fn collect(uid: &str) -> Work {
+        Work::Collect(uid.to_owned())
     }
 
-    fn deleting(finalizer: &str) -> ObjectMeta {
-        ObjectMeta { deletion_timestamp: Some(Time(Timestamp::UNIX_EPOCH)), finalizers: Some(vec![finalizer.into()]), ..Default::default() }
+    fn ready(nodes: impl IntoIterator<Item = Node>) -> Vec<String> {
+        let mut graph = Graph::default();
+        nodes.into_iter().for_each(|node| drop(graph.insert(node)));
+        let names: BTreeSet<String> = graph.ready_to_finalize("default").iter().map(|node| node.name().to_owned()).collect();
+        names.into_iter().collect()
     }
 
     #[test]
-    fn dependents_of_what_is_gone_are_looked_at() {
+    fn a_dependent_is_checked_unless_its_owners_are_known_to_exist() {
         let mut graph = Graph::default();
-        graph.upsert(id("owner"), &ObjectMeta::default(), SEEN);
-        assert_eq!(graph.upsert(id("child"), &owned_by(&[("owner", false)]), SEEN), Wake::default());
-        assert_eq!(graph.remove("owner").delete, ["child"]);
+        assert_eq!(graph.insert(node("early", &["owner"], None)), [collect("early")]);
+        assert_eq!(graph.insert(node("owner", &[], None)), []);
+        assert_eq!(graph.insert(node("late", &["owner"], None)), []);
+        assert_eq!(graph.insert(node("other/stranger", &["owner"], None)), [collect("stranger")]);
+        assert_eq!(graph.delete("owner"), ["early", "late", "stranger"].map(collect));
     }
 
     #[test]
-    fn a_dependent_remembers_an_owner_that_was_seen_to_go_while_it_names_it() {
+    fn what_is_known_of_an_owner_holds_for_one_location_and_ends_with_its_last_dependent() {
         let mut graph = Graph::default();
-        let both = owned_by(&[("seen", false), ("unseen", false)]);
-        graph.upsert(id("child"), &both, SEEN);
-        assert_eq!(graph.deleted("seen").delete, ["child"]);
-        graph.remove("unseen");
-        graph.upsert(id("child"), &both, SEEN);
-        assert_eq!(graph.get("child").unwrap().lost, ["seen"]);
-        graph.upsert(id("child"), &ObjectMeta::default(), SEEN);
-        assert!(graph.get("child").unwrap().lost.is_empty());
+        let child = node("child", &["owner"], None);
+        graph.insert(node("owner", &[], None));
+        graph.insert(child.clone());
+        let location = |namespace: &str| Location { resource: "configmaps".into(), namespace: namespace.into(), name: "owner".into() };
+        graph.mark_absent("owner", location("other"));
+        assert!(graph.is_absent("owner", &location("other")) && !graph.is_absent("owner", &location("default")));
+        graph.delete("owner");
+        assert!(graph.saw_deleted(&child.owners()[0], "default") && !graph.saw_deleted(&child.owners()[0], ""));
+        graph.delete("child");
+        assert!(graph.nodes.is_empty() && graph.referenced.is_empty());
     }
 
     #[test]
-    fn what_a_new_list_lacks_is_gone() {
+    fn an_owner_that_is_no_longer_watched_does_not_count_as_deleted() {
         let mut graph = Graph::default();
-        let (again, other) = (Sighting { list: 2, ..SEEN }, Sighting { watch: 2, ..SEEN });
-        for (name, seen) in [("gone", SEEN), ("stays", SEEN), ("stays", again), ("other", other)] {
-            graph.upsert(id(name), &ObjectMeta::default(), seen);
-        }
-        graph.upsert(id("child"), &owned_by(&[("gone", false), ("rumoured", false)]), other);
-        assert_eq!(graph.remove_before(again).delete, ["child"]);
-        assert_eq!(["gone", "stays", "other", "rumoured"].map(|uid| graph.get(uid).is_some()), [false, true, true, true]);
+        let (owner, child) = (node("owner", &[], None), node("child", &["owner"], None));
+        graph.insert(owner.clone());
+        graph.insert(child.clone());
+        assert_eq!(graph.forget_resource(&owner.resource), [collect("child")]);
+        assert!(!graph.saw_deleted(&child.owners()[0], "default"));
     }
 
     #[test]
-    fn an_unknown_owner_is_asked_for() {
+    fn a_waiting_owner_is_looked_at_when_a_dependent_leaves_it() {
         let mut graph = Graph::default();
-        assert_eq!(graph.upsert(id("child"), &owned_by(&[("owner", false)]), SEEN).delete, ["owner"]);
-        assert!(graph.get("owner").unwrap().is_rumoured());
-        graph.upsert(id("owner"), &ObjectMeta::default(), SEEN);
-        assert!(!graph.get("owner").unwrap().is_rumoured());
-        assert_eq!(graph.dependents("owner").len(), 1);
+        let finalize = Work::Finalize("default".to_owned());
+        graph.insert(node("a", &["owner"], None));
+        graph.insert(node("b", &["owner"], None));
+        assert_eq!(graph.insert(node("owner", &[], Some(FOREGROUND))), [collect("a"), collect("b"), finalize.clone()]);
+        assert_eq!(graph.insert(node("a", &[], None)), std::slice::from_ref(&finalize));
+        assert!(graph.ready_to_finalize("default").is_empty());
+        assert_eq!(graph.delete("b"), std::slice::from_ref(&finalize));
+        assert_eq!(graph.ready_to_finalize("default").len(), 1);
+        assert_eq!(graph.insert(node("owner", &[], Some(ORPHAN))), [finalize]);
     }
 
     #[test]
-    fn a_foreground_owner_waits_for_those_that_block() {
-        let mut graph = Graph::default();
-        graph.upsert(id("owner"), &ObjectMeta::default(), SEEN);
-        graph.upsert(id("a"), &owned_by(&[("owner", true)]), SEEN);
-        graph.upsert(id("b"), &owned_by(&[("owner", false)]), SEEN);
-        assert_eq!(graph.upsert(id("owner"), &deleting(FOREGROUND), SEEN).delete, ["a", "b", "owner"]);
-        assert_eq!(graph.blocking("owner").len(), 1);
-        assert_eq!(graph.upsert(id("a"), &owned_by(&[("owner", false)]), SEEN).delete, ["owner"], "it no longer blocks");
-        assert!(graph.blocking("owner").is_empty());
-        assert_eq!(graph.remove("a").delete, ["owner"]);
-    }
-
-    #[test]
-    fn orphaning_is_asked_for_once() {
-        let mut graph = Graph::default();
-        assert_eq!(graph.upsert(id("owner"), &deleting(ORPHAN), SEEN).orphan, ["owner"]);
-        assert!(graph.upsert(id("owner"), &deleting(ORPHAN), SEEN).orphan.is_empty());
-    }
-
-    #[test]
-    fn a_rumour_ends_with_the_last_who_tells_it() {
-        let mut graph = Graph::default();
-        graph.upsert(id("child"), &owned_by(&[("first", false)]), SEEN);
-        graph.upsert(id("child"), &owned_by(&[("second", false)]), SEEN);
-        assert_eq!(["first", "second"].map(|uid| graph.get(uid).is_some()), [false, true]);
-        graph.deleted("child");
-        assert!(graph.items.is_empty());
+    fn waiting_owners_go_from_the_bottom_up_unless_they_are_deadlocked() {
+        let waiting = |name, owners: &[&str]| node(name, owners, Some(FOREGROUND));
+        assert_eq!(ready([waiting("a", &[]), waiting("b", &["a"]), waiting("c", &["b"])]), ["c"]);
+        assert_eq!(ready([waiting("a", &["c"]), waiting("b", &["a"]), waiting("c", &["b"])]), ["a", "b", "c"]);
+        assert_eq!(ready([waiting("a", &["a"])]), ["a"]);
+        assert_eq!(ready([waiting("a", &["b"]), waiting("b", &["a"]), node("leaf", &["b"], None)]), [""; 0]);
+        assert_eq!(ready([waiting("a", &[]), node("other/stranger", &["a"], None)]), ["a"]);
     }
 }

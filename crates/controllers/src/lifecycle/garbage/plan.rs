@@ -1,84 +1,108 @@
-//! What becomes of an object, given the state of its owners.
+//! What happens to an object, given the state of its owners. Pure.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::api::PropagationPolicy;
 
-use super::graph::{FOREGROUND, ORPHAN};
+/// The finalizer of an owner that goes after the dependents that block it.
+pub(in crate::lifecycle) const FOREGROUND: &str = "foregroundDeletion";
+/// The finalizer of an owner whose dependents stay.
+pub(in crate::lifecycle) const ORPHAN: &str = "orphan";
 
-/// The state of one owner.
+pub(in crate::lifecycle) fn has_finalizer(meta: &ObjectMeta, finalizer: &str) -> bool {
+    meta.finalizers.iter().flatten().any(|name| name == finalizer)
+}
+
+pub(super) fn is_deleting_with(meta: &ObjectMeta, finalizer: &str) -> bool {
+    meta.deletion_timestamp.is_some() && has_finalizer(meta, finalizer)
+}
+
+/// What is known about the target of one owner reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OwnerState {
-    /// It is there and stays.
-    Solid,
-    /// It does not exist.
-    Gone,
-    /// It is being deleted and waits for its dependents.
+    /// It exists, and a watch will report its deletion.
+    Watched,
+    /// It exists, but no watch has reported it, and none may ever report its deletion.
+    Unwatched,
+    /// It is being deleted in the foreground.
     Waiting,
+    /// It is proved not to exist.
+    Absent,
+    /// Its kind is not served, so it cannot be looked up.
+    Unknown,
+    /// The reference can never be resolved: a cluster-scoped object names a namespaced owner.
+    Invalid,
 }
 
-/// How an object is to be deleted.
+impl OwnerState {
+    /// Whether this owner has given up its dependents.
+    pub(super) fn releases(self) -> bool {
+        matches!(self, Self::Waiting | Self::Absent)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Policy {
-    Background,
-    Foreground,
-    Orphan,
-}
-
-/// What to do with an object.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// Nothing.
     Keep,
-    /// It has an owner that stays: only the references to these others go.
-    Disown(Vec<String>),
-    /// No owner holds it.
-    Delete(Policy),
+    /// Another owner exists: remove only the references to owners that have released the object.
+    RemoveReferences,
+    Delete,
 }
 
-/// Decides about the object with `meta`; `owners` are the states of its owners by uid.
-pub(super) fn decide(meta: &ObjectMeta, owners: &[(String, OwnerState)], has_dependents: bool) -> Decision {
-    if owners.is_empty() {
-        return Decision::Keep;
-    }
-    let not_solid: Vec<String> = owners.iter().filter(|(_, state)| *state != OwnerState::Solid).map(|(uid, _)| uid.clone()).collect();
-    if not_solid.len() < owners.len() {
-        return if not_solid.is_empty() { Decision::Keep } else { Decision::Disown(not_solid) };
-    }
-    let waiting = owners.iter().any(|(_, state)| *state == OwnerState::Waiting);
-    if waiting && has_dependents {
-        return Decision::Delete(Policy::Foreground);
-    }
-    let finalizer = |name: &str| meta.finalizers.iter().flatten().any(|finalizer| finalizer == name);
-    Decision::Delete(if finalizer(ORPHAN) {
-        Policy::Orphan
-    } else if finalizer(FOREGROUND) {
-        Policy::Foreground
+/// An object is deleted only if it has owners and every one of them has released it.
+pub(super) fn decide(owners: &[OwnerState]) -> Decision {
+    if !owners.iter().any(|owner| owner.releases()) {
+        Decision::Keep
+    } else if owners.iter().all(|owner| owner.releases()) {
+        Decision::Delete
+    } else if owners.iter().any(|owner| matches!(owner, OwnerState::Watched | OwnerState::Unwatched)) {
+        Decision::RemoveReferences
     } else {
-        Policy::Background
-    })
+        Decision::Keep
+    }
+}
+
+/// How to delete an object. Its own `orphan` finalizer always holds: replacing it would delete what its user meant to keep.
+pub(super) fn propagation(meta: &ObjectMeta, owners: &[OwnerState], has_dependents: bool) -> PropagationPolicy {
+    if has_finalizer(meta, ORPHAN) {
+        PropagationPolicy::Orphan
+    } else if has_finalizer(meta, FOREGROUND) || (has_dependents && owners.contains(&OwnerState::Waiting)) {
+        PropagationPolicy::Foreground
+    } else {
+        PropagationPolicy::Background
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use OwnerState::{Gone, Solid, Waiting};
+    use OwnerState::{Absent, Invalid, Unknown, Unwatched, Waiting, Watched};
 
     #[test]
-    fn decisions() {
+    fn only_an_object_that_all_its_owners_released_is_deleted() {
+        let cases: [(&[OwnerState], Decision); 10] = [
+            (&[], Decision::Keep),
+            (&[Watched], Decision::Keep),
+            (&[Unknown], Decision::Keep),
+            (&[Invalid], Decision::Keep),
+            (&[Absent, Unknown], Decision::Keep),
+            (&[Waiting, Invalid], Decision::Keep),
+            (&[Watched, Absent, Waiting], Decision::RemoveReferences),
+            (&[Unwatched, Absent, Unknown], Decision::RemoveReferences),
+            (&[Absent], Decision::Delete),
+            (&[Absent, Waiting], Decision::Delete),
+        ];
+        for (owners, expected) in cases {
+            assert_eq!(decide(owners), expected, "{owners:?}");
+        }
+    }
+
+    #[test]
+    fn foreground_deletion_is_passed_down_but_does_not_override_orphaning() {
         let plain = ObjectMeta::default();
         let orphan = ObjectMeta { finalizers: Some(vec![ORPHAN.into()]), ..Default::default() };
-        let states = |states: &[OwnerState]| -> Vec<(String, OwnerState)> {
-            states.iter().enumerate().map(|(n, state)| (n.to_string(), *state)).collect()
-        };
-        for (meta, owners, dependents, expected) in [
-            (&plain, states(&[]), false, Decision::Keep),
-            (&plain, states(&[Solid]), false, Decision::Keep),
-            (&plain, states(&[Solid, Gone, Waiting]), false, Decision::Disown(vec!["1".into(), "2".into()])),
-            (&plain, states(&[Gone]), true, Decision::Delete(Policy::Background)),
-            (&plain, states(&[Gone, Waiting]), true, Decision::Delete(Policy::Foreground)),
-            (&plain, states(&[Waiting]), false, Decision::Delete(Policy::Background)),
-            (&orphan, states(&[Gone]), false, Decision::Delete(Policy::Orphan)),
-        ] {
-            assert_eq!(decide(meta, &owners, dependents), expected, "{owners:?}");
-        }
+        assert_eq!(propagation(&plain, &[Absent], true), PropagationPolicy::Background);
+        assert_eq!(propagation(&plain, &[Waiting], false), PropagationPolicy::Background);
+        assert_eq!(propagation(&plain, &[Absent, Waiting], true), PropagationPolicy::Foreground);
+        assert_eq!(propagation(&orphan, &[Waiting], true), PropagationPolicy::Orphan);
     }
 }

@@ -1,80 +1,87 @@
-//! What a namespace that cannot be emptied yet says about itself.
+//! The conditions of a terminating namespace. Pure.
 
 use std::collections::BTreeMap;
 
-/// Objects that are still there after they were asked to go.
-#[derive(Clone, Debug)]
-pub(super) struct Leftover {
+use k8s_openapi::api::core::v1::NamespaceCondition;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use tricorn_client::RequestError;
+
+/// The objects of one resource that are still there after they were deleted.
+pub(super) struct Remaining {
     pub(super) resource: String,
     pub(super) count: usize,
     pub(super) finalizers: Vec<String>,
 }
 
-/// A condition without its time.
-#[derive(Debug, PartialEq)]
-pub(super) struct Wanted {
-    pub(super) kind: &'static str,
-    pub(super) status: &'static str,
-    pub(super) reason: &'static str,
-    pub(super) message: String,
+/// The result of one attempt to empty a namespace.
+pub(super) struct Progress {
+    /// Whether every API group answered discovery.
+    pub(super) is_discovered: bool,
+    pub(super) remaining: Vec<Remaining>,
+    pub(super) failures: Vec<RequestError>,
 }
 
-fn wanted(kind: &'static str, trouble: bool, reasons: [&'static str; 2], messages: [String; 2]) -> Wanted {
-    let [bad, good] = reasons;
-    let [bad_text, good_text] = messages;
-    if trouble {
-        Wanted { kind, status: "True", reason: bad, message: bad_text }
-    } else {
-        Wanted { kind, status: "False", reason: good, message: good_text }
+impl Progress {
+    /// Whether the namespace is proved to be empty.
+    pub(super) fn is_done(&self) -> bool {
+        self.is_discovered && self.remaining.is_empty() && self.failures.is_empty()
     }
-}
 
-/// The five conditions of a namespace that is being deleted.
-pub(super) fn conditions(left: &[Leftover], failure: Option<String>, complete: bool) -> Vec<Wanted> {
-    let remaining: Vec<String> = left.iter().map(|left| format!("{} has {} resource instances", left.resource, left.count)).collect();
-    let mut by_finalizer: BTreeMap<&str, usize> = BTreeMap::new();
-    for finalizer in left.iter().flat_map(|left| &left.finalizers) {
-        *by_finalizer.entry(finalizer).or_insert(0) += 1;
-    }
-    let holding: Vec<String> = by_finalizer.iter().map(|(name, count)| format!("{name} in {count} resource instances")).collect();
-    vec![
-        wanted(
+    /// Writes the five deletion conditions into `conditions`.
+    pub(super) fn update_conditions(&self, conditions: &mut Vec<NamespaceCondition>, now: Timestamp) {
+        // A condition is True if there is a problem. Both arguments are a reason and a message.
+        let mut set = |type_: &str, problem: Option<(&str, String)>, (ok_reason, ok_message): (&str, &str)| {
+            let status = if problem.is_some() { "True" } else { "False" };
+            let (reason, message) = problem.unwrap_or_else(|| (ok_reason, ok_message.to_owned()));
+            let mut new = NamespaceCondition {
+                type_: type_.to_owned(),
+                status: status.to_owned(),
+                reason: Some(reason.to_owned()),
+                message: Some(message),
+                last_transition_time: Some(Time(now)),
+            };
+            match conditions.iter_mut().find(|old| old.type_ == type_) {
+                Some(old) => {
+                    if old.status == new.status {
+                        new.last_transition_time = old.last_transition_time.take();
+                    }
+                    *old = new;
+                }
+                None => conditions.push(new),
+            }
+        };
+        let problem =
+            |reason, prefix: &str, items: Vec<String>| (!items.is_empty()).then(|| (reason, format!("{prefix}: {}", items.join(", "))));
+        set(
             "NamespaceDeletionDiscoveryFailure",
-            !complete,
-            ["DiscoveryFailed", "ResourcesDiscovered"],
-            ["Discovery failed for some groups".to_owned(), "All resources successfully discovered".to_owned()],
-        ),
-        Wanted {
-            kind: "NamespaceDeletionGroupVersionParsingFailure",
-            status: "False",
-            reason: "ParsedGroupVersions",
-            message: "All legacy kube types successfully parsed".to_owned(),
-        },
-        wanted(
+            (!self.is_discovered).then(|| ("DiscoveryFailed", "Discovery failed for some groups".to_owned())),
+            ("ResourcesDiscovered", "All resources successfully discovered"),
+        );
+        set("NamespaceDeletionGroupVersionParsingFailure", None, ("ParsedGroupVersions", "All legacy kube types successfully parsed"));
+        let failures = self.failures.iter().map(ToString::to_string).collect();
+        set(
             "NamespaceDeletionContentFailure",
-            failure.is_some(),
-            ["ContentDeletionFailed", "ContentDeleted"],
-            [
-                format!("Failed to delete all resource types, 1 remaining: {}", failure.unwrap_or_default()),
-                "All content successfully deleted, may be waiting on finalization".to_owned(),
-            ],
-        ),
-        wanted(
+            problem("ContentDeletionFailed", &format!("Failed to delete all resource types, {} remaining", self.failures.len()), failures),
+            ("ContentDeleted", "All content successfully deleted, may be waiting on finalization"),
+        );
+        let remaining = self.remaining.iter().map(|left| format!("{} has {} resource instances", left.resource, left.count)).collect();
+        set(
             "NamespaceContentRemaining",
-            !remaining.is_empty(),
-            ["SomeResourcesRemain", "ContentRemoved"],
-            [format!("Some resources are remaining: {}", remaining.join(", ")), "All content successfully removed".to_owned()],
-        ),
-        wanted(
+            problem("SomeResourcesRemain", "Some resources are remaining", remaining),
+            ("ContentRemoved", "All content successfully removed"),
+        );
+        let mut by_finalizer: BTreeMap<&str, usize> = BTreeMap::new();
+        for finalizer in self.remaining.iter().flat_map(|left| &left.finalizers) {
+            *by_finalizer.entry(finalizer).or_default() += 1;
+        }
+        let finalizers = by_finalizer.iter().map(|(name, count)| format!("{name} in {count} resource instances")).collect();
+        set(
             "NamespaceFinalizersRemaining",
-            !holding.is_empty(),
-            ["SomeFinalizersRemain", "ContentHasNoFinalizers"],
-            [
-                format!("Some content in the namespace has finalizers remaining: {}", holding.join(", ")),
-                "All content-preserving finalizers finished".to_owned(),
-            ],
-        ),
-    ]
+            problem("SomeFinalizersRemain", "Some content in the namespace has finalizers remaining", finalizers),
+            ("ContentHasNoFinalizers", "All content-preserving finalizers finished"),
+        );
+    }
 }
 
 #[cfg(test)]
@@ -83,14 +90,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_remains_is_told() {
-        let left = [Leftover { resource: "pods".into(), count: 2, finalizers: vec!["example.com/hold".into(); 2] }];
-        let all = conditions(&left, None, true);
-        let of = |kind: &str| all.iter().find(|wanted| wanted.kind == kind).unwrap();
-        assert_eq!(of("NamespaceContentRemaining").message, "Some resources are remaining: pods has 2 resource instances");
-        assert_eq!(of("NamespaceContentRemaining").status, "True");
-        assert!(of("NamespaceFinalizersRemaining").message.ends_with("example.com/hold in 2 resource instances"));
-        assert_eq!(of("NamespaceDeletionDiscoveryFailure").status, "False");
-        assert_eq!(of("NamespaceDeletionContentFailure").reason, "ContentDeleted");
+    fn conditions_say_what_remains_and_keep_their_time() {
+        let remaining = vec![Remaining { resource: "pods".into(), count: 2, finalizers: vec!["example.com/hold".into(); 2] }];
+        let progress = Progress { is_discovered: true, remaining, failures: Vec::new() };
+        let mut conditions = Vec::new();
+        progress.update_conditions(&mut conditions, Timestamp::UNIX_EPOCH);
+        let problems = conditions.iter().filter(|condition| condition.status == "True");
+        assert_eq!(
+            Vec::from_iter(problems.map(|condition| condition.message.as_deref().unwrap())),
+            [
+                "Some resources are remaining: pods has 2 resource instances",
+                "Some content in the namespace has finalizers remaining: example.com/hold in 2 resource instances"
+            ]
+        );
+        let before = conditions.clone();
+        progress.update_conditions(&mut conditions, Timestamp::MAX);
+        assert_eq!((conditions.len(), &conditions), (5, &before));
     }
 }

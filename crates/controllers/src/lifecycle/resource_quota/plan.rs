@@ -9,25 +9,25 @@ use tricorn_meta::{Quantity, Timestamp};
 use tricorn_schema::usage::{Amounts, add, counted_in, matches, overdue_at, usage};
 
 /// The objects of one resource in the quota's namespace.
-pub(super) enum Held {
-    /// The objects themselves, of which each may count for something else.
+pub(super) enum Inventory {
+    /// The objects themselves, where usage depends on their content.
     Objects(Vec<Value>),
-    /// How many there are, where they all count alike.
+    /// Their number, where only that is limited.
     Number(usize),
-    /// Nobody knows: the resource is not served, or could not be listed yet.
+    /// The resource is not served, or could not be listed yet.
     Unknown,
 }
 
-/// A status, and what must be looked at again.
+/// A new status, and when to recount.
 pub(super) struct Recount {
     pub(super) status: ResourceQuotaStatus,
-    /// When a pod stops counting although nothing is written then.
+    /// When a terminating pod stops counting, which no watch reports.
     pub(super) next: Option<Timestamp>,
     /// Some resource is unknown.
     pub(super) incomplete: bool,
 }
 
-/// The resources (group and plural) that the quota is about.
+/// The resources (group and plural) that the quota limits.
 pub(super) fn resources(quota: &ResourceQuota) -> Vec<(&str, &str)> {
     let hard = quota.spec.iter().flat_map(|spec| spec.hard.iter().flatten());
     let mut all: Vec<_> = hard.filter_map(|(name, _)| counted_in(name)).collect();
@@ -36,33 +36,34 @@ pub(super) fn resources(quota: &ResourceQuota) -> Vec<(&str, &str)> {
     all
 }
 
-/// Counts anew. What is unknown stays as it was told before; what is no longer limited is told no more.
-pub(super) fn recount(quota: &ResourceQuota, held: &BTreeMap<(&str, &str), Held>, now: Timestamp) -> Recount {
+/// Computes the usage. An unknown resource keeps its previous amount, and one that is no longer limited is dropped.
+pub(super) fn recount(quota: &ResourceQuota, inventory: &BTreeMap<(&str, &str), Inventory>, now: Timestamp) -> Recount {
     let hard = quota.spec.as_ref().and_then(|spec| spec.hard.clone()).unwrap_or_default();
     let known = quota.status.as_ref().and_then(|status| status.used.clone()).unwrap_or_default();
     let as_json = serde_json::to_value(quota).unwrap_or_default();
     let mut sums = Amounts::new();
     let mut next = None;
-    for ((group, plural), held) in held {
-        match held {
-            Held::Objects(objects) => {
+    for ((group, plural), inventory) in inventory {
+        match inventory {
+            Inventory::Objects(objects) => {
                 for object in objects.iter().filter(|object| matches(&as_json, group, plural, object)) {
                     add(&mut sums, &usage(group, plural, object, Some(now)));
                     let ends = overdue_at(object).filter(|at| (*group, *plural) == ("", "pods") && *at >= now);
                     next = [next, ends].into_iter().flatten().min();
                 }
             }
-            // What a scope chooses has more to it than its number.
-            Held::Number(number) if matches(&as_json, group, plural, &Value::Null) => {
+            // A scoped quota matches only resources whose objects are read in full.
+            Inventory::Number(number) if matches(&as_json, group, plural, &Value::Null) => {
                 for name in usage(group, plural, &Value::Object(Default::default()), None).into_keys() {
                     sums.insert(name, Quantity::from_integer(i64::try_from(*number).unwrap_or(i64::MAX)));
                 }
             }
-            Held::Number(_) | Held::Unknown => {}
+            Inventory::Number(_) | Inventory::Unknown => {}
         }
     }
-    let is_known =
-        |name: &str| counted_in(name).and_then(|resource| held.get(&resource)).is_some_and(|held| !matches!(held, Held::Unknown));
+    let is_known = |name: &str| {
+        counted_in(name).and_then(|resource| inventory.get(&resource)).is_some_and(|inventory| !matches!(inventory, Inventory::Unknown))
+    };
     let mut used = BTreeMap::new();
     for name in hard.keys() {
         if is_known(name) {
@@ -72,11 +73,11 @@ pub(super) fn recount(quota: &ResourceQuota, held: &BTreeMap<(&str, &str), Held>
             used.insert(name.clone(), before.clone());
         }
     }
-    let incomplete = held.values().any(|held| matches!(held, Held::Unknown));
+    let incomplete = inventory.values().any(|inventory| matches!(inventory, Inventory::Unknown));
     Recount { status: ResourceQuotaStatus { hard: Some(hard), used: Some(used) }, next, incomplete }
 }
 
-/// Whether two statuses say the same, however they write their amounts.
+/// Whether two statuses are equal, comparing quantities by value.
 pub(super) fn same(old: Option<&ResourceQuotaStatus>, new: &ResourceQuotaStatus) -> bool {
     let read = |list: Option<&BTreeMap<String, Written>>| -> Option<BTreeMap<String, Option<Quantity>>> {
         list.map(|list| list.iter().map(|(name, amount)| (name.clone(), amount.0.parse().ok())).collect())
@@ -84,7 +85,7 @@ pub(super) fn same(old: Option<&ResourceQuotaStatus>, new: &ResourceQuotaStatus)
     old.is_some_and(|old| read(old.hard.as_ref()) == read(new.hard.as_ref()) && read(old.used.as_ref()) == read(new.used.as_ref()))
 }
 
-/// Whether a status tells of less than the quota's own, or of something for the first time.
+/// Whether `new` reports less than the quota's status does, or reports a resource for the first time.
 pub(super) fn lowers(quota: &ResourceQuota, new: &ResourceQuotaStatus) -> bool {
     let known = quota.status.as_ref().and_then(|status| status.used.as_ref());
     let amount = |amount: &Written| amount.0.parse::<Quantity>().ok();
@@ -116,45 +117,45 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_is_limited_is_told_and_nothing_else() {
+    fn exactly_the_limited_resources_are_reported() {
         let quota = quota(
             json!({"hard": {"pods": "5", "requests.cpu": "2", "configmaps": "3", "count/widgets.example.com": "1", "nonsense": "1"}}),
             json!({"count/widgets.example.com": "1", "secrets": "9"}),
         );
         assert_eq!(resources(&quota), [("", "configmaps"), ("", "pods"), ("example.com", "widgets")]);
-        let held = [
-            (("", "configmaps"), Held::Number(2)),
-            (("", "pods"), Held::Objects(vec![pod("300m"), pod("1")])),
-            (("example.com", "widgets"), Held::Unknown),
+        let inventory = [
+            (("", "configmaps"), Inventory::Number(2)),
+            (("", "pods"), Inventory::Objects(vec![pod("300m"), pod("1")])),
+            (("example.com", "widgets"), Inventory::Unknown),
         ];
-        let recount = recount(&quota, &held.into(), now());
+        let recount = recount(&quota, &inventory.into(), now());
         assert_eq!(used(&recount), json!({"pods": "2", "requests.cpu": "1300m", "configmaps": "2", "count/widgets.example.com": "1"}));
         assert_eq!(recount.status.hard, quota.spec.unwrap().hard);
         assert!(recount.incomplete && recount.next.is_none());
     }
 
     #[test]
-    fn a_scope_leaves_out_what_it_does_not_choose() {
+    fn a_scope_excludes_other_objects() {
         let quota = quota(json!({"hard": {"pods": "5", "configmaps": "1"}, "scopes": ["BestEffort"]}), json!({}));
         let idle = json!({"spec": {"containers": [{"name": "c"}]}});
-        let held = [(("", "pods"), Held::Objects(vec![pod("1"), idle])), (("", "configmaps"), Held::Number(7))];
-        assert_eq!(used(&recount(&quota, &held.into(), now())), json!({"pods": "1", "configmaps": "0"}));
+        let inventory = [(("", "pods"), Inventory::Objects(vec![pod("1"), idle])), (("", "configmaps"), Inventory::Number(7))];
+        assert_eq!(used(&recount(&quota, &inventory.into(), now())), json!({"pods": "1", "configmaps": "0"}));
     }
 
     #[test]
-    fn a_pod_that_will_not_go_stops_counting_in_time() {
+    fn a_stuck_terminating_pod_stops_counting_after_its_grace_period() {
         let quota = quota(json!({"hard": {"pods": "5"}}), json!({}));
         let mut leaving = pod("1");
         leaving["metadata"] = json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 30});
-        let held = || [(("", "pods"), Held::Objects(vec![leaving.clone()]))].into();
-        let first = recount(&quota, &held(), now());
+        let inventory = || [(("", "pods"), Inventory::Objects(vec![leaving.clone()]))].into();
+        let first = recount(&quota, &inventory(), now());
         assert_eq!((used(&first), first.next), (json!({"pods": "1"}), Some(now().plus_seconds(30))));
-        let later = recount(&quota, &held(), now().plus_seconds(31));
+        let later = recount(&quota, &inventory(), now().plus_seconds(31));
         assert_eq!((used(&later), later.next), (json!({"pods": "0"}), None));
     }
 
     #[test]
-    fn less_than_before_and_what_was_not_told_yet_is_looked_at_twice() {
+    fn lower_and_new_amounts_are_detected() {
         let quota = quota(json!({"hard": {"pods": "5", "cpu": "2"}}), json!({"pods": "2", "cpu": "1"}));
         let lowers = |used: Value| lowers(&quota, &serde_json::from_value(json!({"used": used})).unwrap());
         assert!(!lowers(json!({"pods": "2", "cpu": "1000m"})) && !lowers(json!({"pods": "3"})));
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_are_compared_by_what_they_are() {
+    fn quantities_are_compared_by_value() {
         let status = |cpu: &str| ResourceQuotaStatus {
             hard: Some([("cpu".to_owned(), Written(cpu.to_owned()))].into()),
             used: Some(BTreeMap::new()),

@@ -1,4 +1,4 @@
-//! Which resources the server has, each in the most preferred version that has it: for controllers that treat all kinds alike.
+//! Lists the resources that the API server serves, each in its most preferred version.
 
 use std::collections::HashSet;
 
@@ -11,31 +11,31 @@ use tricorn_client::{Context as _, RequestError};
 
 use crate::framework::parallelize;
 
-/// One resource that can be listed and deleted.
+/// One resource, as discovery describes it.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
-    pub(crate) resource: ApiResource,
-    pub(crate) namespaced: bool,
-    verbs: Vec<String>,
+pub(super) struct ServedResource {
+    pub(super) resource: ApiResource,
+    pub(super) namespaced: bool,
+    pub(super) verbs: Vec<String>,
 }
 
-impl Found {
+impl ServedResource {
     /// Whether all of `verbs` are offered.
-    pub(crate) fn offers(&self, verbs: &[&str]) -> bool {
+    pub(super) fn offers(&self, verbs: &[&str]) -> bool {
         verbs.iter().all(|verb| self.verbs.iter().any(|offered| offered == verb))
     }
 
     /// "pods", or "deployments.apps".
-    pub(crate) fn label(&self) -> String {
+    pub(super) fn label(&self) -> String {
         tricorn_meta::gvk::qualify(&self.resource.plural, &self.resource.group)
     }
 }
 
-/// All resources, subresources left out, and whether every group could be asked.
-pub(crate) async fn resources(client: &Client) -> Result<(Vec<Found>, bool), RequestError> {
+/// All resources but subresources, and whether every group answered.
+pub(super) async fn resources(client: &Client) -> Result<(Vec<ServedResource>, bool), RequestError> {
     let (core, groups) = join(client.list_core_api_resources("v1"), client.list_api_groups()).await;
     let core = core.context("discover", || "the core group".to_owned())?;
-    let mut all: Vec<Found> = core.resources.iter().filter_map(|resource| found("", "v1", resource)).collect();
+    let mut all: Vec<ServedResource> = core.resources.iter().filter_map(|resource| served("", "v1", resource)).collect();
     let mut versions = Vec::new();
     for mut group in groups.context("discover", || "the API groups".to_owned())?.groups {
         // Not every kind of a group is in its preferred version.
@@ -51,7 +51,7 @@ pub(crate) async fn resources(client: &Client) -> Result<(Vec<Found>, bool), Req
         match list {
             Ok(list) => {
                 let new = list.resources.iter().filter(|resource| known.insert((group.clone(), resource.name.clone())));
-                all.extend(new.filter_map(|resource| found(&group, &version, resource)));
+                all.extend(new.filter_map(|resource| served(&group, &version, resource)));
             }
             Err(error) => {
                 debug!(group, version, %error, "an API group could not be discovered");
@@ -62,12 +62,12 @@ pub(crate) async fn resources(client: &Client) -> Result<(Vec<Found>, bool), Req
     Ok((all, complete))
 }
 
-fn found(group: &str, version: &str, resource: &APIResource) -> Option<Found> {
+fn served(group: &str, version: &str, resource: &APIResource) -> Option<ServedResource> {
     if resource.name.contains('/') {
         return None;
     }
     let kind = GroupVersionKind::gvk(group, version, &resource.kind);
-    Some(Found {
+    Some(ServedResource {
         resource: ApiResource::from_gvk_with_plural(&kind, &resource.name),
         namespaced: resource.namespaced,
         verbs: resource.verbs.clone(),

@@ -1,0 +1,88 @@
+//! Writes EndpointSlices for the two controllers that manage some.
+
+mod plan;
+
+use std::sync::Arc;
+
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::ResourceExt;
+use tricorn_client::{Deletion, Index, Key, Next, Objects, RequestError};
+
+pub(super) use self::plan::Desired;
+use self::plan::{MANAGED_BY, SERVICE_NAME};
+use crate::framework::expectations::Expectations;
+use crate::framework::{Builder, Context};
+
+/// Keeps the slices that carry one manager's label as that manager wants them.
+pub(super) struct SliceWriter {
+    manager: &'static str,
+    /// By `manager/namespace/service`.
+    slices: Index<EndpointSlice>,
+    expectations: Expectations,
+    objects: Objects,
+}
+
+/// The manager of a slice, and its Service.
+fn service_of(slice: &EndpointSlice) -> Option<(&String, Key)> {
+    Some((slice.labels().get(MANAGED_BY)?, Key::new(slice.namespace()?, slice.labels().get(SERVICE_NAME)?)))
+}
+
+fn by_service(slice: &EndpointSlice) -> Vec<String> {
+    Vec::from_iter(service_of(slice).map(|(manager, service)| format!("{manager}/{service}")))
+}
+
+impl SliceWriter {
+    /// Also queues the Service of each of `manager`'s slices that changes.
+    pub(super) fn watch(builder: &mut Builder, context: &Context, manager: &'static str) -> Arc<Self> {
+        let slices = builder.index(by_service);
+        let this = Arc::new(Self { manager, slices, expectations: Expectations::default(), objects: context.objects() });
+        let own = this.clone();
+        builder.on_change(this.slices.informer(), move |change, queue| {
+            let managed = |slice: &EndpointSlice| service_of(slice).filter(|(of, _)| *of == manager).map(|(_, service)| service);
+            if let Some(service) = managed(change.latest()) {
+                own.expectations.saw(&service, change);
+                queue.add(service);
+            }
+            if let Some(former) = change.old().and_then(|old| managed(old)) {
+                queue.add(former);
+            }
+        });
+        this
+    }
+
+    /// Drops what is remembered about a Service that is gone.
+    pub(super) fn forget(&self, service: &Key) {
+        self.expectations.forget(service);
+    }
+
+    /// Creates, updates and deletes the slices of a Service. Deletions come last, so that no endpoint is missing in between.
+    pub(super) async fn write(&self, service: &Key, desired: Desired) -> Result<Next, RequestError> {
+        if let Some(left) = self.expectations.left(service) {
+            return Ok(Next::After(left));
+        }
+        self.forget(service);
+        let plan = desired.plan(self.slices.get(&format!("{}/{service}", self.manager)));
+        if !plan.create.is_empty() || !plan.delete.is_empty() {
+            self.expectations.expect(service, plan.create.len(), &plan.delete, self.slices.informer());
+        }
+        let mut failure = None;
+        for slice in &plan.create {
+            if let Err(error) = self.objects.create(slice).await {
+                self.expectations.created(service);
+                failure = Some(error).filter(|error| !error.is_namespace_terminating()).or(failure);
+            }
+        }
+        for slice in &plan.update {
+            failure = self.objects.update(slice).await.err().or(failure);
+        }
+        for slice in &plan.delete {
+            let uid = slice.uid().unwrap_or_default();
+            if let Err(error) = self.objects.delete::<EndpointSlice>(service.namespace(), &slice.name_any(), &Deletion::of_uid(&uid)).await
+            {
+                self.expectations.deleted(service, &uid);
+                failure = Some(error);
+            }
+        }
+        failure.map_or_else(|| Ok(self.expectations.left(service).map_or(Next::Done, Next::After)), Err)
+    }
+}

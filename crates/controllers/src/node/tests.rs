@@ -1,0 +1,95 @@
+//! The node controllers under their role.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use std::time::Duration;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
+use serde_json::json;
+
+use super::taints;
+use crate::Config;
+use crate::framework::harness::Harness;
+use crate::framework::pods;
+
+const CONTROLLER: &str = "node-controller";
+/// Long, so that no node falls silent because the test runs slowly.
+const GRACE: Duration = Duration::from_hours(1);
+
+async fn start() -> Harness {
+    Harness::with_config(&[CONTROLLER], Config { node_monitor_grace: GRACE, ..Config::default() }).await
+}
+
+async fn post_ready(h: &Harness, name: &str) {
+    let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": Time(h.clock.now())});
+    h.patch_status::<Node>(name, json!({"status": {"conditions": [ready]}})).await;
+    h.wait_for::<Node>(name, |node| taints(node).is_empty()).await;
+}
+
+async fn add_node(h: &Harness, name: &str) {
+    h.create::<Node>(json!({"metadata": {"name": name}})).await;
+    post_ready(h, name).await;
+}
+
+async fn add_pod(h: &Harness, name: &str, node: &str, tolerated_seconds: Option<u64>) {
+    let toleration = json!({"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": tolerated_seconds});
+    let spec = json!({"nodeName": node, "tolerations": [toleration], "containers": [{"name": "c", "image": "i"}]});
+    h.create::<Pod>(json!({"metadata": {"name": name}, "spec": spec})).await;
+    h.set_ready(name, true).await;
+}
+
+fn is_evicting(node: &Node) -> bool {
+    taints(node).iter().any(|taint| taint.effect == "NoExecute")
+}
+
+#[tokio::test]
+async fn each_node_gets_a_pod_cidr_that_no_other_has() {
+    let mut h = start().await;
+    let add = async |h: &Harness, name: &str| {
+        h.create::<Node>(json!({"metadata": {"name": name}})).await;
+        let cidr = |node: &Node| node.spec.as_ref()?.pod_cidr.clone();
+        cidr(&h.wait_for(name, |node| cidr(node).is_some()).await).unwrap()
+    };
+    assert_eq!([add(&h, "w2").await, add(&h, "w3").await], ["10.42.0.0/24", "10.42.1.0/24"]);
+    h.restart().await;
+    assert_eq!(add(&h, "w1").await, "10.42.2.0/24");
+    h.delete::<Node>("w2").await;
+    assert_eq!(add(&h, "w4").await, "10.42.0.0/24");
+}
+
+#[tokio::test]
+async fn pods_of_a_silent_node_are_marked_not_ready_and_evicted_when_their_toleration_ends() {
+    let h = start().await;
+    add_node(&h, "silent").await;
+    add_node(&h, "healthy").await;
+    add_pod(&h, "evicted", "silent", Some(600)).await;
+    add_pod(&h, "tolerant", "silent", None).await;
+    h.advance(GRACE / 2).await;
+    let spec = json!({"renewTime": MicroTime(h.clock.now())});
+    h.create::<Lease>(json!({"metadata": {"name": "healthy", "namespace": "kube-node-lease"}, "spec": spec})).await;
+    h.advance(GRACE / 2).await;
+
+    h.wait_for("silent", is_evicting).await;
+    assert!(!pods::is_deleting(&h.wait_for::<Pod>("evicted", |pod| !pods::is_ready(pod)).await));
+    h.advance(Duration::from_secs(600)).await;
+    let evicted = h.wait_for("evicted", pods::is_deleting).await;
+    assert_eq!(pods::condition(&evicted, "DisruptionTarget").unwrap().reason.as_deref(), Some("DeletionByTaintManager"));
+    assert!(!pods::is_deleting(&h.get("tolerant").await.unwrap()));
+    assert_eq!(taints(&h.get("healthy").await.unwrap()), []);
+    post_ready(&h, "silent").await;
+}
+
+#[tokio::test]
+async fn nothing_is_evicted_while_no_node_is_ready() {
+    let h = start().await;
+    add_node(&h, "w1").await;
+    add_node(&h, "w2").await;
+    h.advance(GRACE).await;
+    h.wait_list::<Node>(|nodes| nodes.iter().all(|node| taints(node).len() == 1 && !is_evicting(node))).await;
+    h.advance(Duration::from_secs(60)).await;
+    assert!(!h.list::<Node>().await.iter().any(is_evicting));
+
+    post_ready(&h, "w1").await;
+    h.wait_for("w2", is_evicting).await;
+}
