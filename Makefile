@@ -52,8 +52,9 @@ fix: setup-build ## Format, and let clippy mend what it can
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-bench: setup-run setup-test dist ## Measure, side by side with Debian's etcd and with kube-apiserver in the same run
-	upstream=$$(deploy/upstream) && $(DIST) bench report $${upstream:+--kube-apiserver $$upstream/kube-apiserver}
+bench: setup-run setup-test dist ## Measure, side by side with Debian's etcd, kube-apiserver and CoreDNS in the same run
+	upstream=$$(deploy/upstream) && coredns=$$(deploy/conda coredns=1.8.4) && \
+	  $(DIST) bench report $${upstream:+--kube-apiserver $$upstream/kube-apiserver} $${coredns:+--coredns $$coredns/coredns}
 
 sim: setup-build ## Play SEEDS seeds (1000) of the store under simulation, from SEED (1) on
 	$(CARGO) run --release --package tricorn-sim -- --seeds $(or $(SEEDS),1000) --seed $(or $(SEED),1)

@@ -21,6 +21,10 @@ pub struct ApiServerConfig {
     pub service_network: Ipv4Addr,
     /// Its prefix length in bits.
     pub service_prefix_bits: u8,
+    /// The cluster DNS address. A Service gets it only by naming it.
+    pub cluster_dns: Option<Ipv4Addr>,
+    /// Whether only Services in `kube-system` may name that address. One that has it replaces the built-in DNS server for all pods.
+    pub reserve_cluster_dns: bool,
     /// Signs service account tokens.
     pub service_account_key: Arc<ServiceAccountKey>,
     /// Checks service account tokens.
@@ -74,6 +78,8 @@ impl ApiServerConfig {
             advertise_port,
             service_network: Ipv4Addr::new(10, 43, 0, 0),
             service_prefix_bits: 16,
+            cluster_dns: None,
+            reserve_cluster_dns: false,
             service_account_verifier: service_account_key.verifier(vec![issuer.clone()]),
             service_account_key,
             issuer,

@@ -107,7 +107,11 @@ pub async fn between_apis(ours: &[ApiArgs], upstream: &ApiArgs, rounds: usize, p
 }
 
 /// Has `measure` run its loads on our side and on the peer's, so many times each. Each round takes the next way to a side.
-async fn in_turns<S>(sides: [&[S]; 2], rounds: usize, measure: impl AsyncFn(&S) -> Result<Vec<Measurement>>) -> Result<Vec<Pair>> {
+pub(crate) async fn in_turns<S>(
+    sides: [&[S]; 2],
+    rounds: usize,
+    measure: impl AsyncFn(&S) -> Result<Vec<Measurement>>,
+) -> Result<Vec<Pair>> {
     let mut loads: Vec<[Vec<Measurement>; 2]> = Vec::new();
     for round in 0..rounds {
         // Whoever goes first differs from round to round.

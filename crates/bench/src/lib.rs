@@ -8,6 +8,7 @@ pub mod compare;
 mod connect;
 mod crowd;
 mod detour;
+pub mod dns;
 mod etcd;
 pub mod failover;
 mod fan_out;

@@ -1,7 +1,7 @@
 //! Services in, rules out: a pure function, tested by tables.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
@@ -22,6 +22,8 @@ pub struct CompileConfig {
     pub cluster_cidr: String,
     /// Whether node ports answer on loopback addresses too.
     pub localhost_node_ports: bool,
+    /// The address at which the node itself serves cluster DNS, unless a Service has it as its cluster IP.
+    pub dns_address: Option<IpAddr>,
 }
 
 /// The mark of packets whose source is to be rewritten.
@@ -32,6 +34,9 @@ pub fn compile(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], config:
     let mut compiler = Compiler { rules: Ruleset::default(), config };
     compiler.fixed();
     let ports = service_ports(services, slices, &config.node_name);
+    if let Some(address) = config.dns_address.filter(|address| ports.iter().all(|port| port.cluster_ip != *address)) {
+        compiler.node_dns(address);
+    }
     for port in &ports {
         compiler.service(port);
     }
@@ -88,6 +93,20 @@ impl Compiler<'_> {
             "! -s 127.0.0.0/8 -d 127.0.0.0/8 -m comment --comment \"block incoming localnet connections\" \
              -m conntrack ! --ctstate RELATED,ESTABLISHED,DNAT -j DROP",
         );
+    }
+
+    /// Lets DNS queries pass the host's firewall, and skip the rules of all Services: those take time, and a Service could name the
+    /// address as an external IP.
+    fn node_dns(&mut self, address: IpAddr) {
+        let to_dns = format!("{} -d {address}", comment("cluster DNS on this node"));
+        self.rules.nat.rule("KUBE-SERVICES", format!("{to_dns} -j RETURN"));
+        for chain in ["KUBE-SERVICES", "KUBE-EXTERNAL-SERVICES"] {
+            self.rules.filter.rule(chain, format!("{to_dns} -j RETURN"));
+        }
+        for protocol in ["udp", "tcp"] {
+            let rule = format!("{to_dns} -s {} -m {protocol} -p {protocol} --dport 53 -j ACCEPT", self.config.cluster_cidr);
+            self.rules.filter.rule("KUBE-NODEPORTS", rule);
+        }
     }
 
     /// The last rule of KUBE-SERVICES: what is for this node itself may be for a node port.

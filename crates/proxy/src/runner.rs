@@ -1,6 +1,6 @@
 //! The proxy at work: caches of Services, EndpointSlices and Nodes on one side, the kernel on the other.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tricorn_client::{Informers, Shared};
+use tricorn_client::{Informer, Informers, Subscription};
 
 use crate::apply::Applier;
 use crate::compile::{CompileConfig, compile};
@@ -37,6 +37,8 @@ pub struct ProxyConfig {
     pub node_name: String,
     /// The range of all pods' addresses.
     pub cluster_cidr: String,
+    /// The address at which the node itself serves cluster DNS, if it does.
+    pub dns_address: Option<IpAddr>,
     /// Where /healthz and /livez are served; none for nowhere.
     pub health_address: Option<SocketAddr>,
     /// Whether routes to other nodes' pods are made.
@@ -49,6 +51,7 @@ impl ProxyConfig {
         Self {
             node_name: node_name.into(),
             cluster_cidr: "10.42.0.0/16".to_owned(),
+            dns_address: None,
             health_address: Some(SocketAddr::from(([0, 0, 0, 0], 10256))),
             routes: true,
         }
@@ -57,16 +60,15 @@ impl ProxyConfig {
 
 /// Runs the proxy until `shutdown`. Rules and routes stay in the kernel when it ends, so that a restart is not noticed;
 /// [`crate::cleanup`] takes them away.
-pub fn run(config: ProxyConfig, client: kube::Client, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-    Box::pin(tricorn_client::persist("the proxy", shutdown.clone(), move || keep(config.clone(), client.clone(), shutdown.clone())))
+pub fn run(config: ProxyConfig, informers: Informers, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(tricorn_client::persist("the proxy", shutdown.clone(), move || keep(config.clone(), informers.clone(), shutdown.clone())))
 }
 
-async fn keep(config: ProxyConfig, client: kube::Client, shutdown: CancellationToken) {
+async fn keep(config: ProxyConfig, informers: Informers, shutdown: CancellationToken) {
     sysctl::prepare().await;
-    // The watches end with the proxy even if only the proxy ends.
+    // The health check listeners end with the proxy even if only the proxy ends.
     let stop = shutdown.child_token();
     let _ending = stop.clone().drop_guard();
-    let informers = Informers::new(client, stop.clone());
     let health = Health::default();
     let worker = Worker::new(&config, &informers, health.clone());
     let serve = async {
@@ -82,29 +84,28 @@ async fn keep(config: ProxyConfig, client: kube::Client, shutdown: CancellationT
         () = worker.run(&stop) => {}
         () = routes => {}
     }
-    stop.cancel();
-    let waited = tokio::time::timeout(Duration::from_secs(5), informers.stopped()).await;
-    if waited.is_err() {
-        tracing::warn!("watches of the proxy did not end within 5 s");
-    }
 }
 
-/// A bell that every change of a cache rings.
-fn bell<K: kube::Resource + Send + Sync + 'static>(cache: &Shared<K>, notify: &Arc<Notify>, health: Option<&Health>) {
+/// Wakes `notify` at every change of the cache, until the subscription is dropped.
+fn notify_on_change<K: kube::Resource + Send + Sync + 'static>(
+    cache: &Informer<K>,
+    notify: &Arc<Notify>,
+    health: Option<&Health>,
+) -> Subscription {
     let (notify, health) = (notify.clone(), health.cloned());
-    cache.on_change(move |_| {
+    cache.subscribe(move |_| {
         if let Some(health) = &health {
             health.waiting();
         }
         notify.notify_one();
-    });
+    })
 }
 
 struct Worker {
     config: ProxyConfig,
-    services: Shared<Service>,
-    slices: Shared<EndpointSlice>,
-    nodes: Shared<Node>,
+    services: Informer<Service>,
+    slices: Informer<EndpointSlice>,
+    nodes: Informer<Node>,
     changed: Arc<Notify>,
     health: Health,
     applier: Applier,
@@ -114,7 +115,7 @@ struct Worker {
 
 impl Worker {
     fn new(config: &ProxyConfig, informers: &Informers, health: Health) -> Self {
-        let worker = Self {
+        Self {
             config: config.clone(),
             services: informers.of(),
             slices: informers.of(),
@@ -124,14 +125,13 @@ impl Worker {
             applier: Applier::default(),
             checks: NodePortChecks::default(),
             known: Vec::new(),
-        };
-        bell(&worker.services, &worker.changed, Some(&worker.health));
-        bell(&worker.slices, &worker.changed, Some(&worker.health));
-        worker
+        }
     }
 
     async fn run(mut self, stop: &CancellationToken) {
-        // Half a picture would take away what works: nothing is written before all is known.
+        let _services = notify_on_change(&self.services, &self.changed, Some(&self.health));
+        let _slices = notify_on_change(&self.slices, &self.changed, Some(&self.health));
+        // Rules made from a partial list would cut off working Services.
         tokio::select! {
             () = stop.cancelled() => return,
             () = async { tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced()); } => {}
@@ -179,6 +179,7 @@ impl Worker {
             zone: node::zone(&nodes, own),
             cluster_cidr: self.config.cluster_cidr.clone(),
             localhost_node_ports: true,
+            dns_address: self.config.dns_address,
         };
         let wanted = compile(&services, &slices, &compile_config);
         let changed = self.applier.apply(&wanted).await?;
@@ -205,9 +206,9 @@ fn leaving(node: &Node) -> bool {
 
 /// Keeps routes to the pods of all other nodes.
 async fn keep_routes(config: &ProxyConfig, informers: &Informers, stop: &CancellationToken) {
-    let nodes: Shared<Node> = informers.of();
+    let nodes: Informer<Node> = informers.of();
     let changed = Arc::new(Notify::new());
-    bell(&nodes, &changed, None);
+    let _nodes = notify_on_change(&nodes, &changed, None);
     tokio::select! {
         () = stop.cancelled() => return,
         () = nodes.synced() => {}

@@ -57,6 +57,20 @@ pub struct Settings {
     pub cluster_domain: String,
 }
 
+/// A built-in component that `tricorn server --disable` switches off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Addon {
+    /// The DNS server in every agent
+    Dns,
+    /// The StorageClass local-path and its provisioner
+    LocalStorage,
+    /// One that only a newer server knows
+    #[serde(other)]
+    #[value(skip)]
+    Unknown,
+}
+
 /// A worker asks for its certificates. Private keys stay with it.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct JoinAgent {
@@ -87,6 +101,9 @@ pub struct AgentKit {
     pub servers: Vec<String>,
     /// What the cluster has agreed on.
     pub settings: Settings,
+    /// The components that are switched off.
+    #[serde(default)]
+    pub disabled: Vec<Addon>,
 }
 
 /// A server about itself.

@@ -127,7 +127,8 @@ impl Server {
             return Ok(spare);
         }
         let taken = self.registry.cache(addresses);
-        let is_free = |address: &Ipv4Addr| taken.get(&addresses.key("", &address.to_string())).is_none();
+        let is_free =
+            |address: &Ipv4Addr| Some(*address) != self.config.cluster_dns && taken.get(&addresses.key("", &address.to_string())).is_none();
         for _ in 0..ATTEMPTS {
             let Some(free) = self.among_open(|open| candidates(&open.block).find(is_free)).await? else { break };
             let free = free.to_string();
@@ -149,6 +150,11 @@ impl Server {
             Status::invalid("", "Service", target.name, vec![error])
         };
         let Ok(address) = wanted.parse::<Ipv4Addr>() else { return Err(invalid("not a valid IPv4 address")) };
+        if self.config.reserve_cluster_dns && Some(address) == self.config.cluster_dns && target.namespace != "kube-system" {
+            return Err(invalid(
+                "it is the cluster DNS address: create the Service in kube-system, or start the servers with --disable dns",
+            ));
+        }
         let allocator = &self.allocator;
         let while_open = || async {
             let condition = self.among_open(|open| open.block.contains(address).then(|| open.condition(&allocator.ranges))).await?;

@@ -486,3 +486,22 @@ async fn addresses_that_another_kubernetes_has_given_go_with_their_services() {
     assert_eq!(allocated(&world, addresses).await, ["10.43.0.9"]);
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cluster_dns_address_goes_only_to_a_system_service_that_names_it() {
+    let world = World::with(|config| {
+        // The range has only this address and that of the Service `kubernetes`.
+        (config.service_prefix_bits, config.cluster_dns, config.reserve_cluster_dns) = (30, Some(Ipv4Addr::new(10, 43, 0, 2)), true);
+    })
+    .await;
+    let service = |name: &str, address: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": address, "ports": [{"port": 53}]}});
+    // Whether or not the server has created that Service yet, its address is taken after this.
+    world.post(SERVICES, &service("first", "10.43.0.1")).await;
+    for (address, cause) in [("", "range is full"), ("10.43.0.2", "cluster DNS address")] {
+        let (_, refusal) = world.post(SERVICES, &service("a", address)).await;
+        assert!(refusal["message"].as_str().is_some_and(|message| message.contains(cause)), "{refusal}");
+    }
+    world.post("/api/v1/namespaces", &json!({"metadata": {"name": "kube-system"}})).await;
+    world.create("/api/v1/namespaces/kube-system/services", &service("kube-dns", "10.43.0.2")).await;
+    world.stop().await;
+}

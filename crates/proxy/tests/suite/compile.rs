@@ -8,7 +8,13 @@ use serde_json::{Value, json};
 use tricorn_proxy::{CompileConfig, Ruleset, compile, endpoint_chain, service_chain, service_ports};
 
 fn config() -> CompileConfig {
-    CompileConfig { node_name: "w1".into(), zone: Some("a".into()), cluster_cidr: "10.42.0.0/16".into(), localhost_node_ports: true }
+    CompileConfig {
+        node_name: "w1".into(),
+        zone: Some("a".into()),
+        cluster_cidr: "10.42.0.0/16".into(),
+        localhost_node_ports: true,
+        dns_address: None,
+    }
 }
 
 /// Service default/web, port http 80/TCP on 10.43.0.5, with `spec` merged over it.
@@ -235,4 +241,12 @@ fn a_service_that_would_take_millions_of_rules_is_left_out() {
         let addresses: Vec<String> = (0..addresses).map(|n| format!("192.0.2.{n}")).collect();
         assert_eq!(service_ports(&[web(json!({ "ports": ports, "externalIPs": addresses }))], &[], "w1").len(), served);
     }
+}
+
+#[test]
+fn only_a_cluster_ip_takes_the_dns_address_from_the_node() {
+    let config = CompileConfig { dns_address: Some([10, 43, 0, 10].into()), ..config() };
+    let first_rule = |spec| compile(&[web(spec)], &[slice(&["10.42.0.2@w1"])], &config).nat.get("KUBE-SERVICES").unwrap()[0].clone();
+    assert!(first_rule(json!({"externalIPs": ["10.43.0.10"]})).ends_with("-d 10.43.0.10 -j RETURN"));
+    assert!(first_rule(json!({"clusterIP": "10.43.0.10", "clusterIPs": ["10.43.0.10"]})).contains("-d 10.43.0.10 --dport 80 -j KUBE-SVC-"));
 }

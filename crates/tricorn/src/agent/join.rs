@@ -1,12 +1,12 @@
 //! How a worker enters its cluster, and what it remembers of it.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tricorn_client::{ClientIdentity, RemoteConfig, Servers, remote};
@@ -15,7 +15,7 @@ use tricorn_pki::{RotatingIdentity, certificate_info};
 
 use super::Config;
 use crate::https::{authority_hash, check_directory, join, read_token, server_uri};
-use crate::protocol::{AgentKit, JoinAgent, RENEW_BEFORE, Settings};
+use crate::protocol::{Addon, AgentKit, BASE, JoinAgent, RENEW_BEFORE, Settings};
 
 const FILE: &str = "agent.json";
 /// A running worker looks this often whether its certificates run out, if not sooner.
@@ -38,6 +38,9 @@ pub struct Membership {
     pub servers: Vec<String>,
     /// What the cluster has agreed on.
     pub settings: Settings,
+    /// The components that the servers have switched off.
+    #[serde(default)]
+    pub disabled: Vec<Addon>,
     /// The cluster keeps the name for this worker's keys. It does not for one that joined before clusters did so.
     #[serde(default)]
     name_is_kept: bool,
@@ -96,37 +99,45 @@ pub async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<M
     kit.map(|kit| keep(config, pki, kit)).transpose()
 }
 
-/// Keeps a running worker's membership up to date. Returns when it should be started again: it has new certificates, or none that count.
+/// Keeps a running worker's membership up to date. Returns when it should be started again: it has new certificates or none that count,
+/// or DNS was switched on or off.
 pub async fn upkeep(config: &Config, known: &Membership) -> Result<()> {
     let client = known.client("node")?;
     tokio::select! {
         () = renewal(config, known) => Ok(()),
-        never = follow_servers(config, known.clone(), client) => match never {},
+        () = follow_servers(config, known.clone(), client) => Ok(()),
     }
 }
 
 /// Learns of servers that have joined or gone: one day none may be left of those that the worker began with.
-async fn follow_servers(config: &Config, mut known: Membership, client: kube::Client) -> Infallible {
+/// Returns when DNS has been switched on or off.
+async fn follow_servers(config: &Config, mut known: Membership, client: kube::Client) {
     loop {
-        let learn = async {
-            let request = http::Request::get("/tricorn/v1/servers").body(Vec::new())?;
-            let servers: Vec<String> = tokio::time::timeout(DEADLINE, client.request(request)).await.context("no answer in time")??;
-            anyhow::Ok(servers)
+        let (servers, disabled) = tokio::join!(fetch(&client, "servers"), fetch(&client, "disabled"));
+        let now = Membership {
+            servers: servers.unwrap_or_else(|| known.servers.clone()),
+            disabled: disabled.unwrap_or_else(|| known.disabled.clone()),
+            ..known.clone()
         };
-        match learn.await {
-            Ok(servers) if servers != known.servers => {
-                tracing::info!(servers = servers.join(","), "the cluster has other servers now");
-                let now = Membership { servers, ..known.clone() };
-                match now.save(config) {
-                    Ok(()) => known = now,
-                    Err(error) => tracing::warn!(error = format!("{error:#}"), "the list of servers could not be kept"),
-                }
+        if (&now.servers, &now.disabled) != (&known.servers, &known.disabled) {
+            tracing::info!(servers = now.servers.join(","), disabled = ?now.disabled, "the servers or the disabled components have changed");
+            match now.save(config) {
+                Ok(()) if now.disabled.contains(&Addon::Dns) != known.disabled.contains(&Addon::Dns) => return,
+                Ok(()) => known = now,
+                Err(error) => tracing::warn!(error = format!("{error:#}"), "failed to save {FILE}"),
             }
-            Ok(_) => {}
-            Err(error) => tracing::debug!(error = format!("{error:#}"), "the list of servers could not be had"),
         }
         tokio::time::sleep(ASK_FOR_SERVERS).await;
     }
+}
+
+/// The answer of one of the servers' own routes. None if there is none just now.
+async fn fetch<T: DeserializeOwned>(client: &kube::Client, route: &str) -> Option<T> {
+    let answer = async {
+        let request = http::Request::get(format!("{BASE}/{route}")).body(Vec::new())?;
+        anyhow::Ok(tokio::time::timeout(DEADLINE, client.request(request)).await.context("no answer in time")??)
+    };
+    answer.await.inspect_err(|error| tracing::debug!(route, error = format!("{error:#}"), "failed to ask the servers")).ok()
 }
 
 async fn renewal(config: &Config, known: &Membership) {
@@ -200,6 +211,7 @@ fn keep(config: &Config, pki: PathBuf, kit: AgentKit) -> Result<Membership> {
         name: config.name.clone(),
         servers: kit.servers,
         settings: kit.settings,
+        disabled: kit.disabled,
         name_is_kept: true,
         pki,
         in_use: Arc::default(),

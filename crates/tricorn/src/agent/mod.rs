@@ -1,20 +1,27 @@
-//! One worker: its way into the cluster, the kubelet, the proxy.
+//! One worker: its way into the cluster, the kubelet, the proxy and DNS.
 
+mod dns;
 mod join;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use k8s_openapi::api::core::v1::Taint;
 use tokio_util::sync::CancellationToken;
+use tricorn_client::{Informers, Recorder};
 use tricorn_kubelet::{Kubelet, KubeletConfig};
 use tricorn_proxy::ProxyConfig;
 
 use crate::lock;
+use crate::protocol::Addon;
 use join::Membership;
+
+/// How long the watches may take to end.
+const WATCH_SHUTDOWN: Duration = Duration::from_secs(5);
 
 /// Everything a worker is told.
 #[derive(Clone, Debug)]
@@ -78,18 +85,44 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     Ok(())
 }
 
-/// The kubelet and the proxy of one membership.
+/// The kubelet, the proxy and the DNS server of one membership.
 async fn serve(config: &Config, membership: &Membership, stop: CancellationToken) -> Result<()> {
     let node = membership.client("node")?;
-    let proxy = membership.client("proxy")?;
+    let client = membership.client("proxy")?;
     let kubelet = kubelet_config(config, membership)?;
-    let proxy_config = ProxyConfig { cluster_cidr: membership.settings.cluster_cidr.clone(), ..ProxyConfig::new(&config.name) };
+    let mut dns = dns::config(config, &membership.settings)?;
+    if let Some(disabled) = dns.take_if(|_| membership.disabled.contains(&Addon::Dns)) {
+        tracing::info!("the built-in DNS server is disabled");
+        tricorn_dns::release(disabled.address.ip()).await;
+    }
+    let proxy = ProxyConfig {
+        cluster_cidr: membership.settings.cluster_cidr.clone(),
+        dns_address: dns.as_ref().map(|dns| dns.address.ip()),
+        ..ProxyConfig::new(&config.name)
+    };
     tracing::info!(node = config.name, servers = membership.servers.join(","), "this worker is part of the cluster");
     let ending = stop.child_token();
-    let proxying = tokio::spawn(tricorn_proxy::run(proxy_config, proxy, ending.clone()));
+    let informers = Informers::new(client.clone(), ending.clone());
+    let mut network = tokio::task::JoinSet::new();
+    network.spawn(tricorn_proxy::run(proxy, informers.clone(), ending.clone()));
+    if let Some(dns) = dns {
+        let (recorder, recording) = Recorder::new(client.clone(), "cluster-dns", &config.name, ending.clone());
+        let serving = tricorn_dns::run(dns, informers.clone(), client, recorder, ending.clone());
+        network.spawn(recording);
+        network.spawn(async {
+            if let Err(error) = serving.await {
+                tracing::error!(%error, "the DNS server has stopped: pods on this node resolve no names");
+            }
+        });
+    }
     let ran = Kubelet::run(kubelet, node, stop).await;
     ending.cancel();
-    proxying.await.context("end the proxy")?;
+    while let Some(ended) = network.join_next().await {
+        ended.context("stop the proxy and the DNS server")?;
+    }
+    if tokio::time::timeout(WATCH_SHUTDOWN, informers.stopped()).await.is_err() {
+        tracing::warn!("the watches of the proxy and the DNS server did not stop within {WATCH_SHUTDOWN:?}");
+    }
     ran.map_err(|error| anyhow!(error).context(format!("run the node {}", config.name)))
 }
 

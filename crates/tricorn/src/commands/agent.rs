@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Taint;
 use super::{own_address, own_name};
 use crate::{agent, logging, signals};
 
-/// Runs one worker: a kubelet on a containerd of its own, and the proxy. It keeps a list of all servers and moves on when one fails.
+/// Runs one worker: a kubelet on a containerd of its own, the proxy and cluster DNS. It keeps a list of all servers and moves on when one fails.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  tricorn agent --server https://10.0.0.1:6443 --token-file /root/agent-token\n  tricorn agent --server https://10.0.0.1:6443,https://10.0.0.2:6443 --token TC1... --node-label disk=fast"

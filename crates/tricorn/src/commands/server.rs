@@ -13,7 +13,7 @@ use tricorn_store::Timing;
 
 use super::etcd::{age_or_none, auto_compaction, timing};
 use super::{own_address, own_name};
-use crate::protocol::Settings;
+use crate::protocol::{Addon, Settings};
 use crate::{logging, open_files, server, signals};
 
 /// Runs one server of the highly available group: the store, the Kubernetes API, and, where it leads, scheduler and controllers.
@@ -64,12 +64,16 @@ pub struct Args {
     /// The range of Service addresses, for a new cluster
     #[arg(long, env = "TRICORN_SERVICE_CIDR", default_value = "10.43.0.0/16")]
     service_cidr: String,
-    /// The address of the cluster's DNS, for a new cluster
-    #[arg(long, env = "TRICORN_CLUSTER_DNS", default_value = "10.43.0.10")]
-    cluster_dns: IpAddr,
+    /// The cluster DNS address, for a new cluster. One outside --service-cidr names a DNS server of your own [default: the tenth address
+    /// of --service-cidr]
+    #[arg(long, env = "TRICORN_CLUSTER_DNS")]
+    cluster_dns: Option<IpAddr>,
     /// The domain of the cluster's DNS, for a new cluster
     #[arg(long, env = "TRICORN_CLUSTER_DOMAIN", default_value = "cluster.local")]
     cluster_domain: String,
+    /// Built-in components to switch off; the same on all servers
+    #[arg(long, env = "TRICORN_DISABLE", value_delimiter = ',', value_name = "COMPONENT")]
+    disable: Vec<Addon>,
     /// How long a node may be silent before it counts as lost, in seconds
     #[arg(long, env = "TRICORN_NODE_MONITOR_GRACE_PERIOD", default_value_t = 40, value_parser = clap::value_parser!(u64).range(1..=3600))]
     node_monitor_grace_period: u64,
@@ -132,6 +136,7 @@ impl Args {
             (None, bound) if !bound.is_unspecified() => bound,
             (None, _) => own_address("--advertise-address")?,
         };
+        let cluster_dns = self.cluster_dns.map_or_else(|| server::default_cluster_dns(&self.service_cidr), Ok)?;
         let config = server::Config {
             name,
             data_dir: std::path::absolute(&self.data_dir)?,
@@ -148,9 +153,10 @@ impl Args {
             settings: Settings {
                 cluster_cidr: self.cluster_cidr,
                 service_cidr: self.service_cidr,
-                cluster_dns: self.cluster_dns.to_string(),
+                cluster_dns: cluster_dns.to_string(),
                 cluster_domain: self.cluster_domain,
             },
+            disabled: self.disable,
             node_monitor_grace: Duration::from_secs(self.node_monitor_grace_period),
             quota_bytes: self.quota_backend_bytes,
             scrub_interval: self.scrub_interval,

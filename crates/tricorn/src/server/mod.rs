@@ -3,6 +3,7 @@
 mod encryption;
 mod history;
 mod lead;
+mod networks;
 mod nodes;
 mod routes;
 mod state;
@@ -10,9 +11,10 @@ mod tokens;
 mod trust;
 
 pub use encryption::EncryptionFile;
+pub use networks::default_cluster_dns;
 pub use state::ServerFile;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -30,9 +32,10 @@ use tricorn_store::{AutoCompaction, Bootstrap, End, PeerListen, PeerTls, Store, 
 use tricorn_store_rocksdb::{RocksDisk, RocksOptions};
 
 use crate::https::{check_directory, join, read_token};
-use crate::protocol::{JoinServer, ServerKit, Settings};
+use crate::protocol::{Addon, JoinServer, ServerKit, Settings};
 use crate::{lock, open_files};
 use lead::Lead;
+use networks::{check_settings, ipv4_network};
 use routes::Desk;
 use state::{Forcing, JOIN_ANEW, OR_RESTORE};
 use tokens::Tokens;
@@ -77,6 +80,8 @@ pub struct Config {
     pub tls_san: Vec<String>,
     /// What all servers agree on; taken from the cluster by one that joins.
     pub settings: Settings,
+    /// The components that are switched off.
+    pub disabled: Vec<Addon>,
     /// How long a node may be silent.
     pub node_monitor_grace: Duration,
     /// Bytes that the store may take; 0 for no bound.
@@ -220,6 +225,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
         certificates: certificates.clone(),
         tokens: tokens.clone(),
         settings: entry.settings.clone(),
+        disabled: config.disabled.clone(),
         api_port: config.api_port,
     };
     let mut api_config = config.api.over(ApiServerConfig::new(config.advertise_address, config.api_port, trust.service_account.clone()));
@@ -228,6 +234,8 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     api_config.max_connections = open_files::connections(api_config.max_connections, 12);
     api_config.service_network = service_network;
     api_config.service_prefix_bits = service_prefix_bits;
+    api_config.cluster_dns = entry.settings.cluster_dns.parse().ok();
+    api_config.reserve_cluster_dns = !config.disabled.contains(&Addon::Dns);
     api_config.token_authenticator = Some(Arc::new(tokens));
     api_config.kubelet_tls = Some(Arc::new(kubelet_tls));
     api_config.extra_routes = routes::routes(desk);
@@ -244,6 +252,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
         root_ca_pem: trust.ca.certificate_pem().to_owned(),
         cluster_cidr: entry.settings.cluster_cidr.clone(),
         node_monitor_grace: config.node_monitor_grace,
+        local_storage: !config.disabled.contains(&Addon::LocalStorage),
         ..tricorn_controllers::Config::default()
     });
     let lead = Lead { name: config.name.clone(), api: api.clone(), controllers };
@@ -364,7 +373,7 @@ async fn enter(config: &Config, stop: &CancellationToken) -> Result<Option<Entry
             config.data_dir.display()
         );
     }
-    check_networks(&config.settings.cluster_cidr, &config.settings.service_cidr)?;
+    check_settings(&config.settings)?;
     let trust = match Trust::load(&pki)? {
         Some(trust) => trust,
         None => {
@@ -531,36 +540,8 @@ async fn close(api: ApiServer, listening: Listening, registry: Registry, etcd: E
     registry.shutdown().await;
 }
 
-/// `A.B.C.D/N` as network and bits.
-fn ipv4_network(text: &str, flag: &str) -> Result<(Ipv4Addr, u8)> {
-    let parsed = text.split_once('/').and_then(|(ip, bits)| Some((ip.parse().ok()?, bits.parse().ok()?)));
-    match parsed {
-        Some((ip, bits)) if bits <= 30 => Ok((ip, bits)),
-        _ => bail!("{flag} {text}: want a network such as 10.43.0.0/16"),
-    }
-}
-
-/// Refuses networks that no cluster can work with, before one has them for ever.
-fn check_networks(pods: &str, services: &str) -> Result<()> {
-    let ((of_pods, pod_bits), (of_services, bits)) = (ipv4_network(pods, "--cluster-cidr")?, ipv4_network(services, "--service-cidr")?);
-    if !(8..=24).contains(&pod_bits) {
-        bail!("--cluster-cidr {pods}: want a prefix of 8 to 24 bits, since each node gets a /24 of it");
-    }
-    if (of_pods.to_bits() ^ of_services.to_bits()).leading_zeros() >= pod_bits.min(bits).into() {
-        bail!("--cluster-cidr {pods} and --service-cidr {services} overlap: give networks that are apart");
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
-    #[test]
-    fn a_cluster_begins_only_with_networks_that_can_work() {
-        let is_good = |pods| super::check_networks(pods, "10.43.0.0/16").is_ok();
-        assert_eq!(["10.42.0.0/16", "192.168.0.0/24", "11.0.0.0/8"].map(is_good), [true; 3]);
-        assert_eq!(["10.42.0.0", "10.42.0.0/25", "fd00::/16", "10.0.0.0/8", "10.43.7.0/24"].map(is_good), [false; 5]);
-    }
-
     #[test]
     fn a_later_restore_goes_on_behind_an_earlier_one() {
         let at = |revision: i64, seconds| revision + super::bump(revision, super::UNIX_EPOCH + super::Duration::from_secs(seconds));

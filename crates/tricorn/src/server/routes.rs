@@ -25,8 +25,8 @@ use super::nodes::{self, Claim};
 use super::tokens::{AGENT_JOINERS, SERVER_JOINERS, Tokens, seconds_now};
 use super::trust::{CERTIFICATE_LIFETIME, Certificates, Trust};
 use crate::protocol::{
-    AgentKit, BASE, CreateToken, Failure, HistoryWish, JoinAgent, JoinServer, MemberInfo, NewToken, ObjectHistory, QuotaInfo, ServerKit,
-    ServerStatus, Settings, TokenInfo, find_member,
+    Addon, AgentKit, BASE, CreateToken, Failure, HistoryWish, JoinAgent, JoinServer, MemberInfo, NewToken, ObjectHistory, QuotaInfo,
+    ServerKit, ServerStatus, Settings, TokenInfo, find_member,
 };
 
 const MASTERS: &str = "system:masters";
@@ -52,6 +52,8 @@ pub struct Desk {
     pub tokens: Tokens,
     /// What all have agreed on.
     pub settings: Settings,
+    /// The components that are switched off.
+    pub disabled: Vec<Addon>,
     /// The API's port, the same on every server.
     pub api_port: u16,
 }
@@ -151,6 +153,7 @@ pub fn routes(desk: Desk) -> Router {
     let routes = Router::new()
         .route("/status", get(status))
         .route("/servers", get(servers))
+        .route("/disabled", get(disabled))
         .route("/join/server", post(join_server))
         .route("/join/agent", post(join_agent))
         .route("/tokens", get(list_tokens).post(create_token))
@@ -215,6 +218,11 @@ async fn authority(State(desk): Shared) -> String {
 async fn servers(State(desk): Shared, Extension(user): Extension<UserInfo>) -> Answer<Vec<String>> {
     need(&user, &[NODES, AGENT_JOINERS, SERVER_JOINERS], "see the list of servers")?;
     Ok(Json(desk.servers().await?))
+}
+
+async fn disabled(State(desk): Shared, Extension(user): Extension<UserInfo>) -> Answer<Vec<Addon>> {
+    need(&user, &[NODES], "see which components are disabled")?;
+    Ok(Json(desk.disabled.clone()))
 }
 
 async fn join_server(State(desk): Shared, Extension(user): Extension<UserInfo>, Json(wish): Json<JoinServer>) -> Answer<ServerKit> {
@@ -289,6 +297,7 @@ async fn join_agent(
         proxy_crt: certify(Profile::client("system:kube-proxy", &[], CERTIFICATE_LIFETIME), &wish.proxy_key)?,
         servers: desk.servers().await?,
         settings: desk.settings.clone(),
+        disabled: desk.disabled.clone(),
     };
     tracing::info!(node = wish.name, %address, "a worker joins");
     Ok(Json(kit))
@@ -491,6 +500,7 @@ mod tests {
             certificates: Arc::new(Certificates::issue(trust.clone(), dir, "https://10.0.0.11:6443".into(), names).unwrap()),
             tokens: Tokens::new(store.clone(), trust.ca.hash()),
             settings,
+            disabled: Vec::new(),
             api_port: 6443,
         }
     }

@@ -3,6 +3,7 @@
 mod apis;
 mod calm;
 mod crowds;
+mod dns;
 mod handicaps;
 mod report;
 mod stores;
@@ -74,6 +75,11 @@ enum Verb {
     },
     /// The Kubernetes API beside kube-apiserver over etcd: all loads, in turns
     Apis(report::Args),
+    /// Cluster DNS beside CoreDNS, with few and with many Services
+    Dns(dns::Args),
+    /// The DNS server that `bench dns` measures
+    #[command(hide = true)]
+    DnsServer(dns::ServerArgs),
     /// Every figure of docs/performance.md, in one run: needs root, strace and Debian's etcd
     Report(report::Args),
 }
@@ -103,6 +109,8 @@ impl Args {
             }
             Verb::Disks { syncs, args } => forms(&handicaps::disks(&syncs, &args, scratch()?.path(), &progress).await?, Handicaps::to_text),
             Verb::Apis(args) => forms(&Box::pin(apis::run(&args, scratch()?.path(), &progress)).await?, apis::Apis::to_text),
+            Verb::Dns(args) => forms(&Box::pin(dns::run(&args, scratch()?.path(), &progress)).await?, dns::Dns::to_text),
+            Verb::DnsServer(args) => return Box::pin(dns::serve(args)).await,
             Verb::Report(args) => forms(&Box::pin(report::run(&args, scratch()?.path(), &progress)).await?, report::Report::to_text),
         }?;
         shown.finish();

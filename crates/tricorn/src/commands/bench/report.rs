@@ -13,6 +13,7 @@ use tricorn_bench::failover::first_write;
 use tricorn_testbed::{Cluster, ClusterConfig, Role, Silent, is_root, kill, start, status};
 
 use super::apis::{self, Apis};
+use super::dns::{self, Dns};
 use super::stores::{self, Stores, share_of};
 
 /// How long a cluster is left alone before its memory is looked at.
@@ -27,6 +28,9 @@ pub struct Args {
     /// The kube-apiserver to compare with; without one, our API is measured alone
     #[arg(long)]
     pub kube_apiserver: Option<PathBuf>,
+    /// The CoreDNS that the whole report compares with; without one, our DNS is measured alone
+    #[arg(long)]
+    coredns: Option<PathBuf>,
     /// Seconds that each load of the comparison runs
     #[arg(long, default_value_t = 5)]
     pub duration: u64,
@@ -59,6 +63,8 @@ pub struct Report {
     failover_ms: Vec<f64>,
     /// Loads on the Kubernetes API.
     api: Apis,
+    /// Cluster DNS.
+    dns: Dns,
     /// The store beside etcd.
     stores: Stores,
 }
@@ -79,6 +85,7 @@ impl Report {
             self.failover_ms.len()
         );
         let _ = write!(text, "\nKubernetes API\n{}", self.api.to_text());
+        let _ = write!(text, "\nCluster DNS\n{}", self.dns.to_text());
         let _ = write!(text, "\netcd v3 API, three members each, on loopback without TLS, with fsync\n{}", self.stores.to_text());
         text
     }
@@ -94,6 +101,8 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Report>
     }
     let stores = stores::run(args, dir, progress).await?;
     let api = apis::run(args, dir, progress).await?;
+    let dns = dns::Args { coredns: args.coredns.clone(), services: dns::SERVICES.into(), duration: args.duration, rounds: args.rounds };
+    let dns = dns::run(&dns, dir, progress).await?;
     progress("three servers, fresh");
     let binary = super::own_file()?;
     let mut config = ClusterConfig::new(dir.join("c"), binary);
@@ -109,7 +118,7 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Report>
     let measured = measure(args, &cluster, progress).await;
     cluster.down().await?;
     let (restarted_seconds, server_rss_bytes, worker_rss_bytes, failover_ms) = measured?;
-    Ok(Report { fresh_seconds, restarted_seconds, server_rss_bytes, worker_rss_bytes, failover_ms, api, stores })
+    Ok(Report { fresh_seconds, restarted_seconds, server_rss_bytes, worker_rss_bytes, failover_ms, api, dns, stores })
 }
 
 type Measured = (f64, Vec<u64>, Vec<u64>, Vec<f64>);

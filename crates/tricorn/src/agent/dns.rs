@@ -1,0 +1,70 @@
+//! The settings of the agent's DNS server.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use ipnet::IpNet;
+use tricorn_dns::DnsConfig;
+use tricorn_kubelet::ResolvConf;
+
+use super::Config;
+use crate::open_files;
+use crate::protocol::Settings;
+
+const PORT: u16 = 53;
+/// The most TCP connections, and the most forwarded queries in flight, where the limit on open files allows it.
+const CAPACITY: usize = 1024;
+/// The address that clusters once got whatever their Service range was.
+const FORMER_DEFAULT: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 43, 0, 10));
+
+/// The settings of the DNS server. None if the cluster DNS address is that of a DNS server outside the cluster.
+pub fn config(agent: &Config, settings: &Settings) -> Result<Option<DnsConfig>> {
+    let address: IpAddr = settings.cluster_dns.parse().context("read the cluster DNS address")?;
+    let pods: IpNet = settings.cluster_cidr.parse().context("read the pod address range")?;
+    let services: IpNet = settings.service_cidr.parse().context("read the Service address range")?;
+    if !may_claim(address, pods, services) {
+        tracing::info!(%address, "the cluster DNS address is outside the Service range: the built-in DNS server is off");
+        return Ok(None);
+    }
+    // This server runs in the host's network, so it can use a local stub such as systemd-resolved's, which pods cannot.
+    let path = agent.resolv_conf.clone().unwrap_or_else(|| PathBuf::from("/etc/resolv.conf"));
+    let nameservers = move || {
+        let listed = ResolvConf::read(&path).map_err(std::io::Error::other)?.nameservers;
+        Ok(listed.iter().filter_map(|server| Some(SocketAddr::new(server.parse().ok()?, PORT))).collect())
+    };
+    Ok(Some(DnsConfig {
+        address: SocketAddr::new(address, PORT),
+        domain: settings.cluster_domain.clone(),
+        cluster_ranges: vec![pods, services],
+        // A process on this node that does not choose its source address sends from the DNS address.
+        clients: vec![pods, address.into(), agent.node_ip.into(), IpAddr::from(Ipv4Addr::LOCALHOST).into()],
+        nameservers: Arc::new(nameservers),
+        checkpoint: agent.data_dir.join("dns.json"),
+        capacity: open_files::connections(CAPACITY, 2),
+    }))
+}
+
+/// Whether the node may take `address` for itself. It would lose its way to a machine that has the same one.
+fn may_claim(address: IpAddr, pods: IpNet, services: IpNet) -> bool {
+    services.contains(&address) || (address == FORMER_DEFAULT && !pods.contains(&address))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_of_an_outside_server_is_never_claimed() {
+        for (address, pods, services, expected) in [
+            ("10.96.0.10", "10.42.0.0/16", "10.96.0.0/16", true),
+            ("10.43.0.10", "10.42.0.0/16", "10.96.0.0/16", true),
+            ("10.43.0.10", "10.43.0.0/16", "10.96.0.0/16", false),
+            ("192.168.1.1", "10.42.0.0/16", "10.43.0.0/16", false),
+            ("fd00::53", "10.42.0.0/16", "10.43.0.0/16", false),
+        ] {
+            assert_eq!(may_claim(address.parse().unwrap(), pods.parse().unwrap(), services.parse().unwrap()), expected, "{address} {pods}");
+        }
+    }
+}
