@@ -166,6 +166,17 @@ pub fn unreadable(object: &Value) -> Option<String> {
     within(object, MAX_DEPTH)
 }
 
+/// A value as Go's encoder writes it, which escapes the characters that have a meaning in HTML or JavaScript.
+#[must_use]
+pub fn html_safe(value: &Value) -> String {
+    const ESCAPES: [(char, &str); 5] =
+        [('<', r"\u003c"), ('>', r"\u003e"), ('&', r"\u0026"), ('\u{2028}', r"\u2028"), ('\u{2029}', r"\u2029")];
+    ESCAPES.iter().fold(
+        value.to_string(),
+        |text, (character, escape)| if text.contains(*character) { text.replace(*character, escape) } else { text },
+    )
+}
+
 /// A value as Go prints it with `%v`, which is how some of upstream's texts show it.
 #[must_use]
 pub fn printed(value: &Value) -> String {

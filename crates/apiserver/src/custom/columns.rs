@@ -125,11 +125,9 @@ fn fraction(number: f64) -> String {
 
 /// JSON with its fields in order, and without letters that mean something in HTML.
 fn document(value: &Value) -> String {
-    const ESCAPES: [(char, &str); 5] =
-        [('<', r"\u003c"), ('>', r"\u003e"), ('&', r"\u0026"), ('\u{2028}', r"\u2028"), ('\u{2029}', r"\u2029")];
     let mut sorted = value.clone();
     sorted.sort_all_objects();
-    ESCAPES.iter().fold(sorted.to_string(), |text, (letter, escape)| text.replace(*letter, escape))
+    tricorn_meta::json::html_safe(&sorted)
 }
 
 #[cfg(test)]

@@ -85,7 +85,8 @@ fn one(place: Place<'_>, tag: u32, value: &Value, out: &mut Writer<'_>) -> Resul
     match place.field.of {
         Type::String => out.bytes(tag, text(place, value)?.as_bytes()),
         Type::Bytes => out.bytes(tag, &base64(place, value)?),
-        Type::Json => out.bytes(tag, &serde_json::to_vec(value).map_err(|_| place.wrong("the value cannot be written"))?),
+        // Clients compare a ControllerRevision's data with what Go encodes, byte by byte.
+        Type::Json => out.bytes(tag, tricorn_meta::json::html_safe(value).as_bytes()),
         Type::Bool => {
             let on = value.as_bool().or(value.is_null().then_some(false)).ok_or_else(|| place.wrong("a boolean is expected"))?;
             out.varint(tag, u64::from(on));

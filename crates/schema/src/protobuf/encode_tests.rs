@@ -130,6 +130,13 @@ fn read<T: prost::Message + Default>(object: &Value) -> T {
 }
 
 #[test]
+fn embedded_json_is_escaped_as_go_escapes_it() {
+    let revision: apps::v1::ControllerRevision =
+        read(&json!({"apiVersion": "apps/v1", "kind": "ControllerRevision", "data": {"a": "b && c"}}));
+    assert_eq!(revision.data.unwrap().raw.unwrap(), br#"{"a":"b \u0026\u0026 c"}"#);
+}
+
+#[test]
 fn a_pod_is_what_clients_know_it_as() {
     let pod: core::v1::Pod = read(&json!({
         "apiVersion": "v1", "kind": "Pod",
