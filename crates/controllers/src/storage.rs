@@ -1,5 +1,7 @@
 //! Controllers of persistent volumes and their claims.
 
+mod binder;
+mod ephemeral;
 mod local_path;
 mod protection;
 
@@ -7,6 +9,10 @@ use crate::framework::Manager;
 
 /// Registers this group's controllers.
 pub(crate) fn register(manager: &mut Manager) {
-    manager.start("storage-protection", protection::run);
     manager.add("local-path-provisioner", local_path::run);
+    manager.add("persistent-volume-binder", binder::run);
+    manager.add("ephemeral-volume-controller", ephemeral::run);
+    manager.add("pvc-protection-controller", protection::claims);
+    manager.add("pv-protection-controller", protection::volumes);
+    manager.add("volumeattributesclass-protection-controller", protection::attributes_classes);
 }

@@ -28,9 +28,9 @@ v1/nodes:
   status: {status: {capacity: {cpu: "4"}}}
 v1/persistentvolumeclaims:
   object: {spec: {accessModes: [ReadWriteOnce], storageClassName: "", resources: {requests: {storage: 1Gi}}}}
-  status: {status: {phase: Lost}}
+  status: {status: {conditions: [{type: Walked, status: "True"}]}}
 v1/persistentvolumes:
-  object: {spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}, hostPath: {path: /tmp/walk}}}
+  object: {spec: {accessModes: [ReadWriteOnce], storageClassName: unclaimed, capacity: {storage: 1Gi}, hostPath: {path: /tmp/walk}}}
   change: {spec: {capacity: {storage: 2Gi}}}
   status: {status: {message: walked}}
 v1/pods:

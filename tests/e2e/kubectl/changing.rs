@@ -17,7 +17,7 @@ pub async fn all(k: &Kubectl) {
     k.says("delete deployment change", &["\"change\" deleted"]).await;
 }
 
-/// A status that no controller of a cluster without storage touches.
+/// It stays Pending, and no controller touches the conditions in its status.
 const CLAIM: &str = "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: change}, spec: {accessModes: [ReadWriteOnce], \
     storageClassName: none, resources: {requests: {storage: 1Gi}}}}";
 
@@ -216,10 +216,10 @@ async fn patched(k: &Kubectl) {
     }
     if k.knows(24, "patch --subresource") {
         // The status alone changes.
-        let both = r#"{"spec":{"replicas":3},"status":{"capacity":{"storage":"1Gi"},"phase":"Lost"}}"#;
+        let both = r#"{"spec":{"replicas":3},"status":{"conditions":[{"type":"Patched","status":"True"}]}}"#;
         k.apply(CLAIM).await;
         k.says(&format!("patch pvc change --subresource=status --type=merge -p '{both}'"), &["persistentvolumeclaim/change patched"]).await;
-        k.is("get pvc change -o jsonpath='{.status.phase} {.spec.replicas}'", "Lost").await;
+        k.is("get pvc change -o jsonpath='{.status.conditions[0].type} {.spec.replicas}'", "Patched").await;
         k.says("patch deployment change --subresource=scale --type=merge -p '{\"spec\":{\"replicas\":0}}'", &["patched"]).await;
         k.says("delete pvc change", &["deleted"]).await;
     }
@@ -237,10 +237,10 @@ async fn edited(k: &Kubectl) {
     k.file("edits", "s/replicas: 0/replicas: -1/");
     k.fails("edit deployment change", &["Edit cancelled, no valid changes were saved"]).await;
     if k.knows(24, "edit --subresource") {
-        k.file("edits", "s/^  phase: Pending/  phase: Lost/");
+        k.file("edits", r#"s/^  phase: Pending/  conditions: [{type: Edited, status: "True"}]/"#);
         k.apply(CLAIM).await;
         k.says("edit pvc change --subresource=status", &["persistentvolumeclaim/change edited"]).await;
-        k.is("get pvc change -o jsonpath={.status.phase}", "Lost").await;
+        k.is("get pvc change -o jsonpath={.status.conditions[0].type}", "Edited").await;
         k.says("delete pvc change", &["deleted"]).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Claims, volumes and classes of volume attributes stay for as long as somebody uses them: admission gives them a finalizer, and this takes it
-//! off those that are deleted once nobody does.
+//! Keeps claims, volumes and VolumeAttributesClasses from being deleted while they are in use. Admission gives each a finalizer; these
+//! controllers add it where it is missing, and remove it from a deleted object once nothing uses that object.
 
 use std::sync::Arc;
 
@@ -7,155 +7,142 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use kube::ResourceExt;
 use kube::api::ListParams;
-use serde_json::json;
-use tricorn_client::{Change, Key, Kind, Next, Objects, Queue, RequestError, Shared};
+use tricorn_client::{Change, Index, Informer, Key, Kind, Next, Objects, Queue, RequestError, volumes};
 
-use crate::framework::context::Context;
-use crate::framework::supervise::Failure;
+use crate::framework::{Builder, Context, Failure, pods};
 
-const WORKERS: usize = 2;
-const OF_CLAIMS: &str = "kubernetes.io/pvc-protection";
-const OF_VOLUMES: &str = "kubernetes.io/pv-protection";
-const OF_CLASSES: &str = "kubernetes.io/vac-protection";
+/// Tells whether objects of one kind are in use.
+trait Usage: Send + Sync + 'static {
+    type Object: Kind;
+    const FINALIZER: &str;
 
-/// Runs the controllers until shutdown.
-pub(crate) async fn run(context: Context) -> Result<(), Failure> {
-    tokio::join!(claims(&context), volumes(&context), classes(&context));
-    Ok(())
+    fn is_used(&self, object: &Self::Object, objects: &Objects) -> impl Future<Output = Result<bool, RequestError>> + Send;
 }
 
-/// Whether an object is deleted and waits for this finalizer alone, or among others.
-fn waits<K: Kind>(object: &K, finalizer: &str) -> bool {
-    object.meta().deletion_timestamp.is_some() && object.finalizers().iter().any(|name| name == finalizer)
+struct Protection<U: Usage> {
+    protected: Informer<U::Object>,
+    usage: U,
+    objects: Objects,
 }
 
-/// A queue of the objects that wait for a finalizer, whenever they change.
-fn waiting<K: Kind>(name: &'static str, objects: &Shared<K>, finalizer: &'static str) -> Queue<Key> {
-    let queue = Queue::new(name);
-    let wake = queue.clone();
-    objects.on_change(move |change| {
-        if waits(change.latest().as_ref(), finalizer) {
-            wake.add(Key::of(change.latest().as_ref()));
+impl<U: Usage> Protection<U> {
+    async fn run(context: &Context, mut builder: Builder, usage: U) -> Result<(), Failure> {
+        let this = Arc::new(Self { protected: builder.watches(), usage, objects: context.objects() });
+        builder.workers(2).reconcile(this, Self::reconcile).await
+    }
+
+    async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
+        let Some(object) = self.protected.get(&key) else { return Ok(Next::Done) };
+        let deleted = kube::Resource::meta(&*object).deletion_timestamp.is_some();
+        let protected = object.finalizers().iter().any(|name| name == U::FINALIZER);
+        if deleted != protected || (deleted && self.usage.is_used(&object, &self.objects).await?) {
+            return Ok(Next::Done);
         }
-    });
-    queue
-}
-
-/// Takes the finalizer off; whoever changed the object meanwhile makes it be looked at again.
-async fn release<K: Kind>(objects: &Objects, object: &K, finalizer: &str) -> Result<Next, RequestError> {
-    let left: Vec<&String> = object.finalizers().iter().filter(|name| *name != finalizer).collect();
-    let patch = json!({"metadata": {"finalizers": left, "resourceVersion": object.resource_version()}});
-    match objects.merge::<K>(object.namespace().as_deref(), &object.name_any(), patch).await {
-        Err(error) if !error.is_not_found() => Err(error),
-        _ => Ok(Next::Done),
+        let mut object = Arc::unwrap_or_clone(object);
+        if deleted {
+            object.finalizers_mut().retain(|name| name != U::FINALIZER);
+        } else {
+            object.finalizers_mut().push(U::FINALIZER.to_owned());
+        }
+        match self.objects.update(&object).await {
+            Err(error) if !error.is_not_found() => Err(error),
+            _ => Ok(Next::Done),
+        }
     }
 }
 
-async fn claims(context: &Context) {
-    let objects = Arc::new(context.objects("pvc-protection-controller"));
-    let (claims, pods) = (context.informers.of::<PersistentVolumeClaim>(), context.informers.of::<Pod>());
-    claims.synced().await;
-    pods.synced().await;
-    let queue = waiting("pvc-protection", &claims, OF_CLAIMS);
-    let wake = queue.clone();
-    pods.on_change(move |change| {
-        if let Change::Deleted(pod) = change {
-            let namespace = pod.namespace().unwrap_or_default();
-            claims_of(pod).into_iter().for_each(|name| wake.add(Key::new(namespace.clone(), name)));
+struct ClaimUsage {
+    pods_by_claim: Index<Pod>,
+}
+
+/// Runs the protection of claims until shutdown.
+pub(super) async fn claims(context: Context) -> Result<(), Failure> {
+    let mut builder = Builder::new(&context, "pvcprotection");
+    let pods = builder.reads::<Pod>();
+    builder.on_change(&pods, |change: &Change<Pod>, queue: &Queue<Key>| {
+        // The old version counts too: after a relist it may be an earlier pod of the same name.
+        for pod in change.old().into_iter().chain([change.latest()]) {
+            volumes::claim_names(pod).for_each(|name| queue.add(Key::new(pod.namespace().unwrap_or_default(), name)));
         }
     });
-    queue
-        .run(WORKERS, context.shutdown.clone(), move |key| {
-            let (objects, claims) = (objects.clone(), claims.clone());
-            async move {
-                let Some(claim) = claims.get(&key).filter(|claim| waits(claim.as_ref(), OF_CLAIMS)) else { return Ok(Next::Done) };
-                // What the cache does not know yet may use it: so the API is asked.
-                let pods = objects.list::<Pod>(key.namespace(), &ListParams::default()).await?;
-                let used = pods.iter().any(|pod| is_scheduled(pod) && claims_of(pod).contains(&key.name));
-                if used { Ok(Next::Done) } else { release(&objects, claim.as_ref(), OF_CLAIMS).await }
-            }
-        })
-        .await;
+    let usage = ClaimUsage { pods_by_claim: builder.index(pods::by_claim) };
+    Protection::run(&context, builder, usage).await
 }
 
-/// A pod that has no node yet will not be started with a claim that goes.
-fn is_scheduled(pod: &Pod) -> bool {
-    pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).is_some_and(|node| !node.is_empty())
+impl Usage for ClaimUsage {
+    type Object = PersistentVolumeClaim;
+    const FINALIZER: &str = "kubernetes.io/pvc-protection";
+
+    async fn is_used(&self, claim: &PersistentVolumeClaim, objects: &Objects) -> Result<bool, RequestError> {
+        let key = Key::of(claim);
+        if self.pods_by_claim.get(&key.to_string()).iter().any(|pod| uses(pod, claim)) {
+            return Ok(true);
+        }
+        // A pod that the cache has not seen yet may use it.
+        Ok(objects.list::<Pod>(key.namespace(), &ListParams::default()).await?.iter().any(|pod| uses(pod, claim)))
+    }
 }
 
-/// The claims of a pod: those it names, and those that are made for it.
-fn claims_of(pod: &Pod) -> Vec<String> {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes
-        .filter_map(|volume| match (&volume.persistent_volume_claim, &volume.ephemeral) {
-            (Some(claim), _) => Some(claim.claim_name.clone()),
-            (None, Some(_)) => Some(format!("{}-{}", pod.name_any(), volume.name)),
-            (None, None) => None,
-        })
-        .collect()
+/// A pod without a node does not count, since it is not started with a claim that is being deleted.
+fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    // With foreground deletion a pod that has shut down waits for its ephemeral claim, so that claim must not wait for the pod.
+    let is_shut_down = pods::is_deleting(pod) && pod.metadata.deletion_grace_period_seconds == Some(0);
+    let mut named =
+        pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|v| volumes::claim_name(pod, v) == claim.metadata.name);
+    pods::node(pod).is_some() && named.any(|volume| volume.ephemeral.is_none() || (!is_shut_down && volumes::is_created_for(claim, pod)))
 }
 
-async fn volumes(context: &Context) {
-    let objects = Arc::new(context.objects("pv-protection-controller"));
-    let volumes = context.informers.of::<PersistentVolume>();
-    volumes.synced().await;
-    let queue = waiting("pv-protection", &volumes, OF_VOLUMES);
-    queue
-        .run(WORKERS, context.shutdown.clone(), move |key| {
-            let (objects, volumes) = (objects.clone(), volumes.clone());
-            async move {
-                let unbound = volumes.get(&key).filter(|volume| waits(volume.as_ref(), OF_VOLUMES) && !is_bound(volume));
-                match unbound {
-                    Some(volume) => release(&objects, volume.as_ref(), OF_VOLUMES).await,
-                    None => Ok(Next::Done),
-                }
-            }
-        })
-        .await;
+struct VolumeUsage;
+
+/// Runs the protection of volumes until shutdown.
+pub(super) async fn volumes(context: Context) -> Result<(), Failure> {
+    Protection::run(&context, Builder::new(&context, "pvprotection"), VolumeUsage).await
 }
 
-fn is_bound(volume: &PersistentVolume) -> bool {
-    volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound")
+impl Usage for VolumeUsage {
+    type Object = PersistentVolume;
+    const FINALIZER: &str = "kubernetes.io/pv-protection";
+
+    async fn is_used(&self, volume: &PersistentVolume, _: &Objects) -> Result<bool, RequestError> {
+        Ok(volumes::volume_phase(volume) == "Bound")
+    }
 }
 
-async fn classes(context: &Context) {
-    let objects = Arc::new(context.objects("volumeattributesclass-protection-controller"));
-    let classes = context.informers.of::<VolumeAttributesClass>();
-    let (claims, volumes) = (context.informers.of::<PersistentVolumeClaim>(), context.informers.of::<PersistentVolume>());
-    classes.synced().await;
-    claims.synced().await;
-    volumes.synced().await;
-    let queue = waiting("vac-protection", &classes, OF_CLASSES);
-    let wake = queue.clone();
-    claims.on_change(move |change| let_go(&wake, change, classes_of_claim));
-    let wake = queue.clone();
-    volumes.on_change(move |change| let_go(&wake, change, |volume| class_of_volume(volume).into_iter().collect()));
-    queue
-        .run(WORKERS, context.shutdown.clone(), move |key| {
-            let (objects, classes) = (objects.clone(), classes.clone());
-            async move {
-                let Some(class) = classes.get(&key).filter(|class| waits(class.as_ref(), OF_CLASSES)) else { return Ok(Next::Done) };
-                let claims = objects.list::<PersistentVolumeClaim>(None, &ListParams::default()).await?;
-                let volumes = objects.list::<PersistentVolume>(None, &ListParams::default()).await?;
-                let used = claims.iter().any(|claim| classes_of_claim(claim).contains(&key.name))
-                    || volumes.iter().any(|volume| class_of_volume(volume).as_ref() == Some(&key.name));
-                if used { Ok(Next::Done) } else { release(&objects, class.as_ref(), OF_CLASSES).await }
-            }
-        })
-        .await;
+struct ClassUsage {
+    claims: Index<PersistentVolumeClaim>,
+    volumes: Index<PersistentVolume>,
 }
 
-/// Wakes the classes that an object used, and may use no more.
-fn let_go<K>(queue: &Queue<Key>, change: &Change<K>, classes: impl Fn(&K) -> Vec<String>) {
-    let before = match change {
-        Change::Added(_) => return,
-        Change::Updated { old, .. } => old,
-        Change::Deleted(object) => object,
-    };
-    classes(before).into_iter().for_each(|name| queue.add(Key::new("", name)));
+/// Runs the protection of VolumeAttributesClasses until shutdown.
+pub(super) async fn attributes_classes(context: Context) -> Result<(), Failure> {
+    let mut builder = Builder::new(&context, "vacprotection");
+    watch_users(&mut builder, classes_of_claim);
+    watch_users(&mut builder, classes_of_volume);
+    let usage = ClassUsage { claims: builder.index(classes_of_claim), volumes: builder.index(classes_of_volume) };
+    Protection::run(&context, builder, usage).await
 }
 
-/// The classes that a claim has, wants, or is on its way to.
+/// Queues the classes that a changed object used, and may use no more.
+fn watch_users<K: Kind>(builder: &mut Builder, classes: fn(&K) -> Vec<String>) {
+    let users = builder.reads::<K>();
+    builder.on_change(&users, move |change: &Change<K>, queue: &Queue<Key>| {
+        classes(change.old().unwrap_or(change.latest())).into_iter().for_each(|name| queue.add(Key::new("", name)));
+    });
+}
+
+impl Usage for ClassUsage {
+    type Object = VolumeAttributesClass;
+    const FINALIZER: &str = "kubernetes.io/vac-protection";
+
+    async fn is_used(&self, class: &VolumeAttributesClass, objects: &Objects) -> Result<bool, RequestError> {
+        let (name, all) = (class.name_any(), ListParams::default());
+        Ok(self.claims.count(&name) + self.volumes.count(&name) > 0
+            || objects.list(None, &all).await?.iter().any(|claim| classes_of_claim(claim).contains(&name))
+            || objects.list(None, &all).await?.iter().any(|volume| classes_of_volume(volume).contains(&name)))
+    }
+}
+
+/// The classes that a claim asks for, has, or is being changed to.
 fn classes_of_claim(claim: &PersistentVolumeClaim) -> Vec<String> {
     let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.clone());
     let status = claim.status.as_ref();
@@ -164,33 +151,61 @@ fn classes_of_claim(claim: &PersistentVolumeClaim) -> Vec<String> {
     [wanted, current, target].into_iter().flatten().collect()
 }
 
-fn class_of_volume(volume: &PersistentVolume) -> Option<String> {
-    volume.spec.as_ref()?.volume_attributes_class_name.clone()
+fn classes_of_volume(volume: &PersistentVolume) -> Vec<String> {
+    volume.spec.iter().filter_map(|spec| spec.volume_attributes_class_name.clone()).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    use serde_json::{Value, from_value, json};
+
     use super::*;
+    use crate::framework::harness::Harness;
 
     #[test]
-    fn a_pod_uses_what_it_names_and_what_is_made_for_it() {
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [], "volumes": [
-            {"name": "a", "persistentVolumeClaim": {"claimName": "c"}}, {"name": "b", "ephemeral": {}}, {"name": "d", "emptyDir": {}}]}}))
-        .unwrap();
-        assert_eq!(claims_of(&pod), ["c", "p-b"]);
-        assert!(is_scheduled(&pod));
+    fn an_ephemeral_claim_is_used_only_by_its_owner_until_that_has_shut_down() {
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true});
+        let claim = from_value(json!({"metadata": {"name": "p-data", "ownerReferences": [owner]}})).unwrap();
+        let pod = |metadata: Value| -> Pod {
+            let spec = json!({"nodeName": "n", "containers": [], "volumes": [{"name": "data", "ephemeral": {}}]});
+            from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+        };
+        let deleted =
+            |grace| json!({"name": "p", "uid": "u", "deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": grace});
+        assert!(uses(&pod(deleted(30)), &claim));
+        assert!(!uses(&pod(deleted(0)), &claim));
+        assert!(!uses(&pod(json!({"name": "p", "uid": "other"})), &claim));
     }
 
-    #[test]
-    fn only_what_is_deleted_waits() {
-        let claim = |deleted: serde_json::Value| -> PersistentVolumeClaim {
-            serde_json::from_value(json!({"metadata": {"name": "c", "finalizers": ["x", OF_CLAIMS], "deletionTimestamp": deleted},
-                "spec": {"volumeAttributesClassName": "gold"}, "status": {"currentVolumeAttributesClassName": "silver"}}))
-            .unwrap()
-        };
-        assert!(waits(&claim(json!("2026-01-01T00:00:00Z")), OF_CLAIMS));
-        assert!(!waits(&claim(json!(null)), OF_CLAIMS));
-        assert_eq!(classes_of_claim(&claim(json!(null))), ["gold", "silver"]);
+    #[tokio::test]
+    async fn deleted_objects_stay_while_they_are_used() {
+        let protections = ["pvc-protection-controller", "pv-protection-controller", "volumeattributesclass-protection-controller"];
+        let h = Harness::start(&[&protections[..], &["persistent-volume-binder"]].concat()).await;
+        h.create::<VolumeAttributesClass>(json!({"metadata": {"name": "gold"}, "driverName": "d", "parameters": {"a": "b"}})).await;
+        let (modes, size) = (["ReadWriteOnce"], json!({"storage": "1Gi"}));
+        let csi = json!({"driver": "d", "volumeHandle": "h"});
+        let spec = json!({"accessModes": modes, "capacity": size, "csi": csi, "volumeAttributesClassName": "gold"});
+        h.create::<PersistentVolume>(json!({"metadata": {"name": "v"}, "spec": spec})).await;
+        let spec = json!({"accessModes": modes, "resources": {"requests": size}, "volumeAttributesClassName": "gold"});
+        h.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "c"}, "spec": spec})).await;
+        h.wait_for::<PersistentVolumeClaim>("c", volumes::is_bound).await;
+        for (name, node) in [("running", Some("n")), ("unscheduled", None)] {
+            let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": "c"}});
+            let spec = json!({"nodeName": node, "containers": [{"name": "c", "image": "i"}], "volumes": [volume]});
+            h.create::<Pod>(json!({"metadata": {"name": name}, "spec": spec})).await;
+        }
+
+        h.delete::<VolumeAttributesClass>("gold").await;
+        h.delete::<PersistentVolume>("v").await;
+        h.delete::<PersistentVolumeClaim>("c").await;
+        h.settle().await;
+        assert!(h.get::<PersistentVolumeClaim>("c").await.is_some());
+        assert!(h.get::<PersistentVolume>("v").await.is_some());
+        assert!(h.get::<VolumeAttributesClass>("gold").await.is_some());
+
+        h.delete::<Pod>("running").await;
+        h.wait_gone::<PersistentVolumeClaim>("c").await;
+        h.wait_gone::<PersistentVolume>("v").await;
+        h.wait_gone::<VolumeAttributesClass>("gold").await;
     }
 }
