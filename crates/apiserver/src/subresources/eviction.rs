@@ -50,7 +50,7 @@ pub(crate) async fn serve(server: &Server, context: &Context, endpoint: &Endpoin
             deletion.resource_version = (spared.is_some() || is_starting).then(|| pod.revision().to_string());
         }
         match (delete_object(server, context, target, &deletion).await, spared) {
-            (Err(refusal), Some(budget)) if may_pin && refusal.is_conflict() => return Err(refuse(in_process(&budget))),
+            (Err(refusal), Some(budget)) if may_pin && refusal.is_conflict() => return Err(in_process(&budget)),
             (Err(refusal), None) if may_pin && refusal.is_conflict() && is_starting && tries.next().is_some() => {}
             (deleted, _) => return deleted.and_then(|_| respond::status(context, StatusCode::CREATED, &Status::success(None))),
         }
@@ -100,17 +100,28 @@ async fn charge(server: &Server, context: &Context, pod: &Object, dry_run: bool)
     server.registry.update(&budgets.stored, pod.namespace(), name, context.write_options(dry_run), change).await.map(|_| None)
 }
 
-/// The refusal of an eviction that would break a budget. It names no time: nobody knows when pods are well again, and clients would wait for it
-/// where nobody sees them wait.
-fn refuse(why: String) -> Status {
+/// The refusal of an eviction that would violate a budget. Clients repeat the request on their own if `retry_after_seconds` is not 0.
+fn refuse(why: String, retry_after_seconds: u32) -> Status {
     let cause = StatusCause { reason: "DisruptionBudget".to_owned(), message: why, ..StatusCause::default() };
-    let details = StatusDetails { causes: vec![cause], ..StatusDetails::default() };
+    let details = StatusDetails { causes: vec![cause], retry_after_seconds, ..StatusDetails::default() };
     let message = "Cannot evict pod as it would violate the pod's disruption budget.";
     Status::custom(429, Reason::TooManyRequests, message, Some(details))
 }
 
-fn in_process(budget: &str) -> String {
-    format!("The disruption budget {budget} is still being processed by the server.")
+/// The refusal while the disruption controller has yet to catch up. Upstream advises 10 seconds; the controller needs far less than one.
+fn in_process(budget: &str) -> Status {
+    refuse(format!("The disruption budget {budget} is still being processed by the server."), 1)
+}
+
+/// Why a budget allows no disruption.
+fn exhausted(name: &str, status: &Value) -> String {
+    let [current, desired] = ["currentHealthy", "desiredHealthy"].map(|count| status[count].as_i64().unwrap_or(0));
+    let failure = status["conditions"].as_array().into_iter().flatten().find(|condition| condition["reason"] == "SyncFailed");
+    match failure.and_then(|condition| condition["message"].as_str()) {
+        Some(cause) => format!("The disruption budget {name} does not allow evicting pods currently because it failed sync: {cause}"),
+        None if current <= desired => format!("The disruption budget {name} needs {desired} healthy pods and has {current} currently"),
+        None => format!("The disruption budget {name} does not allow evicting pods currently"),
+    }
 }
 
 fn disrupted(budget: &Object, pod: &str) -> Result<Value, Status> {
@@ -118,7 +129,7 @@ fn disrupted(budget: &Object, pod: &str) -> Result<Value, Status> {
     let number = |value: &Value| value.as_i64().unwrap_or(0);
     let status = &new["status"];
     if number(&status["observedGeneration"]) < number(&new["metadata"]["generation"]) {
-        return Err(refuse(in_process(name)));
+        return Err(in_process(name));
     }
     let allowed = number(&status["disruptionsAllowed"]);
     if allowed < 0 {
@@ -129,8 +140,7 @@ fn disrupted(budget: &Object, pod: &str) -> Result<Value, Status> {
         return Err(Status::forbidden("policy", "poddisruptionbudgets", name, why));
     }
     if allowed == 0 {
-        let (desired, current) = (number(&status["desiredHealthy"]), number(&status["currentHealthy"]));
-        return Err(refuse(format!("The disruption budget {name} needs {desired} healthy pods and has {current} currently")));
+        return Err(refuse(exhausted(name, status), 0));
     }
     new["status"]["disruptionsAllowed"] = json!(allowed - 1);
     new["status"]["disruptedPods"][pod] = json!(stamp::now().rfc3339());
@@ -225,10 +235,12 @@ mod tests {
         };
         let reason = json!("DisruptionBudget");
         let why = json!("The disruption budget b is still being processed by the server.");
-        assert_eq!(refused(json!({"observedGeneration": 1, "disruptionsAllowed": 5})), (429, None, reason.clone(), why));
+        assert_eq!(refused(json!({"observedGeneration": 1, "disruptionsAllowed": 5})), (429, Some(1), reason.clone(), why));
         let why = json!("The disruption budget b needs 3 healthy pods and has 2 currently");
         let counted = json!({"observedGeneration": 2, "disruptionsAllowed": 0, "desiredHealthy": 3, "currentHealthy": 2});
         assert_eq!(refused(counted), (429, None, reason, why));
+        let failed = json!({"observedGeneration": 2, "conditions": [{"reason": "SyncFailed", "message": "no scale"}]});
+        assert_eq!(refused(failed).3, "The disruption budget b does not allow evicting pods currently because it failed sync: no scale");
         assert_eq!(refused(json!({"observedGeneration": 2, "disruptionsAllowed": -1})).0, 403);
         let many: serde_json::Map<_, _> = (0..=UNCONFIRMED_PODS).map(|n| (n.to_string(), json!("2020-01-01T00:00:00Z"))).collect();
         assert_eq!(refused(json!({"observedGeneration": 2, "disruptionsAllowed": 1, "disruptedPods": many})).0, 403);

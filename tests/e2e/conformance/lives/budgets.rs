@@ -26,14 +26,19 @@ pub async fn life(api: &Api, case: &Case) {
         )
         .await
     };
-    let none =
-        json!({"status": {"observedGeneration": 1, "disruptionsAllowed": 0, "currentHealthy": 1, "desiredHealthy": 1, "expectedPods": 1}});
-    case.code("a budget that allows none", &api.patch(&format!("{budgets}/b/status"), MERGE, &none).await, 200);
+    let allows = async |disruptions: i64| {
+        case.soon(&format!("the budget counts the pod and allows {disruptions}"), async || {
+            let status = api.get(&format!("{budgets}/b")).await.body["status"].take();
+            if status["currentHealthy"] == 1 && status["disruptionsAllowed"] == disruptions { Ok(()) } else { Err(status) }
+        })
+        .await
+    };
+    allows(0).await;
     let refused = evict().await;
     case.refused("an eviction against the budget", &refused, 429, "TooManyRequests", "would violate the pod's disruption budget");
     case.code("the pod is still there", &api.get(&format!("{pods}/p")).await, 200);
-    let one = api.patch(&format!("{budgets}/b/status"), MERGE, &json!({"status": {"disruptionsAllowed": 1}})).await;
-    case.equal("a budget that allows one", one.body["status"]["disruptionsAllowed"].as_i64(), Some(1));
+    case.code("the budget is relaxed", &api.patch(&format!("{budgets}/b"), MERGE, &json!({"spec": {"minAvailable": 0}})).await, 200);
+    allows(1).await;
     case.code("an eviction within the budget", &evict().await, 201);
     super::gone(api, case, &format!("{pods}/p")).await;
     case.code("an eviction of what is not there", &evict().await, 404);
