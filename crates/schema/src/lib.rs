@@ -4,6 +4,7 @@
 
 pub mod catalog;
 pub mod columns;
+pub mod cron;
 pub mod custom;
 pub mod defaults;
 pub mod discovery;

@@ -355,6 +355,7 @@ fn cron_jobs() {
             spec(json!({"schedule": "TZ=UTC 0 0 * * *"})),
             "spec.schedule: Invalid value: \"TZ=UTC 0 0 * * *\": cannot use TZ or CRON_TZ in schedule, use timeZone field instead",
         ),
+        (spec(json!({"schedule": "@every day"})), "spec.schedule: Invalid value: \"@every day\": failed to parse duration @every day"),
         (spec(json!({"timeZone": ""})), "spec.timeZone: Invalid value: \"\": timeZone must be nil or non-empty string"),
         (spec(json!({"timeZone": "a b"})), "spec.timeZone: Invalid value: \"a b\": unknown time zone a b"),
         (spec(json!({"timeZone": "Europe/Bonn"})), "spec.timeZone: Invalid value: \"Europe/Bonn\": unknown time zone Europe/Bonn"),
