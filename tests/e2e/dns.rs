@@ -36,7 +36,7 @@ spec: {clusterIP: 10.96.0.10, ports: [{port: 53, protocol: UDP}]}
 "#;
 
 fn hosts(lines: &str) -> String {
-    format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: tricorn-dns, namespace: kube-system}}, data: {{hosts: '{lines}'}}}}")
+    format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: tricorn-dns, namespace: kube-system}}\ndata: {{hosts: '{lines}'}}")
 }
 
 /// Waits until the output of `command` on the worker has `word`, or no longer has it.
@@ -52,7 +52,7 @@ async fn until_node_resolves(lab: &Lab, name: &str, answer: &str) {
     until_on_worker(lab, &format!("busybox nslookup -type=a {name} {ADDRESS}"), answer, true).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn pods_and_nodes_resolve_names_also_without_servers() {
     let change = |config: &mut ClusterConfig| {
         (config.servers, config.workers) = (1, 1);
