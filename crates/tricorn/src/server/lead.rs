@@ -18,6 +18,12 @@ use tricorn_store::Store;
 /// Raft says. They are there for people to see.
 const LEASE_RENEWAL: Duration = Duration::from_secs(10);
 const LEASE_SECONDS: i32 = 30;
+/// Delay before a Lease that could not be written is tried again.
+const LEASE_RETRY: Duration = Duration::from_secs(1);
+/// How long the controllers wait for the API server to be ready, and how often they ask. They then start anyway, since a server
+/// that is not ready, for example because its KMS is down, still serves most requests.
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
+const READY_POLL: Duration = Duration::from_millis(20);
 
 /// What the leader's work is made from.
 #[derive(Clone)]
@@ -55,6 +61,15 @@ pub async fn run(lead: Lead, store: Store, stop: CancellationToken) {
 impl Lead {
     /// One term's work. Every write carries the term, and the store refuses it in any other.
     async fn work(self, term: u64, token: CancellationToken) {
+        // A new cluster refuses the controllers' requests until it has created their roles.
+        let ready = async {
+            while !self.api.is_ready() {
+                tokio::time::sleep(READY_POLL).await;
+            }
+        };
+        if token.run_until_cancelled(tokio::time::timeout(READY_TIMEOUT, ready)).await.is_none() {
+            return;
+        }
         let api = self.api.clone();
         let connect = move |user| in_process(api.local_service(user, Some(term)), "default");
         let manager = connect(tricorn_controllers::manager_user());
@@ -91,14 +106,16 @@ impl Lead {
     /// Renews the Leases that name the leader, each as the component that holds it upstream.
     async fn publish(&self, leases: [(&str, kube::Client); 2], token: CancellationToken) {
         loop {
+            let mut delay = LEASE_RENEWAL;
             for (name, client) in &leases {
                 if let Err(error) = self.publish_one(&Api::namespaced(client.clone(), "kube-system"), name).await {
                     tracing::debug!(lease = name, %error, "failed to renew the leader's Lease");
+                    delay = LEASE_RETRY;
                 }
             }
             tokio::select! {
                 () = token.cancelled() => return,
-                () = tokio::time::sleep(LEASE_RENEWAL) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
     }
