@@ -32,9 +32,6 @@ pub use panics::{persist, survive};
 pub use queue::{Next, Queue, exponential_backoff};
 pub use remote::{ClientIdentity, RemoteConfig, RemoteError, Servers, from_kubeconfig, remote, server_name};
 
-/// The former name of [`Informer`].
-pub type Shared<K> = Informer<K>;
-
 use http::{Request, Response};
 use kube::client::Body;
 use tower::{BoxError, Service};

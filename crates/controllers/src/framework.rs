@@ -1,5 +1,4 @@
 //! What all controllers share: the builder that wires one, the manager that runs them, and helpers for pods and owners.
-#![allow(dead_code, reason = "controllers are still being moved to the builder")]
 
 mod backoff;
 mod builder;
@@ -9,14 +8,12 @@ mod manager;
 #[cfg(test)]
 mod tests;
 
-pub(crate) mod context;
 pub(crate) mod expectations;
 pub(crate) mod labels;
 pub(crate) mod owners;
 pub(crate) mod parallelize;
 pub(crate) mod pod_control;
 pub(crate) mod pods;
-pub(crate) mod supervise;
 pub(crate) mod templates;
 
 pub(crate) use builder::Builder;

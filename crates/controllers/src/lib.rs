@@ -2,6 +2,7 @@
 //! Kubernetes API: a pure `plan.rs` decides, and the file beside its folder executes the plan.
 //! This crate must not depend on the registry, the store or the API server.
 
+mod config;
 mod framework;
 
 mod apps;
@@ -15,7 +16,7 @@ mod storage;
 
 use futures::future::BoxFuture;
 
-pub use framework::context::Config;
+pub use config::Config;
 pub use framework::{Environment, manager_user};
 
 /// Runs every controller until `environment.shutdown` is cancelled. One that fails or panics is restarted.

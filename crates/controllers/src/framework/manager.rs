@@ -13,7 +13,7 @@ use tricorn_client::{Clock, Informers, Objects, Recorder, RequestError, exponent
 use tricorn_meta::UserInfo;
 
 use super::builder::Activity;
-use super::context::Config;
+use crate::Config;
 
 /// Delay before a failed controller is first restarted; it doubles with each failure in a row.
 const RESTART_FIRST: Duration = Duration::from_secs(1);
@@ -91,7 +91,6 @@ type Run = Box<dyn Fn(Context) -> BoxFuture<'static, Result<(), Failure>> + Send
 pub(crate) struct Manager {
     pub(super) controllers: Vec<(&'static str, Run)>,
     pub(super) activity: Activity,
-    pub(super) legacy: Vec<&'static str>,
 }
 
 impl Manager {
@@ -103,28 +102,13 @@ impl Manager {
         self.controllers.push((name, Box::new(move |context| run(context).boxed())));
     }
 
-    /// Registers a controller that has not been moved to the builder yet. It acts as a member of `system:masters`.
-    pub(crate) fn start<R>(&mut self, name: &'static str, run: impl Fn(super::context::Context) -> R + Send + Sync + 'static)
-    where
-        R: Future<Output = Result<(), Failure>> + Send + 'static,
-    {
-        self.legacy.push(name);
-        self.add(name, move |Context { client, informers, config, recorder, shutdown, .. }| {
-            run(super::context::Context { client, informers, config, recorder, shutdown })
-        });
-    }
-
     /// Runs all controllers until shutdown.
     pub(crate) async fn run(self, environment: Environment) {
         let mut tasks = JoinSet::new();
         for (name, run) in self.controllers {
-            let mut user = UserInfo::service_account("kube-system", name);
-            if self.legacy.contains(&name) {
-                user = UserInfo::new("system:kube-controller-manager", ["system:masters", "system:authenticated"]);
-            }
             let context = Context {
                 name,
-                client: (environment.connect)(user),
+                client: (environment.connect)(UserInfo::service_account("kube-system", name)),
                 informers: environment.informers.clone(),
                 config: environment.config.clone(),
                 recorder: environment.recorder.named(name),

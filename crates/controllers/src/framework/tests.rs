@@ -53,7 +53,7 @@ async fn a_controller_may_do_only_what_its_role_allows() {
 async fn every_controller_has_a_role_binding() {
     let (h, mut manager) = (Harness::start(&[]).await, Manager::default());
     crate::register(&mut manager);
-    for (name, _) in manager.controllers.iter().filter(|(name, _)| !manager.legacy.contains(name)) {
+    for (name, _) in manager.controllers {
         assert!(h.get::<ClusterRoleBinding>(&format!("system:controller:{name}")).await.is_some(), "{name}");
     }
 }

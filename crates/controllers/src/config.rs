@@ -1,12 +1,6 @@
-//! What every controller is given.
+//! Settings of the controllers.
 
-use std::sync::Arc;
 use std::time::Duration;
-
-use k8s_openapi::jiff::Timestamp;
-use kube::Client;
-use tokio_util::sync::CancellationToken;
-use tricorn_client::{Informers, Objects, Recorder};
 
 /// Settings of the controllers.
 #[derive(Clone, Debug)]
@@ -40,31 +34,4 @@ impl Default for Config {
             local_storage: true,
         }
     }
-}
-
-/// The client, the shared caches, the settings and the sign to stop.
-#[derive(Clone)]
-pub(crate) struct Context {
-    /// How the API is reached.
-    pub client: Client,
-    /// The shared caches.
-    pub informers: Informers,
-    /// Settings.
-    pub config: Arc<Config>,
-    /// Where events go.
-    pub recorder: Recorder,
-    /// Cancelled when the controllers are to stop.
-    pub shutdown: CancellationToken,
-}
-
-impl Context {
-    /// Typed requests in the name of `manager`.
-    pub(crate) fn objects(&self, manager: &str) -> Objects {
-        Objects::new(self.client.clone(), manager)
-    }
-}
-
-/// Now, as plans take it.
-pub(crate) fn now() -> Timestamp {
-    Timestamp::now()
 }

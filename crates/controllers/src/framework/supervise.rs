@@ -1,3 +1,0 @@
-//! The former place of [`Failure`].
-
-pub(crate) use super::Failure;
