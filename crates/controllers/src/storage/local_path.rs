@@ -87,7 +87,8 @@ impl Provisioner {
         };
         let class = self.classes.named(&class_name).ok_or_else(|| "the class does not exist".to_owned());
         let (class, node) = match class.and_then(|class| plan::check(&claim, &class).map(|node| (class, node))) {
-            Ok(checked) => checked,
+            Ok((class, Some(node))) => (class, node),
+            Ok((_, None)) => return Ok(Next::Done),
             Err(cause) => {
                 failed(&claim, cause);
                 return Ok(Next::After(RETRY));

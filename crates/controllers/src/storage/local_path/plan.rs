@@ -26,8 +26,8 @@ pub(super) fn volume_name(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", claim.uid().unwrap_or_default())
 }
 
-/// Refuses what a directory cannot provide. Returns the node for the volume.
-pub(super) fn check(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<String, String> {
+/// Refuses what a directory cannot provide. Returns the node for the volume, or `None` while the scheduler has chosen none.
+pub(super) fn check(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<Option<String>, String> {
     let spec = claim.spec.clone().unwrap_or_default();
     if class.provisioner != PROVISIONER {
         return Err(format!("its provisioner is now {}", class.provisioner));
@@ -50,7 +50,10 @@ pub(super) fn check(claim: &PersistentVolumeClaim, class: &StorageClass) -> Resu
         return Err(format!("{what} is not supported by {PROVISIONER}"));
     }
     let node = claim.annotations().get(SELECTED_NODE).cloned();
-    node.ok_or_else(|| "no node is selected; a pod selects one if the class has volumeBindingMode WaitForFirstConsumer".to_owned())
+    if node.is_none() && class.volume_binding_mode.as_deref() != Some("WaitForFirstConsumer") {
+        return Err("no node is selected; use a class with volumeBindingMode WaitForFirstConsumer".into());
+    }
+    Ok(node)
 }
 
 /// The volume for a claim whose directory is at `path` on `node`.

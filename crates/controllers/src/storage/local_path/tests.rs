@@ -129,6 +129,8 @@ async fn the_scheduler_chooses_again_if_the_node_fails_or_does_not_exist() {
         h.wait_for::<PersistentVolumeClaim>(name, |claim| !claim.annotations().contains_key(SELECTED_NODE)).await;
     }
     h.wait_event("ProvisioningFailed").await;
+    let (claim, class) = (h.get("down").await.unwrap(), h.get(class::NAME).await.unwrap());
+    assert_eq!(plan::check(&claim, &class), Ok(None), "waiting for the scheduler is no failure");
     assert!(h.list::<PersistentVolume>().await.is_empty() && nodes.paths.lock().is_empty());
 }
 
