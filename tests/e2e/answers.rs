@@ -29,7 +29,7 @@ async fn our_api_answers_as_kube_apiserver_does() {
         "--max-mutating-requests-inflight=300",
         "--runtime-config=certificates.k8s.io/v1beta1/clustertrustbundles=true",
     ];
-    let ours = LoneServer::meanwhile(&[&both[..], &["--audit-log-path=DATA/audit.log"]].concat()).await;
+    let ours = LoneServer::meanwhile(&[&both[..], &["--audit-log-path=DATA/audit.log", "--disable=local-storage"]].concat()).await;
     let store = EtcdCluster::start(&binary(), &["etcd"], &ours.scratch("store"), 1).await.unwrap();
     let gates = GATES.split(' ').map(|gate| format!("{gate}=true")).collect::<Vec<_>>().join(",");
     let flags =
