@@ -72,6 +72,13 @@ async fn people_run_a_web_server() {
     let said = lab.on("s2", &format!("curl -s -m {ANSWER_SECONDS} http://172.30.0.21:30080/")).await.ok();
     assert!(said.contains("hello from a ConfigMap"), "{said}");
 
+    // Servers have no route to pods, so their proxy goes through the kubelet.
+    let pod = lab.kubectl("get pods -l app=web -o jsonpath={.items[0].metadata.name}").await.ok();
+    for target in ["services/web:80".to_owned(), format!("pods/{pod}")] {
+        lab.until_says(&format!("get --raw /api/v1/namespaces/default/{target}/proxy/"), &["hello from a ConfigMap"]).await;
+    }
+    lab.kubectl(&format!("get --raw /api/v1/namespaces/default/pods/{pod}:9/proxy/")).await.fails(1, &["Connection refused"]);
+
     scale_roll_undo(&lab).await;
     look(&lab).await;
     watched(&lab).await;

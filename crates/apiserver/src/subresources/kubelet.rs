@@ -26,7 +26,7 @@ use tricorn_meta::{FieldError, Reason, Status, Timestamp};
 const KUBELET_PORT: u16 = 10250;
 
 /// No more of a kubelet's complaint is passed on.
-const REFUSAL_BYTES: usize = 4096;
+pub(super) const REFUSAL_BYTES: usize = 4096;
 
 /// The kubelet of a node.
 pub(super) async fn kubelet_of(server: &Server, node: &str) -> Result<Upstream, Status> {
@@ -43,7 +43,13 @@ pub(super) async fn kubelet_of(server: &Server, node: &str) -> Result<Upstream, 
         status["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0);
     let tls = server.config.kubelet_tls.clone();
     let tls = tls.ok_or_else(|| Status::service_unavailable("this server has no credentials for kubelets"))?;
-    Ok(Upstream { host, port: port.unwrap_or(KUBELET_PORT), tls: Some(tls), user: Some(format!("system:node:{}", node.name())) })
+    Ok(Upstream {
+        host,
+        port: port.unwrap_or(KUBELET_PORT),
+        tls: Some(tls),
+        user: Some(format!("system:node:{}", node.name())),
+        tunnel: None,
+    })
 }
 
 /// The pod's node and the container that is meant.
@@ -283,7 +289,7 @@ mod tests {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let port = listener.local_addr().unwrap().port();
             let site = tokio::spawn(crate::subresources::proxy::tests::redirect_one(listener));
-            let kubelet = Upstream { host: "127.0.0.1".into(), port, tls: Some(tls.clone()), user: Some(user.into()) };
+            let kubelet = Upstream { host: "127.0.0.1".into(), port, tls: Some(tls.clone()), user: Some(user.into()), tunnel: None };
             let refusal = within(ask_kubelet(&world.server, kubelet, "/containerLogs/n/p/c", Request::default())).await.unwrap_err();
             site.abort();
             assert!(refusal.message().contains(why), "{refusal}");

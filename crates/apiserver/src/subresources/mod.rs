@@ -7,6 +7,7 @@ mod proxy;
 mod scale;
 mod spdy;
 mod token;
+mod tunnel;
 mod websocket;
 
 use crate::Answer;

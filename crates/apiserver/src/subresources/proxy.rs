@@ -1,6 +1,7 @@
 //! Handing a request on to a kubelet, a pod or a Service's endpoint, byte for byte; upgraded connections become a plain pipe.
 
 use super::kubelet::kubelet_of;
+use super::tunnel::Tunnel;
 use crate::Answer;
 use crate::context::Context;
 use crate::endpoint::Endpoint;
@@ -44,6 +45,8 @@ pub(super) struct Upstream {
     pub tls: Option<Arc<ClientConfig>>,
     /// Whom its certificate must name, if anybody: a node may have one for any address that it claims.
     pub user: Option<String>,
+    /// The way through its node, if it is a pod.
+    pub tunnel: Option<Tunnel>,
 }
 
 /// nodes/proxy, pods/proxy, services/proxy.
@@ -111,7 +114,7 @@ fn elsewhere(address: &str, port: u16, tls: bool) -> Result<Upstream, Status> {
     if !address.parse().is_ok_and(is_elsewhere) {
         return Err(Status::bad_request("address not allowed"));
     }
-    Ok(Upstream { host: address.to_owned(), port, tls: tls.then(unverified).transpose()?, user: None })
+    Ok(Upstream { host: address.to_owned(), port, tls: tls.then(unverified).transpose()?, user: None, tunnel: None })
 }
 
 /// TLS to pods and what is behind Services: they sign for themselves.
@@ -123,7 +126,7 @@ async fn pod(server: &Server, endpoint: &Endpoint, target: Target<'_>) -> Result
     let (tls, name, port) = split("pod", target.name)?;
     let pod = server.registry.read(&endpoint.stored, target.namespace, name).await?;
     let port = port.parse().ok().or_else(|| first_port(pod.value())).unwrap_or(if tls { 443 } else { 80 });
-    elsewhere(text(pod.value(), "status.podIP"), port, tls)
+    Ok(Upstream { tunnel: Tunnel::to(pod.value(), port), ..elsewhere(text(pod.value(), "status.podIP"), port, tls)? })
 }
 
 /// Whether an address may be a pod's. Who writes a pod's status must not be led to what only this machine reaches.
@@ -161,7 +164,8 @@ async fn service(server: &Server, endpoint: &Endpoint, target: Target<'_>) -> Re
         let host = text(address, "ip");
         match server.registry.read(&pods.stored, target.namespace, text(address, "targetRef.name")).await {
             Ok(pod) if list(pod.value(), "status.podIPs").iter().any(|own| own["ip"] == host) => {
-                return Ok(Upstream { host: host.to_owned(), port, tls: tls.then(unverified).transpose()?, user: None });
+                let tunnel = Tunnel::to(pod.value(), port);
+                return Ok(Upstream { host: host.to_owned(), port, tls: tls.then(unverified).transpose()?, user: None, tunnel });
             }
             Err(refusal) if !refusal.is_not_found() => return Err(refusal),
             _ => {}
@@ -185,7 +189,7 @@ fn listeners<'a>(endpoints: &'a Value, name: &'a str) -> impl Iterator<Item = (&
     subsets.flat_map(|(addresses, port)| addresses.iter().map(move |address| (address, port)))
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// Sends a request to the other side, and waits for the head of the answer, which comes before the deadline if there is one.
@@ -200,7 +204,7 @@ pub(super) async fn ask(
     let host =
         HeaderValue::from_str(&format!("{}:{}", upstream.host, upstream.port)).map_err(|error| Status::internal(error.to_string()))?;
     request.headers_mut().insert(HOST, host);
-    let stream = tokio::time::timeout(CONNECT_DEADLINE, connect(upstream)).await;
+    let stream = tokio::time::timeout(CONNECT_DEADLINE, connect(server, upstream)).await;
     let stream = stream.map_err(|_| unreachable("i/o timeout".to_owned()))?.map_err(unreachable)?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| unreachable(error.to_string()))?;
     // Ends with the connection, or with the server.
@@ -252,11 +256,21 @@ pub(super) async fn until(stop: CancellationToken, work: impl Future<Output = ()
     }
 }
 
-async fn connect(upstream: &Upstream) -> Result<Box<dyn Stream>, String> {
+async fn connect(server: &Server, upstream: &Upstream) -> Result<Box<dyn Stream>, String> {
+    if let Some(tunnel) = &upstream.tunnel
+        && let Some(stream) = tunnel.open(server).await?
+    {
+        return secure(stream, upstream).await;
+    }
     let stream = TcpStream::connect((upstream.host.as_str(), upstream.port)).await.map_err(|error| error.to_string())?;
     let _ = stream.set_nodelay(true);
     keep_alive(&stream);
-    let Some(config) = upstream.tls.clone() else { return Ok(Box::new(stream)) };
+    secure(Box::new(stream), upstream).await
+}
+
+/// Adds TLS, if the other side speaks it.
+async fn secure(stream: Box<dyn Stream>, upstream: &Upstream) -> Result<Box<dyn Stream>, String> {
+    let Some(config) = upstream.tls.clone() else { return Ok(stream) };
     let name = ServerName::try_from(upstream.host.clone()).map_err(|error| error.to_string())?;
     let stream = TlsConnector::from(config).connect(name, stream).await.map_err(|error| error.to_string())?;
     if let Some(user) = &upstream.user {
@@ -359,7 +373,7 @@ pub(super) mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (port, tls) = (listener.local_addr().unwrap().port(), Some(Arc::new(unverified_client_config().unwrap())));
         let request = Request::post("/").header(UPGRADE, "SPDY/3.1").body(Body::empty()).unwrap();
-        let asked = forward(&world.server, Upstream { host: "127.0.0.1".into(), port, tls, user: None }, "/", request, None);
+        let asked = forward(&world.server, Upstream { host: "127.0.0.1".into(), port, tls, user: None, tunnel: None }, "/", request, None);
         let refusal = within(futures::future::join(asked, redirect_one(listener))).await.0.unwrap_err();
         assert!(refusal.message().ends_with("invalid upgrade response: status code 302"), "{refusal}");
         world.stop().await;

@@ -6,6 +6,7 @@ mod metrics;
 mod reply;
 mod strangers;
 mod stream;
+mod tunnel;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -127,6 +128,7 @@ async fn handle(shared: Arc<Shared>, peer: Option<auth::Subject>, request: Reque
         (Method::GET, ["metrics"]) => metrics::own(&shared),
         (Method::GET, ["metrics", "resource"]) => metrics::resource(&shared).await,
         (Method::GET | Method::POST, ["exec" | "attach" | "portForward", ..]) => stream::handle(&shared, &parts, request, stop).await,
+        (Method::POST, &["tunnel", namespace, pod, port]) => tunnel::open(&shared, [namespace, pod, port], request, stop).await,
         (Method::PUT, ["localVolumes", name]) => local_volumes::create(&shared, name).await,
         (Method::DELETE, ["localVolumes", name]) => local_volumes::delete(&shared, name, &request).await,
         (_, ["run" | "checkpoint" | "configz" | "logs" | "debug", ..]) => {

@@ -10,7 +10,8 @@ use http::{Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio_util::sync::CancellationToken;
 use tricorn_client::streams::carry;
 use tricorn_proto::cri;
@@ -140,7 +141,8 @@ impl Options {
     }
 }
 
-async fn sandbox(shared: &Shared, uid: &str) -> crate::Result<Option<String>> {
+/// The ID of the pod's newest ready sandbox.
+pub(super) async fn sandbox(shared: &Shared, uid: &str) -> crate::Result<Option<String>> {
     let filter = cri::PodSandboxFilter {
         state: Some(cri::PodSandboxStateValue { state: cri::PodSandboxState::SandboxReady as i32 }),
         label_selector: std::collections::HashMap::from([(labels::POD_UID.to_owned(), uid.to_owned())]),
@@ -151,15 +153,11 @@ async fn sandbox(shared: &Shared, uid: &str) -> crate::Result<Option<String>> {
 }
 
 /// Makes the same upgrade request to the runtime, and when both sides agree, copies bytes between them.
-async fn join(mut request: Request<Incoming>, url: &str, stop: CancellationToken) -> Result<Response<Body>, Refusal> {
+async fn join(request: Request<Incoming>, url: &str, stop: CancellationToken) -> Result<Response<Body>, Refusal> {
     let bad = |error: &dyn std::fmt::Display| Refusal(StatusCode::BAD_GATEWAY, format!("reach the runtime's stream: {error}\n"));
     let url: Uri = url.parse().map_err(|error: http::uri::InvalidUri| bad(&error))?;
     let authority = url.authority().map(ToString::to_string).unwrap_or_default();
-    let stream = tokio::time::timeout(CONNECT_LIMIT, TcpStream::connect(&authority))
-        .await
-        .map_err(|error| bad(&error))?
-        .map_err(|error| bad(&error))?;
-    let _ = stream.set_nodelay(true);
+    let stream = connect(&authority).await.map_err(|error| bad(&error))?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| bad(&error))?;
     // The task ends with the stream, which ends with either side or the kubelet.
     tokio::spawn(async move {
@@ -180,19 +178,28 @@ async fn join(mut request: Request<Incoming>, url: &str, stop: CancellationToken
         return Ok(Response::from_parts(head, body.map_err(std::io::Error::other).boxed()));
     }
     let theirs = hyper::upgrade::on(&mut response);
-    let ours = hyper::upgrade::on(&mut request);
-    tokio::spawn(async move {
-        let copy = async {
-            let (Ok(ours), Ok(theirs)) = tokio::join!(ours, theirs) else { return };
-            if let Err(error) = carry(TokioIo::new(ours), TokioIo::new(theirs)).await {
-                tracing::debug!(%error, "stream");
-            }
-        };
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = copy => {}
-        }
-    });
+    spawn_copy(request, async { theirs.await.ok().map(TokioIo::new) }, stop);
     let (head, _) = response.into_parts();
     Ok(Response::from_parts(head, super::reply::full(Bytes::new())))
+}
+
+pub(super) async fn connect(address: impl ToSocketAddrs) -> std::io::Result<TcpStream> {
+    let stream = tokio::time::timeout(CONNECT_LIMIT, TcpStream::connect(address)).await??;
+    let _ = stream.set_nodelay(true);
+    Ok(stream)
+}
+
+/// Once the request's connection is upgraded, copies bytes between it and the other side, until either ends or the kubelet stops.
+pub(super) fn spawn_copy<S: AsyncRead + AsyncWrite + Send + 'static>(
+    request: Request<Incoming>,
+    other: impl Future<Output = Option<S>> + Send + 'static,
+    stop: CancellationToken,
+) {
+    let client = hyper::upgrade::on(request);
+    tokio::spawn(stop.run_until_cancelled_owned(async move {
+        let (Ok(client), Some(other)) = tokio::join!(client, other) else { return };
+        if let Err(error) = carry(TokioIo::new(client), other).await {
+            tracing::debug!(%error, "an upgraded connection failed");
+        }
+    }));
 }
