@@ -102,7 +102,7 @@ pub async fn create_services(kubeconfig: &Path, numbers: Range<usize>) -> Result
         slices.create(&PostParams::default(), &slice).await.with_context(|| format!("create EndpointSlice {name}"))?;
         service.spec.and_then(|spec| spec.cluster_ip?.parse::<IpAddr>().ok()).with_context(|| format!("Service {name} has no cluster IP"))
     };
-    stream::iter(numbers).map(|number| create(number)).buffered(CREATORS).try_collect().await
+    stream::iter(numbers).map(create).buffered(CREATORS).try_collect().await
 }
 
 fn service_name(number: usize) -> String {

@@ -24,10 +24,13 @@ struct Watch {
     is_current: Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>,
 }
 
+/// A kind, and the field selector of its watch.
+type TypedKey = (TypeId, Option<String>);
+
 struct Inner {
     client: Client,
     shutdown: CancellationToken,
-    typed: Mutex<HashMap<(TypeId, Option<String>), Box<dyn Any + Send + Sync>>>,
+    typed: Mutex<HashMap<TypedKey, Box<dyn Any + Send + Sync>>>,
     metadata: Mutex<HashMap<ApiResource, Weak<MetadataWatch>>>,
     watches: Mutex<Vec<Watch>>,
     tasks: TaskTracker,

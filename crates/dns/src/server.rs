@@ -179,7 +179,7 @@ impl Server {
             };
             reply.ok_or_else(|| io::Error::other("the packet is not a query"))
         };
-        let mut replies = packets.map(|packet| answer(packet)).buffer_unordered(TCP_PIPELINE_QUERIES);
+        let mut replies = packets.map(answer).buffer_unordered(TCP_PIPELINE_QUERIES);
         while let Some(reply) = tokio::time::timeout(TCP_IDLE_TIMEOUT, replies.next()).await? {
             let reply = reply?;
             let length = u16::try_from(reply.len()).map_err(io::Error::other)?;

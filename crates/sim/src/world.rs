@@ -203,7 +203,7 @@ impl World {
     }
 
     fn config(&self, member: usize) -> StoreConfig {
-        let mut config = StoreConfig::new(format!("s{member}"), MemoryDisk::default());
+        let mut config = StoreConfig::new(format!("s{member}"), tricorn_store::MemoryDisk::default());
         let seats = self.seats.lock();
         if let Some(seat) = seats.get(member) {
             config.disk = Arc::new(seat.disk.clone());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Pod, PodCondition, Volume};
+use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 pub(crate) use super::labels::selected;
@@ -100,11 +100,7 @@ pub(crate) fn by_node(pod: &Pod) -> Vec<String> {
 /// Index function: `namespace/name` of each claim that the pod uses, those of its ephemeral volumes included.
 pub(crate) fn by_claim(pod: &Pod) -> Vec<String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let claim = |volume: &Volume| match &volume.persistent_volume_claim {
-        Some(source) => Some(format!("{namespace}/{}", source.claim_name)),
-        None => volume.ephemeral.as_ref().map(|_| format!("{namespace}/{}-{}", name(pod), volume.name)),
-    };
-    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(claim).collect()
+    tricorn_client::volumes::claim_names(pod).map(|claim| format!("{namespace}/{claim}")).collect()
 }
 
 /// Index function for [`selected`].

@@ -101,6 +101,9 @@ fn explain(error: &str, hosts: &[&str], logins: &[Login], login: Option<&Login>)
 
 type Pull = BoxFuture<'static, Result<cri::Image, String>>;
 
+/// Pods share a pull only if they name the same image and have the same credentials.
+type PullKey = (Reference, Vec<Login>);
+
 /// Pulls the node's images, and knows which pods may use them.
 pub struct ImagePuller {
     cri: Cri,
@@ -109,7 +112,7 @@ pub struct ImagePuller {
     records_file: PathBuf,
     records: tokio::sync::Mutex<PullRecords>,
     /// Weak, so that a pull is cancelled when the last pod stops waiting for it.
-    running: parking_lot::Mutex<HashMap<(Reference, Vec<Login>), WeakShared<Pull>>>,
+    running: parking_lot::Mutex<HashMap<PullKey, WeakShared<Pull>>>,
 }
 
 impl ImagePuller {

@@ -451,7 +451,6 @@ async fn addresses(url: &str, flag: &str) -> Result<Vec<SocketAddr>> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use std::sync::Arc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
     use tricorn_store::MemoryDisk;

@@ -208,7 +208,6 @@ fn latest(object: &Value) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::sync::Arc;
     use std::time::Duration;
 
     use serde_json::json;

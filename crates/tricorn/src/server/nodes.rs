@@ -88,7 +88,6 @@ async fn find(store: &Store, key: &str) -> Result<Option<KeyValue>> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::sync::Arc;
     use std::time::Duration;
 
     use tricorn_store::{MemoryDisk, StoreConfig};
