@@ -27,6 +27,7 @@ async fn a_bench_that_is_interrupted_leaves_no_data() {
 }
 
 #[tokio::test]
+#[ignore = "long: make test-long"]
 async fn every_crowd_is_measured_on_both_sides() {
     let ran = run_within(SOON, binary(), &["bench", "crowds", "--percent", "1", "-o", "json"], &[]).await;
     let rows: Vec<Value> = serde_json::from_str(&ran.ok()).unwrap();
@@ -42,6 +43,7 @@ async fn handicapped([verb, flag, amount]: [&str; 3]) -> Vec<Value> {
 
 /// At this distance nothing could be written once. A busy machine makes nothing quicker than light, so only that is asked of the times.
 #[tokio::test]
+#[ignore = "long: make test-long"]
 async fn members_that_are_far_apart_are_measured_on_both_sides() {
     let rows = handicapped(["distance", "--round-trips", "60"]).await;
     assert_eq!(rows.len(), 4);
@@ -51,6 +53,7 @@ async fn members_that_are_far_apart_are_measured_on_both_sides() {
 }
 
 #[tokio::test]
+#[ignore = "long: make test-long"]
 async fn members_that_lose_packets_are_measured_on_both_sides() {
     let rows = handicapped(["losses", "--percent", "2"]).await;
     let loads: Vec<_> = rows.iter().map(|row| json!([row["loss_percent"], row["workload"]])).collect();
@@ -62,6 +65,7 @@ async fn members_that_lose_packets_are_measured_on_both_sides() {
 
 /// No write is answered before a sync that has begun after it came.
 #[tokio::test]
+#[ignore = "long: make test-long"]
 async fn members_with_slow_disks_are_measured_on_both_sides() {
     let rows = handicapped(["disks", "--syncs", "40"]).await;
     let loads: Vec<_> = rows.iter().map(|row| json!([row["sync_ms"], row["workload"]])).collect();

@@ -71,6 +71,7 @@ impl Dice {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: make test-long"]
 async fn nothing_acknowledged_is_lost_to_kills() {
     loses_nothing(Members::start().await, rounds(), async |group, dice| {
         let first = usize::try_from(dice.below(3)).unwrap();
@@ -94,6 +95,7 @@ async fn nothing_acknowledged_is_lost_to_kills() {
 
 /// What a killed process has written the kernel keeps, synced or not. Only this shows that syncs reach a real file system, and in the right order.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: make test-long"]
 async fn nothing_acknowledged_is_lost_to_power_cuts() {
     let Some(group) = Members::on_own_disks("--snapshot-catchup-entries 10").await else { return };
     loses_nothing(group, rounds() / 10, async |group, dice| {

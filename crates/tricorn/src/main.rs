@@ -19,6 +19,10 @@ mod protocol;
 mod server;
 mod signals;
 
+// For its effect on Cargo's features alone.
+#[cfg(test)]
+use workspace_hack as _;
+
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

@@ -15,6 +15,10 @@ mod house;
 mod merge_table;
 mod protobuf_table;
 
+// For its effect on Cargo's features alone.
+#[cfg(test)]
+use workspace_hack as _;
+
 /// The command line of xtask.
 #[derive(Parser)]
 #[command(about = "Checks and code generation of the house itself")]

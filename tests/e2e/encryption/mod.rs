@@ -224,5 +224,5 @@ async fn a_quota_is_counted_beside_a_secret_that_cannot_be_decrypted() {
     until("it is admitted", SOON, async || ask(&client, "POST", &format!("{HOME}/podtemplates"), &template).await).await;
     ask(&client, "DELETE", &format!("{HOME}/podtemplates/t"), &Value::Null).await.unwrap();
     has_room().await;
-    assert!(server.log().contains("a quota keeps its old count"));
+    assert!(server.log().contains("failed to count objects for a quota"));
 }

@@ -275,6 +275,7 @@ async fn both(steps: Vec<Step>) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "long: make test-long"]
 fn random_histories_come_out_the_same() {
     if !Theirs::is_there() {
         return;
