@@ -30,7 +30,7 @@ const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Queries of one TCP connection that are answered at the same time.
 const TCP_PIPELINE_QUERIES: usize = 16;
 const TCP_BACKLOG: i32 = 1024;
-/// Room for a burst of queries. The kernel lowers it to `net.core.rmem_max`.
+/// Buffer space for a burst of queries. The kernel lowers it to `net.core.rmem_max`.
 const UDP_RECEIVE_BUFFER_BYTES: usize = 1 << 20;
 /// The pause after a socket error, such as too many open files, which would otherwise repeat at once.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);

@@ -69,7 +69,7 @@ impl Controller {
             }
             started = self.start(&cronjob, job, *time, &mut status).await;
         }
-        // Also if no Job could be created: a quota may have room only once the history is trimmed.
+        // Also if no Job could be created: a quota may admit one only once the history is trimmed.
         if status != cronjob.status.clone().unwrap_or_default() {
             self.objects.update_status(&CronJob { status: Some(status), ..CronJob::clone(&cronjob) }).await?;
         }
