@@ -8,10 +8,10 @@ use serde::Deserialize;
 /// The rooms by height. A crate may depend on crates of a lower layer, and on crates of its own layer only as
 /// `SAME_LAYER` allows.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("words", &["meta", "proto", "pki"]),
+    ("words", &["meta", "proto", "pki", "net", "metrics"]),
     ("minds", &["mvcc", "schema", "patch", "authz"]),
     ("organs", &["store", "store-rocksdb", "registry", "admission", "controllers", "scheduler", "kubelet", "proxy", "dns", "client"]),
-    ("doors", &["etcd-api", "apiserver"]),
+    ("doors", &["etcd-api", "apiserver", "cluster"]),
     ("beside", &["testbed", "sim", "bench", "xtask"]),
     ("house", &["tricorn"]),
     ("tests", &["e2e", "jepsen", "fuzz"]),

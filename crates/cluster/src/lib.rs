@@ -1,0 +1,1 @@
+//! Joining, trust, tokens and backups of a cluster.

@@ -1,0 +1,11 @@
+//! Network plumbing that servers and agents share: accepting connections, socket options, one HTTP/1 request and retry delays.
+//!
+//! It depends on no other Tricorn crate and knows nothing of etcd or Kubernetes.
+
+mod backoff;
+mod http1;
+mod tcp;
+
+pub use backoff::Backoff;
+pub use http1::{ConnectionTask, send_request};
+pub use tcp::{accept, min_retransmit_timeout, set_low_latency};
