@@ -9,7 +9,7 @@ use prost::Message;
 use prost_types::FileDescriptorSet;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // Asked for at run time: a target directory may serve several checkouts.
+    // Read at run time, because several checkouts can share one target directory.
     let root = Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
     println!("cargo::rerun-if-changed={}", root.display());
     let mut files = Vec::new();
@@ -18,13 +18,13 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let descriptors = protox::compile(&files, [&root])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    fs::write(out.join("etcd.descriptors"), described(&descriptors, "etcd/").encode_to_vec())?;
+    fs::write(out.join("etcd.descriptors"), descriptors_under(&descriptors, "etcd/").encode_to_vec())?;
     tonic_prost_build::configure().bytes(".").emit_rerun_if_changed(false).compile_fds(descriptors)?;
     Ok(())
 }
 
-/// What describes the messages and services of one folder, without comments.
-fn described(all: &FileDescriptorSet, folder: &str) -> FileDescriptorSet {
+/// The descriptors of the files in `folder`, without comments.
+fn descriptors_under(all: &FileDescriptorSet, folder: &str) -> FileDescriptorSet {
     let mut some = all.clone();
     some.file.retain(|file| file.name().starts_with(folder));
     for file in &mut some.file {

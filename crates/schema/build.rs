@@ -1,6 +1,6 @@
-//! Writes down what every built-in kind looks like, from the types of `k8s-openapi`: once without texts, which is what the
-//! server works with, and once compressed and with texts, for OpenAPI and `kubectl explain`; and what is said of printed columns, so
-//! that nobody has to unpack all texts for them.
+//! Generates the schemas of the built-in kinds from the types of `k8s-openapi`. There are three outputs: the schemas without descriptions
+//! for the server, a compressed copy with descriptions for OpenAPI and `kubectl explain`, and the descriptions of table columns, so that
+//! `kubectl get` does not decompress the rest.
 
 use std::error::Error;
 use std::io::Write;
@@ -15,10 +15,10 @@ use serde_json::{Map, Value, json};
 /// The type of every object's metadata.
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-/// What a custom kind's schema has for defaults and choices.
+/// The type of `default` and `enum` values in a CRD schema.
 const ANY_JSON: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON";
 
-/// Adds each kind, and with it every type that it is made of.
+/// Adds each kind and all the types that it refers to.
 macro_rules! add_kinds {
     ($generator:expr; $($kind:ty,)*) => {
         $( let _ = $generator.subschema_for::<$kind>(); )*
@@ -29,9 +29,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed=tables/columns");
     let mut generator = SchemaSettings::draft2020_12().into_generator();
-    add(&mut generator);
+    add_builtin_kinds(&mut generator);
     let mut definitions = Value::Object(generator.take_definitions(true));
-    // Any JSON value at all; the generated type would take objects only, and so no default or enum of a custom kind's text.
+    // This type holds any JSON value. The generated schema allows only objects, which would reject a string default or enum in a CRD.
     if let Some(any) = definitions.get_mut(ANY_JSON).and_then(Value::as_object_mut) {
         any.remove("type");
     }
@@ -39,32 +39,34 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut encoder = DeflateEncoder::new(Vec::new(), Compression::best());
     encoder.write_all(&serde_json::to_vec(&definitions)?)?;
     std::fs::write(Path::new(&out).join("described.json.deflate"), encoder.finish()?)?;
-    let columns = column_texts(&definitions, &std::fs::read_to_string("tables/columns")?)?;
+    let columns = column_descriptions(&definitions, &std::fs::read_to_string("tables/columns")?)?;
     std::fs::write(Path::new(&out).join("columns.json"), serde_json::to_vec(&columns)?)?;
-    drop_texts(&mut definitions);
+    drop_descriptions(&mut definitions);
     std::fs::write(Path::new(&out).join("definitions.json"), serde_json::to_vec(&definitions)?)?;
     Ok(())
 }
 
-/// What is said of each column, by group and kind, then by the column's name; what all kinds share is under `*`.
-fn column_texts(definitions: &Value, table: &str) -> Result<Value, Box<dyn Error>> {
+/// Column descriptions by `group/kind` and column name. Those shared by all kinds are under `*`.
+fn column_descriptions(definitions: &Value, table: &str) -> Result<Value, Box<dyn Error>> {
     let mut texts = Map::new();
     let shared = [("Name", "name"), ("Age", "creationTimestamp"), ("Created At", "creationTimestamp")];
     for (column, field) in shared {
-        texts.entry("*").or_insert_with(|| json!({}))[column] = described(definitions, OBJECT_META, field)?.into();
+        texts.entry("*").or_insert_with(|| json!({}))[column] = field_description(definitions, OBJECT_META, field)?.into();
     }
     let (mut kind, mut type_name) = (String::new(), "");
     for line in table.lines().filter(|line| !line.starts_with('#')) {
         if !line.starts_with(' ') {
-            let [group, name, of] = line.split_whitespace().collect::<Vec<_>>()[..] else { return Err(format!("read {line:?}").into()) };
+            let [group, name, of] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+                return Err(format!("invalid line in tables/columns: {line:?}").into());
+            };
             kind = format!("{}/{name}", if group == "core" { "" } else { group });
             type_name = of;
             continue;
         }
         let (column, text) = match (line.split_once(" = "), line.split_once(" : ")) {
-            (Some((column, field)), _) => (column, described(definitions, type_name, field.trim())?),
+            (Some((column, field)), _) => (column, field_description(definitions, type_name, field.trim())?),
             (None, Some((column, text))) => (column, text.trim().to_owned()),
-            (None, None) => return Err(format!("read {line:?}").into()),
+            (None, None) => return Err(format!("invalid line in tables/columns: {line:?}").into()),
         };
         texts.entry(kind.clone()).or_insert_with(|| json!({}))[column.trim()] = text.into();
     }
@@ -72,7 +74,7 @@ fn column_texts(definitions: &Value, table: &str) -> Result<Value, Box<dyn Error
 }
 
 /// The description of the field at a path of a type.
-fn described(definitions: &Value, type_name: &str, path: &str) -> Result<String, Box<dyn Error>> {
+fn field_description(definitions: &Value, type_name: &str, path: &str) -> Result<String, Box<dyn Error>> {
     let missing = || format!("{type_name} has no description of {path}");
     let mut at = definitions.get(type_name).ok_or_else(missing)?;
     for name in path.split('.') {
@@ -85,22 +87,22 @@ fn described(definitions: &Value, type_name: &str, path: &str) -> Result<String,
     Ok(at.get("description").and_then(Value::as_str).ok_or_else(missing)?.to_owned())
 }
 
-/// Takes the descriptions of types and fields away, but not fields that are called so.
-fn drop_texts(value: &mut Value) {
+/// Removes descriptions, but not properties that are named `description`.
+fn drop_descriptions(value: &mut Value) {
     match value {
         Value::Object(map) => {
             if map.get("description").is_some_and(Value::is_string) {
                 map.remove("description");
             }
-            map.values_mut().for_each(drop_texts);
+            map.values_mut().for_each(drop_descriptions);
         }
-        Value::Array(items) => items.iter_mut().for_each(drop_texts),
+        Value::Array(items) => items.iter_mut().for_each(drop_descriptions),
         _ => {}
     }
 }
 
 #[allow(clippy::too_many_lines)]
-fn add(generator: &mut SchemaGenerator) {
+fn add_builtin_kinds(generator: &mut SchemaGenerator) {
     add_kinds!(generator;
         k8s_openapi::api::core::v1::Binding,
         k8s_openapi::api::core::v1::ComponentStatus,

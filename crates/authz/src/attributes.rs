@@ -1,29 +1,29 @@
-//! The question and the answer.
+//! The input and output of authorization: request attributes and the decision.
 
 use std::borrow::Cow;
 
 use tricorn_meta::UserInfo;
 
-/// What somebody wants to do. Empty text means that the part is absent.
+/// The attributes of a request. An empty string means that the attribute is absent.
 #[derive(Clone, Copy, Debug)]
 pub struct Attributes<'a> {
-    /// Who asks.
+    /// The authenticated user.
     pub user: &'a UserInfo,
-    /// API verb (`get`, `list`, `create`, ...) or, for paths that are no resources, the HTTP method in lower case.
+    /// The API verb (`get`, `list`, `create`, ...), or the lower-case HTTP method for a non-resource request.
     pub verb: &'a str,
     /// Namespace; empty for cluster scope and for requests over all namespaces.
     pub namespace: &'a str,
     /// API group; empty for the core group.
     pub api_group: &'a str,
-    /// API version; no decision depends on it, reviews record it.
+    /// API version. No decision depends on it, but access reviews record it.
     pub api_version: &'a str,
-    /// Resource in plural.
+    /// The plural resource name.
     pub resource: &'a str,
     /// Subresource such as `status`.
     pub subresource: &'a str,
     /// Name of the object; empty for list, create and deletecollection.
     pub name: &'a str,
-    /// HTTP path, for requests that are about no resource.
+    /// The URL path of a non-resource request.
     pub path: &'a str,
     /// Whether the request is about a resource.
     pub resource_request: bool,
@@ -32,7 +32,7 @@ pub struct Attributes<'a> {
 }
 
 impl<'a> Attributes<'a> {
-    /// A question about a resource; the remaining parts are set by struct update.
+    /// A resource request. Set the remaining attributes with struct update syntax.
     pub fn resource(user: &'a UserInfo, verb: &'a str, api_group: &'a str, resource: &'a str) -> Self {
         Self {
             user,
@@ -49,12 +49,13 @@ impl<'a> Attributes<'a> {
         }
     }
 
-    /// A question about a path that is no resource.
+    /// A non-resource request.
     pub fn path(user: &'a UserInfo, verb: &'a str, path: &'a str) -> Self {
         Self { path, resource_request: false, ..Self::resource(user, verb, "", "") }
     }
 
-    /// `User "x" cannot get resource "pods" in API group "" in the namespace "default"`, with the reason behind a colon if there is one.
+    /// `User "x" cannot get resource "pods" in API group "" in the namespace "default"`, followed by `reason` if it is not empty.
+    // RENAME: forbidden_message
     pub fn refusal(&self, reason: &str) -> String {
         let mut text = format!("User {:?} cannot {}", self.user.name, self.verb);
         if self.resource_request {
@@ -75,30 +76,30 @@ impl<'a> Attributes<'a> {
         text
     }
 
-    /// The 403 for this question.
+    /// The 403 response for this request.
     pub fn forbidden(&self, reason: &str) -> tricorn_meta::Status {
         tricorn_meta::Status::forbidden(self.api_group, self.resource, self.name, self.refusal(reason))
     }
 }
 
-/// The answer, with a reason for people and the audit log.
+/// An authorization decision, with a reason for the user and the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// Allowed.
     Allow(Cow<'static, str>),
-    /// Refused; nobody else is asked.
+    /// Denied. No further authorizer is consulted.
     Deny(Cow<'static, str>),
-    /// Not allowed as far as this authorizer knows; another may.
+    /// Not allowed by this authorizer, but a later one may allow it.
     NoOpinion(Cow<'static, str>),
 }
 
 impl Decision {
-    /// Whether the request may go on.
+    /// Whether the request is allowed.
     pub fn allowed(&self) -> bool {
         matches!(self, Decision::Allow(_))
     }
 
-    /// Why.
+    /// The reason for the decision.
     pub fn reason(&self) -> &str {
         match self {
             Decision::Allow(reason) | Decision::Deny(reason) | Decision::NoOpinion(reason) => reason,

@@ -20,7 +20,7 @@ pub fn bootstrap_objects() -> Vec<Value> {
     objects(&[(CLUSTER, ""), (CONTROLLERS, "system:controller:"), (BUILTIN_CONTROLLERS, "system:controller:"), (NAMESPACES, "")])
 }
 
-/// The role and the binding that come on top where ClusterTrustBundles are served: every service account may read them.
+/// The extra role and binding for clusters that serve ClusterTrustBundles, which let every service account read them.
 pub fn trust_bundle_objects() -> Vec<Value> {
     objects(&[(TRUST_BUNDLES, "")])
 }
@@ -46,13 +46,13 @@ pub(crate) fn cluster_role_rules(name: &str) -> Vec<Rule> {
 struct Builder {
     roles: Vec<Value>,
     bindings: Vec<Value>,
-    /// The namespace that the lines are in; empty for the cluster.
+    /// The namespace of the current section; empty for cluster scope.
     namespace: String,
     current: Option<Value>,
 }
 
 impl Builder {
-    /// Reads one table. With a controllers' prefix every role is bound to the service account of its name.
+    /// Parses one table. A non-empty `prefix` marks controller roles, each of which is bound to the service account of the same name.
     fn read(&mut self, table: &str, prefix: &str) {
         for line in table.lines().filter(|l| !l.trim().is_empty() && !l.starts_with('#')) {
             let words: Vec<&str> = line.split_whitespace().collect();
@@ -171,7 +171,7 @@ fn rule(words: &[&str]) -> Option<Value> {
     })
 }
 
-/// Verbs in alphabetical order, the short forms spelled out.
+/// Expands `read` and `write`, and sorts the verbs.
 fn verbs(text: &str) -> Vec<&str> {
     let mut verbs: Vec<&str> = Vec::new();
     for word in text.split(',') {
@@ -192,7 +192,7 @@ mod tests {
     use tricorn_meta::UserInfo;
 
     #[test]
-    fn every_line_of_the_tables_is_understood() {
+    fn every_table_line_parses() {
         for line in [CLUSTER, CONTROLLERS, BUILTIN_CONTROLLERS, NAMESPACES].iter().flat_map(|t| t.lines()).filter(|l| l.starts_with(' ')) {
             let words: Vec<&str> = line.split_whitespace().collect();
             assert!(rule(&words).is_some(), "{line}");
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bootstrap_roles_do_what_they_are_for() {
+    fn bootstrap_roles_grant_the_expected_access() {
         let mut rbac = Rbac::new();
         for object in bootstrap_objects() {
             rbac.apply(object["kind"].as_str().unwrap_or_default(), &object);

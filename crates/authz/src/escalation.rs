@@ -1,4 +1,4 @@
-//! Nobody grants what they do not hold: the check on writes of roles and bindings.
+//! Privilege escalation prevention: a user can only create or update roles and bindings with permissions that the user already holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
@@ -11,28 +11,30 @@ use crate::rule::{quoted, rules_of, url_covers};
 use crate::{Attributes, Rbac, Rule, Rules, SUPERUSERS};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
-/// What an update may change of an object's metadata without a check: the garbage collector has to, and holds next to nothing.
-const FREE: [&str; 5] = ["finalizers", "managedFields", "ownerReferences", "resourceVersion", "selfLink"];
-/// A role of some pages can grant more single permissions than there is memory for. So many words are compared at most.
-const MOST_COMPARED: usize = 1 << 26;
-/// Whoever holds next to nothing counts as holding so many words: the pieces themselves take time, too.
-const FEWEST_WORDS: usize = 1 << 10;
-/// How much is told of what is missing.
-const MOST_TOLD_BYTES: usize = 256 << 10;
+/// Metadata that an update can change without an escalation check. The garbage collector must change it, and holds almost no permissions.
+const GC_METADATA_FIELDS: [&str; 5] = ["finalizers", "managedFields", "ownerReferences", "resourceVersion", "selfLink"];
+/// Limits the work of one check. A role of a few kilobytes can expand to more permissions than fit in memory.
+const MAX_COMPARISONS: usize = 1 << 26;
+/// The minimum cost of checking one permission, in comparisons: enumerating it takes time even if the user holds no rules.
+const MIN_COST_PER_PERMISSION: usize = 1 << 10;
+/// Limits the list of missing permissions in the error message.
+const MAX_REPORT_BYTES: usize = 256 << 10;
 
-/// The role that an object of this kind binds, if it is a binding: its resource, namespace and name.
+/// If `object` is a binding, returns the resource, namespace and name of the role that it refers to.
 #[must_use]
 pub fn bound_role<'a>(kind: &str, object: &'a Value) -> Option<(&'static str, &'a str, String)> {
     let role = matches!(kind, "RoleBinding" | "ClusterRoleBinding").then(|| RoleRef::of(object))?;
-    Some((role.resource(), if role.cluster { "" } else { identity(object).0 }, role.name))
+    Some((role.resource(), if role.cluster { "" } else { namespace_and_name(object).0 }, role.name))
 }
 
-/// What the write of a role or a binding would grant, and what its writer holds. To compare the two may take long, and needs no authorizer.
+/// The permissions that writing a role or binding would grant, and those that the user holds. Comparing them can be slow, so it is a
+/// separate step that does not borrow the authorizer.
 #[derive(Debug)]
+// RENAME: EscalationCheck
 pub struct Grant<'a> {
     user: &'a UserInfo,
     held: Rules,
-    /// Of the object that is written.
+    /// The resource of the object being written.
     resource: &'static str,
     name: &'a str,
     /// The rules of each role.
@@ -41,9 +43,12 @@ pub struct Grant<'a> {
 }
 
 impl Rbac {
-    /// What has to be confirmed before `user` may create (`old` is `None`) or update a `Role`, `ClusterRole`, `RoleBinding` or
-    /// `ClusterRoleBinding`. Nothing for those who hold the verb `escalate` on the role, or `bind` on the role that is bound.
-    /// `bound` is what [`bound_role`] names, as it is now; where that is needed and not there, this fails.
+    /// Prepares the escalation check for `user` creating (`old` is `None`) or updating a `Role`, `ClusterRole`, `RoleBinding` or
+    /// `ClusterRoleBinding`.
+    ///
+    /// Returns `None` if no check is needed, for example because the user has `escalate` on the role or `bind` on the referenced role.
+    /// `bound` is the current version of the role named by [`bound_role`]. Fails if that role is needed and does not exist.
+    // RENAME: escalation_check
     pub fn grant<'a>(
         &self,
         user: &'a UserInfo,
@@ -60,7 +65,7 @@ impl Rbac {
             "ClusterRoleBinding" => "clusterrolebindings",
             _ => return Ok(None),
         };
-        let (namespace, name) = identity(new);
+        let (namespace, name) = namespace_and_name(new);
         let may = |verb: &str, resource: &str, name: &str| {
             self.authorize(&Attributes { namespace, name, ..Attributes::resource(user, verb, GROUP, resource) }).allowed()
         };
@@ -69,9 +74,9 @@ impl Rbac {
             None => vec![rules_of(new)],
             Some(role) if may("bind", role.resource(), &role.name) => return Ok(None),
             Some(role) => {
-                // As upstream has it: the role's name with the binding's resource.
+                // Like upstream, the error combines the role's name with the binding's resource.
                 let rules = rules_of(bound.ok_or_else(|| Status::not_found(GROUP, resource, &role.name))?);
-                // Until a change of the role has arrived here, the binding would grant what it was before.
+                // Until this authorizer sees an update of the role, the binding grants the cached rules, so both versions are checked.
                 vec![rules, self.rules_of_role(&role, namespace).map_or_else(Vec::new, |known| known.to_vec())]
             }
         };
@@ -82,44 +87,45 @@ impl Rbac {
 }
 
 impl Grant<'_> {
-    /// Refuses unless the writer holds all of it, and tells what is missing.
+    /// Fails with a list of the missing permissions unless the user holds all that are granted.
+    // RENAME: confirm_no_escalation
     pub fn confirm(&self) -> Result<(), Status> {
         let forbidden = |why: String| Status::forbidden(GROUP, self.resource, self.name, why);
-        self.wanted.iter().try_for_each(|rules| self.holds(rules)).map_err(forbidden)?;
-        // An aggregated role may come to hold anything.
-        if self.is_aggregated && self.holds(&everything()).is_err() {
+        self.wanted.iter().try_for_each(|rules| self.check_covered(rules)).map_err(forbidden)?;
+        // An aggregated role can gain any permission later.
+        if self.is_aggregated && self.check_covered(&cluster_admin_rules()).is_err() {
             return Err(forbidden("must have cluster-admin privileges to use the aggregationRule".into()));
         }
         Ok(())
     }
 
-    fn holds(&self, wanted: &[Rule]) -> Result<(), String> {
+    fn check_covered(&self, wanted: &[Rule]) -> Result<(), String> {
         let Self { user, held, .. } = self;
         let own: Vec<&Rule> = held.resources.iter().chain(&held.paths).collect();
-        let words: usize = own.iter().map(|rule| words(rule)).sum();
-        let count = wanted.iter().map(count).fold(0, usize::saturating_add);
-        if count.saturating_mul(words.max(FEWEST_WORDS)) > MOST_COMPARED {
+        let held_size: usize = own.iter().map(|rule| rule_size(rule)).sum();
+        let count = wanted.iter().map(permission_count).fold(0, usize::saturating_add);
+        if count.saturating_mul(held_size.max(MIN_COST_PER_PERMISSION)) > MAX_COMPARISONS {
             return Err(format!(
-                "the rules make {count} permissions, too many to be compared with those that user {:?} holds: give them to several roles",
+                "the rules expand to {count} permissions, too many to compare with those that user {:?} holds: split them into several roles",
                 user.name
             ));
         }
-        let mut missing = wanted.iter().flat_map(pieces).filter(|one| !own.iter().any(|rule| covers(rule, one))).peekable();
+        let mut missing = wanted.iter().flat_map(permissions).filter(|one| !own.iter().any(|rule| covers(rule, one))).peekable();
         if missing.peek().is_none() {
             return Ok(());
         }
-        let mut room = MOST_TOLD_BYTES;
-        let told = missing.map_while(|one| {
-            room = room.checked_sub(one.length())?;
+        let mut budget = MAX_REPORT_BYTES;
+        let reported = missing.map_while(|one| {
+            budget = budget.checked_sub(one.report_bytes())?;
             Some(Rule::from(one))
         });
-        let told: BTreeSet<String> = compact(told.collect()).iter().map(ToString::to_string).collect();
-        let told: Vec<String> = told.into_iter().collect();
+        let reported: BTreeSet<String> = compact(reported.collect()).iter().map(ToString::to_string).collect();
+        let reported: Vec<String> = reported.into_iter().collect();
         let mut text = format!(
             "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
             user.name,
             quoted(&user.groups),
-            told.join("\n")
+            reported.join("\n")
         );
         if !held.errors.is_empty() {
             text.push_str(&format!("; resolution errors: [{}]", held.errors.join(", ")));
@@ -128,99 +134,103 @@ impl Grant<'_> {
     }
 }
 
-fn identity(object: &Value) -> (&str, &str) {
+fn namespace_and_name(object: &Value) -> (&str, &str) {
     let text = |key: &str| object.get("metadata").and_then(|m| m.get(key)).and_then(Value::as_str).unwrap_or_default();
     (text("namespace"), text("name"))
 }
 
-/// Whether an update leaves everything as it was that can grant something. A label can: aggregated roles take the rules of those that have it.
+/// Whether an update changes only metadata that cannot grant permissions. Labels can grant them, because aggregated roles select roles by
+/// label.
+// RENAME: only_changes_gc_fields
 pub fn grants_as_before(new: &Value, old: &Value) -> bool {
-    fields(new, &["metadata"]) == fields(old, &["metadata"]) && fields(&new["metadata"], &FREE) == fields(&old["metadata"], &FREE)
+    fields_except(new, &["metadata"]) == fields_except(old, &["metadata"])
+        && fields_except(&new["metadata"], &GC_METADATA_FIELDS) == fields_except(&old["metadata"], &GC_METADATA_FIELDS)
 }
 
-/// What an object says, without some of its fields.
-fn fields<'a>(object: &'a Value, without: &[&str]) -> BTreeMap<&'a str, &'a Value> {
+/// The non-null fields of `object`, except those in `without`.
+fn fields_except<'a>(object: &'a Value, without: &[&str]) -> BTreeMap<&'a str, &'a Value> {
     let all = object.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value));
     all.filter(|(name, value)| !without.contains(name) && !value.is_null()).collect()
 }
 
-fn everything() -> [Rule; 2] {
+fn cluster_admin_rules() -> [Rule; 2] {
     let star = || vec!["*".to_owned()];
     let resources = Rule { verbs: star(), api_groups: star(), resources: star(), ..Rule::default() };
     [resources, Rule { verbs: star(), non_resource_urls: star(), ..Rule::default() }]
 }
 
-/// As little as a rule can grant: one verb on one resource, with one name or any, or on one path.
+/// The smallest unit that a rule grants: one verb on one resource (optionally one name), or on one non-resource path.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Piece<'a> {
+pub(crate) struct Permission<'a> {
     verb: &'a str,
-    on: On<'a>,
+    target: Target<'a>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum On<'a> {
+enum Target<'a> {
     Resource { group: &'a str, resource: &'a str, name: Option<&'a str> },
     Path(&'a str),
 }
 
-impl Piece<'_> {
-    /// About how much there is to say of it.
-    fn length(&self) -> usize {
-        let on = match self.on {
-            On::Resource { group, resource, name } => group.len() + resource.len() + name.map_or(0, str::len),
-            On::Path(path) => path.len(),
+impl Permission<'_> {
+    /// The approximate size of this permission in an error message.
+    fn report_bytes(&self) -> usize {
+        let target = match self.target {
+            Target::Resource { group, resource, name } => group.len() + resource.len() + name.map_or(0, str::len),
+            Target::Path(path) => path.len(),
         };
-        on + self.verb.len() + 64
+        target + self.verb.len() + 64
     }
 }
 
-impl From<Piece<'_>> for Rule {
-    fn from(piece: Piece<'_>) -> Self {
+impl From<Permission<'_>> for Rule {
+    fn from(permission: Permission<'_>) -> Self {
         let one = |text: &str| vec![text.to_owned()];
-        let plain = Self { verbs: one(piece.verb), ..Self::default() };
-        match piece.on {
-            On::Path(path) => Self { non_resource_urls: one(path), ..plain },
-            On::Resource { group, resource, name } => {
+        let plain = Self { verbs: one(permission.verb), ..Self::default() };
+        match permission.target {
+            Target::Path(path) => Self { non_resource_urls: one(path), ..plain },
+            Target::Resource { group, resource, name } => {
                 Self { api_groups: one(group), resources: one(resource), resource_names: name.map(one).unwrap_or_default(), ..plain }
             }
         }
     }
 }
 
-/// Cuts a rule into its pieces.
-pub(crate) fn pieces(rule: &Rule) -> impl Iterator<Item = Piece<'_>> {
+/// Expands a rule into its individual permissions.
+pub(crate) fn permissions(rule: &Rule) -> impl Iterator<Item = Permission<'_>> {
     let any_name = iter::once(None).filter(move |_| rule.resource_names.is_empty());
     let names = any_name.chain(rule.resource_names.iter().map(|name| Some(name.as_str())));
     let groups = rule.api_groups.iter().flat_map(move |group| rule.resources.iter().map(move |resource| (group, resource)));
-    let resources = groups.flat_map(move |(group, resource)| names.clone().map(move |name| On::Resource { group, resource, name }));
-    let all = resources.chain(rule.non_resource_urls.iter().map(|path| On::Path(path)));
-    rule.verbs.iter().flat_map(move |verb| all.clone().map(move |on| Piece { verb, on }))
+    let resources = groups.flat_map(move |(group, resource)| names.clone().map(move |name| Target::Resource { group, resource, name }));
+    let all = resources.chain(rule.non_resource_urls.iter().map(|path| Target::Path(path)));
+    rule.verbs.iter().flat_map(move |verb| all.clone().map(move |target| Permission { verb, target }))
 }
 
-/// How many pieces a rule has.
-fn count(rule: &Rule) -> usize {
+/// The number of permissions that a rule expands to.
+fn permission_count(rule: &Rule) -> usize {
     let resources = [rule.api_groups.len(), rule.resources.len(), rule.resource_names.len().max(1)];
-    let on = resources.into_iter().fold(1, usize::saturating_mul).saturating_add(rule.non_resource_urls.len());
-    on.saturating_mul(rule.verbs.len())
+    let target = resources.into_iter().fold(1, usize::saturating_mul).saturating_add(rule.non_resource_urls.len());
+    target.saturating_mul(rule.verbs.len())
 }
 
-/// How many words it takes to look through a rule.
-fn words(rule: &Rule) -> usize {
+/// The number of strings in a rule, which is the cost of matching against it.
+fn rule_size(rule: &Rule) -> usize {
     [&rule.verbs, &rule.api_groups, &rule.resources, &rule.resource_names, &rule.non_resource_urls].into_iter().map(Vec::len).sum()
 }
 
-/// Whether `held` grants at least the piece `wanted`.
-pub(crate) fn covers(held: &Rule, wanted: &Piece<'_>) -> bool {
+/// Whether `held` grants the permission `wanted`.
+pub(crate) fn covers(held: &Rule, wanted: &Permission<'_>) -> bool {
     let any = |held: &[String], wanted: &str| held.iter().any(|one| one == "*" || one == wanted);
-    let is_below = |wanted: &str, held: &str| wanted.split_once('/').is_some_and(|(_, below)| below == held);
-    let is_of =
-        |held: &str, wanted: &str| held == "*" || held == wanted || held.strip_prefix("*/").is_some_and(|held| is_below(wanted, held));
+    let has_subresource = |wanted: &str, held: &str| wanted.split_once('/').is_some_and(|(_, below)| below == held);
+    let matches_resource = |held: &str, wanted: &str| {
+        held == "*" || held == wanted || held.strip_prefix("*/").is_some_and(|held| has_subresource(wanted, held))
+    };
     any(&held.verbs, wanted.verb)
-        && match wanted.on {
-            On::Path(path) => held.non_resource_urls.iter().any(|url| url_covers(url, path)),
-            On::Resource { group, resource, name } => {
+        && match wanted.target {
+            Target::Path(path) => held.non_resource_urls.iter().any(|url| url_covers(url, path)),
+            Target::Resource { group, resource, name } => {
                 any(&held.api_groups, group)
-                    && held.resources.iter().any(|held| is_of(held, resource))
+                    && held.resources.iter().any(|held| matches_resource(held, resource))
                     && (held.resource_names.is_empty() || name.is_some_and(|name| held.resource_names.iter().any(|one| one == name)))
             }
         }

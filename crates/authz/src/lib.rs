@@ -1,12 +1,12 @@
-//! Who may do what: RBAC and Node authorization as pure decisions over state that is fed in object by object.
+//! RBAC and Node authorization, as pure decisions over objects that the caller feeds in.
 //!
-//! This crate must never know where the objects come from (the caller feeds every change of roles, bindings, pods and
-//! volumes), nor sockets, clocks or stores. A decision takes no lock and no allocation beyond its reason.
+//! This crate must not depend on sockets, clocks or a store: the caller reports every change of roles, bindings, pods and volumes. A
+//! decision takes no lock, and allocates little more than its reason.
 //!
-//! - [`Rbac`] keeps roles and bindings, indexed by subject, and guards against granting more than one holds.
-//! - [`NodeAuthorizer`] keeps which node runs what, and lets a kubelet read what its pods need.
-//! - [`Authorizer`] asks both, as a server does by default.
-//! - [`bootstrap_objects`] and [`reconcile`] bring the roles that every cluster starts with.
+//! - [`Rbac`] indexes roles and bindings by subject, and prevents privilege escalation.
+//! - [`NodeAuthorizer`] tracks which node runs which pods, and lets a kubelet read what its pods need.
+//! - [`Authorizer`] combines the two, like `--authorization-mode=Node,RBAC`.
+//! - [`bootstrap_objects`] and [`reconcile`] provide the default roles and bindings.
 
 mod attributes;
 mod bootstrap;
@@ -29,7 +29,7 @@ pub use reconcile::reconcile;
 pub use review::Rules;
 pub use rule::Rule;
 
-/// The group that may do anything: its members are never asked further.
+/// The group whose members bypass authorization.
 pub const SUPERUSERS: &str = "system:masters";
 
 /// Node and RBAC authorization together, in upstream's default order.
@@ -42,25 +42,26 @@ pub struct Authorizer {
 }
 
 impl Authorizer {
-    /// The dotted paths of all that [`Authorizer::apply`] looks at in an object of this kind; the empty one is the whole object. Pods are written
-    /// all the time, and little of them decides anything.
+    /// The dotted paths that [`Authorizer::apply`] reads from objects of `kind`; the empty path is the whole object. Pods change often and
+    /// few of their fields matter, so callers can skip parsing the rest.
+    // RENAME: required_paths
     pub fn reads(kind: &str) -> &'static [&'static str] {
-        if kind == "Pod" { node::OF_POD } else { &[""] }
+        if kind == "Pod" { node::POD_PATHS } else { &[""] }
     }
 
-    /// Takes in an object that was added or changed. Kinds that decide nothing are ignored.
+    /// Records an added or updated object. Kinds that do not affect authorization are ignored.
     pub fn apply(&mut self, kind: &str, object: &Value) {
         self.rbac.apply(kind, object);
         self.nodes.apply(kind, object);
     }
 
-    /// Forgets an object that was deleted.
+    /// Removes a deleted object.
     pub fn remove(&mut self, kind: &str, namespace: &str, name: &str) {
         self.rbac.remove(kind, namespace, name);
         self.nodes.remove(kind, namespace, name);
     }
 
-    /// Decides: superusers may do anything, then nodes, then roles. The reasons of those that had no opinion are joined by newlines.
+    /// Allows superusers, then consults the Node authorizer, then RBAC. If neither has an opinion, their reasons are joined by a newline.
     pub fn authorize(&self, request: &Attributes<'_>) -> Decision {
         if request.user.in_group(SUPERUSERS) {
             return Decision::Allow("".into());
@@ -76,7 +77,7 @@ impl Authorizer {
         }
     }
 
-    /// The rules that hold for a user in a namespace, as SelfSubjectRulesReview answers them.
+    /// The rules that apply to a user in a namespace, for SelfSubjectRulesReview.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> Rules {
         self.rbac.rules_for(user, namespace)
     }

@@ -35,7 +35,7 @@ pub(crate) struct Binding {
     subjects: Vec<Subject>,
 }
 
-/// What a binding refers to.
+/// The role that a binding refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RoleRef {
     pub(crate) cluster: bool,
@@ -44,8 +44,8 @@ pub(crate) struct RoleRef {
 
 #[derive(Debug)]
 struct Subject {
-    /// As it is told: `Group "g"`, `ServiceAccount "name/namespace"`.
-    told: String,
+    /// The subject as decision reasons show it: `Group "g"`, `ServiceAccount "name/namespace"`.
+    description: String,
     user: Option<String>,
     group: Option<String>,
 }
@@ -73,15 +73,15 @@ impl Subject {
     fn of(subject: &Value, binding_namespace: &str) -> Option<Subject> {
         let (kind, name) = (text(subject, "kind"), text(subject, "name"));
         Some(match kind {
-            "User" => Subject { told: format!("User {name:?}"), user: Some(name.to_owned()), group: None },
-            "Group" => Subject { told: format!("Group {name:?}"), user: None, group: Some(name.to_owned()) },
+            "User" => Subject { description: format!("User {name:?}"), user: Some(name.to_owned()), group: None },
+            "Group" => Subject { description: format!("Group {name:?}"), user: None, group: Some(name.to_owned()) },
             "ServiceAccount" => {
                 let namespace = Some(text(subject, "namespace")).filter(|n| !n.is_empty()).unwrap_or(binding_namespace);
                 if namespace.is_empty() {
                     return None;
                 }
                 let user = format!("system:serviceaccount:{namespace}:{name}");
-                Subject { told: format!("ServiceAccount \"{name}/{namespace}\""), user: Some(user), group: None }
+                Subject { description: format!("ServiceAccount \"{name}/{namespace}\""), user: Some(user), group: None }
             }
             _ => return None,
         })
@@ -130,12 +130,12 @@ impl Bindings {
 }
 
 impl Rbac {
-    /// An evaluator that knows no role.
+    /// Creates an evaluator without roles or bindings.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes in a `Role`, `ClusterRole`, `RoleBinding` or `ClusterRoleBinding`; other kinds are ignored.
+    /// Records a `Role`, `ClusterRole`, `RoleBinding` or `ClusterRoleBinding`. Other kinds are ignored.
     pub fn apply(&mut self, kind: &str, object: &Value) {
         let metadata = object.get("metadata").unwrap_or(&Value::Null);
         let (namespace, name) = (text(metadata, "namespace").to_owned(), text(metadata, "name").to_owned());
@@ -152,7 +152,7 @@ impl Rbac {
         }
     }
 
-    /// Forgets one.
+    /// Removes a deleted object.
     pub fn remove(&mut self, kind: &str, namespace: &str, name: &str) {
         match kind {
             "ClusterRole" => {
@@ -179,11 +179,12 @@ impl Rbac {
         }
     }
 
-    /// Decides by roles alone.
+    /// Authorizes a request by RBAC alone.
     pub fn authorize(&self, request: &Attributes<'_>) -> Decision {
         let mut missing = Vec::new();
         let namespace = if request.resource_request { request.namespace } else { "" };
-        // A binding comes once for each of the user's groups that it names, and a review may name thousands. Most requests need no such care.
+        // A binding appears once for each of the user's groups that it names, and an access review can list thousands of groups.
+        // Deduplication starts after 16 bindings, so that typical requests do not pay for it.
         let mut seen = HashSet::new();
         for (_, binding) in
             self.bindings_of(request.user, namespace).enumerate().filter(|(at, one)| *at < 16 || seen.insert(Arc::as_ptr(one)))
@@ -199,7 +200,7 @@ impl Rbac {
         if missing.is_empty() { Decision::no_opinion() } else { Decision::NoOpinion(format!("RBAC: {}", aggregate(&missing)).into()) }
     }
 
-    /// Bindings that concern the user: of the cluster, and of the namespace if one is given.
+    /// The user's ClusterRoleBindings, and RoleBindings in `namespace` if it is not empty.
     pub(crate) fn bindings_of<'a>(&'a self, user: &'a UserInfo, namespace: &str) -> impl Iterator<Item = &'a Arc<Binding>> {
         let local = if namespace.is_empty() { None } else { self.bindings.get(namespace) };
         self.cluster_bindings.of_user(user).chain(local.into_iter().flat_map(|b| b.of_user(user)))
@@ -224,7 +225,7 @@ fn binding_of(object: &Value, namespace: String, name: String) -> Binding {
 
 impl Binding {
     fn reason(&self, user: &UserInfo) -> String {
-        let subject = self.subjects.iter().find(|s| s.is(user)).map(|s| s.told.as_str()).unwrap_or_default();
+        let subject = self.subjects.iter().find(|s| s.is(user)).map(|s| s.description.as_str()).unwrap_or_default();
         let (kind, role) = (self.role.kind(), &self.role.name);
         if self.namespace.is_empty() {
             format!("RBAC: allowed by ClusterRoleBinding {:?} of {kind} {role:?} to {subject}", self.name)

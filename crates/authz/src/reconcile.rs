@@ -1,16 +1,17 @@
-//! Bringing a bootstrap object that is there already up to date, without taking away what somebody added.
+//! Reconciles existing bootstrap roles and bindings with their defaults, keeping what administrators have added.
 
 use serde_json::{Map, Value};
 
 use crate::Rule;
-use crate::escalation::{compact, covers, pieces};
+use crate::escalation::{compact, covers, permissions};
 use crate::rule::rules_of;
 
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
-/// What `existing` must become so that it grants at least what `wanted` does; `None` if it does already, or if its annotation
-/// `autoupdate` says `false`. Added rules, subjects, labels and annotations of people are kept. A binding to another role is
-/// answered as `wanted` itself: its `roleRef` cannot change, so the caller deletes the old one and creates this.
+/// Returns `existing` updated to grant at least what `wanted` grants, or `None` if it already does or its `autoupdate` annotation is
+/// `false`. Extra rules, subjects, labels and annotations are kept.
+///
+/// If the `roleRef` differs, this returns `wanted` itself. `roleRef` is immutable, so the caller must delete and recreate the binding.
 pub fn reconcile(existing: &Value, wanted: &Value) -> Option<Value> {
     let annotation = existing.get("metadata")?.get("annotations").and_then(|a| a.get(AUTOUPDATE)).and_then(Value::as_str);
     if annotation == Some("false") {
@@ -31,7 +32,7 @@ pub fn reconcile(existing: &Value, wanted: &Value) -> Option<Value> {
     (new != *existing).then_some(new)
 }
 
-/// Adds labels or annotations that are missing; those that are there keep their values.
+/// Adds missing labels or annotations. Existing ones keep their values.
 fn add_entries(new: &mut Value, wanted: &Value, part: &str) {
     let Some(entries) = wanted.get("metadata").and_then(|m| m.get(part)).and_then(Value::as_object) else { return };
     let Some(metadata) = new.get_mut("metadata").and_then(Value::as_object_mut) else { return };
@@ -68,7 +69,7 @@ fn add_rules(new: &mut Value, existing: &Value, wanted: &Value) {
     let held = rules_of(existing);
     let mut missing = Vec::new();
     for rule in rules_of(wanted) {
-        missing.extend(pieces(&rule).filter(|one| !held.iter().any(|h| covers(h, one))).map(Rule::from));
+        missing.extend(permissions(&rule).filter(|one| !held.iter().any(|h| covers(h, one))).map(Rule::from));
     }
     if missing.is_empty() {
         return;
@@ -104,14 +105,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_complete_stays() {
+    fn complete_objects_are_unchanged() {
         for object in bootstrap_objects() {
             assert_eq!(reconcile(&object, &object), None);
         }
     }
 
     #[test]
-    fn missing_rules_are_added_and_foreign_ones_stay() {
+    fn missing_rules_are_added_and_extra_rules_are_kept() {
         let wanted = role("system:node-proxier");
         let mut existing = wanted.clone();
         let mine = json!({"apiGroups": ["x"], "resources": ["y"], "verbs": ["get"]});

@@ -1,4 +1,4 @@
-//! Which rules hold for somebody: the answer of SelfSubjectRulesReview.
+//! Resolves the rules that apply to a user, for SelfSubjectRulesReview.
 
 use std::collections::HashSet;
 
@@ -10,17 +10,18 @@ use crate::{Rbac, Rule};
 
 /// All rules of one user in one namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME: ResolvedRules
 pub struct Rules {
     /// Rules about resources.
     pub resources: Vec<Rule>,
     /// Rules about paths.
     pub paths: Vec<Rule>,
-    /// Roles that are bound but not there, told as errors.
+    /// An error for each bound role that does not exist.
     pub errors: Vec<String>,
 }
 
 impl Rbac {
-    /// The rules that hold for a user in a namespace (empty: those of cluster bindings only).
+    /// The rules that apply to a user in a namespace. With an empty namespace, only ClusterRoleBindings count.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> Rules {
         let (mut all, mut seen) = (Rules::default(), HashSet::new());
         for binding in self.bindings_of(user, namespace) {

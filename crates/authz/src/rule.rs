@@ -1,4 +1,4 @@
-//! One rule of a role.
+//! The RBAC policy rule, and how it matches requests.
 
 use std::fmt;
 
@@ -7,9 +7,10 @@ use serde_json::Value;
 
 use crate::Attributes;
 
-/// Verbs on resources, or on paths that are no resources.
+/// Allows verbs on resources or on non-resource URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
+// RENAME: PolicyRule
 pub struct Rule {
     /// Verbs; `*` is all.
     #[serde(deserialize_with = "nullable")]
@@ -20,10 +21,10 @@ pub struct Rule {
     /// Resources, `resource/subresource`, `*/subresource` or `*`.
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "nullable")]
     pub resources: Vec<String>,
-    /// Names that the rule is limited to; empty is no limit.
+    /// The object names that the rule is limited to; empty means all.
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "nullable")]
     pub resource_names: Vec<String>,
-    /// Paths, a trailing `*` matches any rest.
+    /// Non-resource paths. A trailing `*` matches any suffix.
     #[serde(rename = "nonResourceURLs", skip_serializing_if = "Vec::is_empty", deserialize_with = "nullable")]
     pub non_resource_urls: Vec<String>,
 }
@@ -32,7 +33,7 @@ fn nullable<'de, D: serde::Deserializer<'de>>(d: D) -> Result<Vec<String>, D::Er
     Ok(Option::<Vec<String>>::deserialize(d)?.unwrap_or_default())
 }
 
-/// The rules of a role; what is no rule is left out.
+/// The rules of a role. Malformed rules are skipped.
 pub(crate) fn rules_of(role: &Value) -> Vec<Rule> {
     let rules = role.get("rules").and_then(Value::as_array).into_iter().flatten();
     rules.filter_map(|rule| Rule::deserialize(rule).ok()).collect()
@@ -84,13 +85,13 @@ impl fmt::Display for Rule {
             ("ResourceNames", &self.resource_names),
             ("Verbs", &self.verbs),
         ];
-        let shown: Vec<String> =
+        let formatted: Vec<String> =
             parts.iter().filter(|(_, list)| !list.is_empty()).map(|(name, list)| format!("{name}:{}", quoted(list))).collect();
-        write!(f, "{{{}}}", shown.join(", "))
+        write!(f, "{{{}}}", formatted.join(", "))
     }
 }
 
-/// `["a" "b"]`.
+/// Formats a list like Go's `%q`: `["a" "b"]`.
 pub(crate) fn quoted(list: &[String]) -> String {
     let quoted: Vec<String> = list.iter().map(|s| format!("{s:?}")).collect();
     format!("[{}]", quoted.join(" "))
@@ -115,23 +116,23 @@ mod tests {
     #[test]
     fn resources_and_names() {
         let user = UserInfo::default();
-        let asks = |verb, group, resource, subresource, name| Attributes {
+        let request_for = |verb, group, resource, subresource, name| Attributes {
             subresource,
             name,
             ..Attributes::resource(&user, verb, group, resource)
         };
         let cases = [
-            (rule(&[""], &["pods"], &[], &["get"]), asks("get", "", "pods", "", "a"), true),
-            (rule(&[""], &["pods"], &[], &["get"]), asks("get", "", "pods", "log", "a"), false),
-            (rule(&[""], &["pods/log"], &[], &["get"]), asks("get", "", "pods", "log", "a"), true),
-            (rule(&[""], &["pods/log"], &[], &["get"]), asks("get", "", "pods", "", "a"), false),
-            (rule(&["*"], &["*/scale"], &[], &["update"]), asks("update", "apps", "deployments", "scale", "a"), true),
-            (rule(&["*"], &["*/scale"], &[], &["update"]), asks("update", "apps", "deployments", "", "a"), false),
-            (rule(&["*"], &["*"], &[], &["*"]), asks("delete", "x", "y", "z", ""), true),
-            (rule(&[""], &["pods"], &["a"], &["get", "list"]), asks("get", "", "pods", "", "b"), false),
-            (rule(&[""], &["pods"], &["a"], &["get", "list"]), asks("list", "", "pods", "", ""), false),
-            (rule(&[""], &["pods"], &["a"], &["get"]), asks("get", "", "pods", "", "a"), true),
-            (rule(&["apps"], &["pods"], &[], &["get"]), asks("get", "", "pods", "", "a"), false),
+            (rule(&[""], &["pods"], &[], &["get"]), request_for("get", "", "pods", "", "a"), true),
+            (rule(&[""], &["pods"], &[], &["get"]), request_for("get", "", "pods", "log", "a"), false),
+            (rule(&[""], &["pods/log"], &[], &["get"]), request_for("get", "", "pods", "log", "a"), true),
+            (rule(&[""], &["pods/log"], &[], &["get"]), request_for("get", "", "pods", "", "a"), false),
+            (rule(&["*"], &["*/scale"], &[], &["update"]), request_for("update", "apps", "deployments", "scale", "a"), true),
+            (rule(&["*"], &["*/scale"], &[], &["update"]), request_for("update", "apps", "deployments", "", "a"), false),
+            (rule(&["*"], &["*"], &[], &["*"]), request_for("delete", "x", "y", "z", ""), true),
+            (rule(&[""], &["pods"], &["a"], &["get", "list"]), request_for("get", "", "pods", "", "b"), false),
+            (rule(&[""], &["pods"], &["a"], &["get", "list"]), request_for("list", "", "pods", "", ""), false),
+            (rule(&[""], &["pods"], &["a"], &["get"]), request_for("get", "", "pods", "", "a"), true),
+            (rule(&["apps"], &["pods"], &[], &["get"]), request_for("get", "", "pods", "", "a"), false),
         ];
         for (rule, request, want) in cases {
             assert_eq!(rule.allows(&request), want, "{rule} {request:?}");
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn told_as_upstream_tells_it() {
+    fn display_matches_upstream() {
         assert_eq!(
             rule(&[""], &["pods"], &[], &["get", "list"]).to_string(),
             r#"{APIGroups:[""], Resources:["pods"], Verbs:["get" "list"]}"#

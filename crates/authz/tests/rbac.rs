@@ -1,4 +1,4 @@
-//! RBAC as it is seen from outside: decisions, changes, reasons, and the guard against escalation.
+//! Tests of the public RBAC API: decisions, updates, reasons and escalation prevention.
 #![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;
@@ -69,7 +69,7 @@ fn given_a_binding_when_it_changes_then_decisions_follow() {
 }
 
 #[test]
-fn a_refusal_reads_as_upstream() {
+fn forbidden_message_matches_upstream() {
     let me = UserInfo::new("me", ["devs"]);
     let named = Attributes { name: "p", ..pods(&me, "get", "default") };
     assert_eq!(
@@ -85,13 +85,13 @@ fn a_refusal_reads_as_upstream() {
 }
 
 #[test]
-fn superusers_are_not_asked() {
+fn superusers_are_always_allowed() {
     let root = UserInfo::new("root", ["system:masters"]);
     assert!(Authorizer::default().authorize(&Attributes::resource(&root, "delete", "any", "thing")).allowed());
 }
 
 #[test]
-fn nobody_grants_more_than_they_hold() {
+fn users_cannot_grant_more_than_they_hold() {
     let mut rbac = readers();
     rbac.apply(
         "ClusterRole",
@@ -118,9 +118,16 @@ fn nobody_grants_more_than_they_hold() {
     assert_eq!((bound_role("RoleBinding", &bind), bound_role("Role", &bind)), (Some(("roles", "a", "local".into())), None));
     let local = role("a", "local", same["rules"].clone());
     let widened = role("a", "local", wider["rules"].clone());
-    assert_eq!(check_escalation(&rbac, &me, "RoleBinding", &bind, None, Some(&widened)).unwrap_err().code(), 403, "the role as it is now");
+    assert_eq!(
+        check_escalation(&rbac, &me, "RoleBinding", &bind, None, Some(&widened)).unwrap_err().code(),
+        403,
+        "the current version of the role is checked"
+    );
     rbac.apply("Role", &widened);
-    assert!(check_escalation(&rbac, &me, "RoleBinding", &bind, None, Some(&local)).is_err(), "and as it still grants here");
+    assert!(
+        check_escalation(&rbac, &me, "RoleBinding", &bind, None, Some(&local)).is_err(),
+        "the cached version of the role is checked too"
+    );
     rbac.apply("Role", &local);
     assert!(check_escalation(&rbac, &me, "RoleBinding", &bind, None, Some(&local)).is_ok(), "holds the same rules");
     let you = UserInfo::new("you", ["devs"]);
@@ -142,9 +149,9 @@ fn an_update_that_can_grant_something_is_checked() {
     let strong = role("", "strong", json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}]));
     rbac.apply("ClusterRole", &strong);
     for (field, value, may) in [
-        // With it, the rules come into a role that others are bound to.
+        // This label aggregates the rules into a role that other users are bound to.
         ("labels", json!({"rbac.authorization.k8s.io/aggregate-to-edit": "true"}), false),
-        // So objects are deleted.
+        // The garbage collector changes these fields.
         ("finalizers", json!([]), true),
         ("ownerReferences", json!([]), true),
         ("managedFields", json!([{"manager": "me"}]), true),
@@ -153,24 +160,24 @@ fn an_update_that_can_grant_something_is_checked() {
         new["metadata"][field] = value;
         assert_eq!(check_escalation(&rbac, &me, "ClusterRole", &new, Some(&strong), None).is_ok(), may, "{field}");
     }
-    let mut gathered = role("", "gathered", json!([]));
-    gathered["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]});
-    let own = role("", "gathered", json!([]));
-    let refused = check_escalation(&rbac, &me, "ClusterRole", &own, Some(&gathered), None).unwrap_err();
+    let mut aggregated_role = role("", "aggregated", json!([]));
+    aggregated_role["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]});
+    let own = role("", "aggregated", json!([]));
+    let refused = check_escalation(&rbac, &me, "ClusterRole", &own, Some(&aggregated_role), None).unwrap_err();
     assert!(refused.message().ends_with("must have cluster-admin privileges to use the aggregationRule"), "{refused}");
 }
 
-/// All that such a rule grants, one by one, takes more memory than there is.
+/// Expanding such a rule into single permissions would exhaust memory.
 #[test]
-fn a_rule_that_grants_too_much_to_look_at_is_refused() {
+fn rule_with_too_many_permissions_is_rejected() {
     let rbac = readers();
     let words = |length: usize| (0..length).map(|number| format!("w{number}")).collect::<Vec<_>>();
     let rule = json!({"apiGroups": words(1000), "resources": words(1000), "resourceNames": words(1000), "verbs": words(1000)});
     let refused = check_escalation(&rbac, &UserInfo::new("me", ["devs"]), "Role", &role("a", "r", json!([rule])), None, None).unwrap_err();
-    assert!(refused.message().contains("the rules make 1000000000000 permissions"), "{refused}");
+    assert!(refused.message().contains("the rules expand to 1000000000000 permissions"), "{refused}");
     let rule = json!({"apiGroups": [""], "resources": words(2), "resourceNames": words(20_000), "verbs": ["get"]});
     let refused = check_escalation(&rbac, &UserInfo::new("me", ["devs"]), "Role", &role("a", "r", json!([rule])), None, None).unwrap_err();
-    assert!(refused.message().len() < 1 << 20, "all of it is told");
+    assert!(refused.message().len() < 1 << 20, "the message must be truncated");
 }
 
 #[test]
@@ -191,9 +198,9 @@ fn all_rules_of_a_user() {
 }
 
 proptest! {
-    /// Feeding objects in, over and out again leaves the evaluator as it was.
+    /// After any sequence of adds, updates and removals, only the remaining bindings apply.
     #[test]
-    fn the_index_forgets_what_is_removed(steps in prop::collection::vec((0..3usize, 0..3usize, any::<bool>()), 0..20)) {
+    fn removed_bindings_leave_the_index(steps in prop::collection::vec((0..3usize, 0..3usize, any::<bool>()), 0..20)) {
         let mut rbac = readers();
         let users = ["u0", "u1", "u2"];
         let mut expected = [None; 3];
@@ -214,7 +221,7 @@ proptest! {
     }
 }
 
-/// Objects out of small parts, so that they meet.
+/// Draws from a small vocabulary, so that rules and requests often match.
 fn any_part() -> impl Strategy<Value = String> {
     prop::sample::select(vec!["", "a", "b", "*", "pods", "pods/log", "*/log"]).prop_map(str::to_owned)
 }
@@ -227,9 +234,8 @@ fn any_rule() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    /// The index finds what a scan over everything finds.
     #[test]
-    fn a_decision_is_that_of_a_scan(
+    fn indexed_decision_equals_a_full_scan(
         roles in prop::collection::vec(prop::collection::vec(any_rule(), 0..3), 3),
         bindings in prop::collection::vec((0..4usize, 0..3usize, 0..2usize, any::<bool>()), 0..8),
         (verb, group, resource, name, namespace) in (any_part(), any_part(), any_part(), any_part(), 0..2usize),
@@ -254,9 +260,9 @@ proptest! {
         prop_assert_eq!(rbac.authorize(&request).allowed(), expected);
     }
 
-    /// Whoever may grant a role without the verb escalate holds all of it.
+    /// A user who can create a role without `escalate` holds all of its permissions.
     #[test]
-    fn what_passes_the_check_is_held(held in prop::collection::vec(any_rule(), 0..3), wanted in any_rule(), (verb, group, resource, name) in (any_part(), any_part(), any_part(), any_part())) {
+    fn roles_that_pass_the_escalation_check_are_held(held in prop::collection::vec(any_rule(), 0..3), wanted in any_rule(), (verb, group, resource, name) in (any_part(), any_part(), any_part(), any_part())) {
         let mut rbac = Rbac::new();
         rbac.apply("ClusterRole", &role("", "held", json!(held)));
         rbac.apply("ClusterRoleBinding", &binding("", "b", "ClusterRole", "held", json!([{"kind": "User", "name": "me"}])));

@@ -1,5 +1,5 @@
-//! Parts of an object, read from its text. To pass over JSON is several times as fast as to build its tree, and who asks for a pod's node has no
-//! use for the hundreds of fields around it.
+//! Extracts a few fields from serialized JSON. Skipping JSON is several times faster than building its tree, and a caller that needs a
+//! pod's node name has no use for the hundreds of other fields.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -10,38 +10,39 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Seq
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-/// The tree of an object that has nothing but what is at these dotted paths. A path goes on in every item of a list that it meets.
+/// Parses only the fields at these dotted `paths`. A path that reaches a list continues in every item.
 ///
-/// Fails where the text is no JSON, or a path leads through something that has neither fields nor items.
+/// Fails if `text` is not JSON, or if a path continues below a scalar.
 pub fn excerpt(text: &[u8], paths: &[&str]) -> Result<Value, serde_json::Error> {
-    Excerpt(paths).deserialize(&mut serde_json::Deserializer::from_slice(text))
+    ExcerptSeed(paths).deserialize(&mut serde_json::Deserializer::from_slice(text))
 }
 
-/// The part of an object's text that is at a dotted path of objects. What follows it is not looked at.
+/// Returns the raw JSON at a dotted path of objects. The rest of `text` is not parsed.
+// RENAME: raw_value_at
 pub fn part<'t>(text: &'t [u8], path: &str) -> Option<&'t str> {
     let found = Cell::new(None);
-    // To fail is the only way of ending early.
-    let _ended = Part { path, found: &found }.deserialize(&mut serde_json::Deserializer::from_slice(text));
+    // A serde visitor can only stop early by returning an error.
+    let _ended = RawValueSeed { path, found: &found }.deserialize(&mut serde_json::Deserializer::from_slice(text));
     found.get()
 }
 
-/// The name of a field, which is copied only if it has escapes.
+/// A field name, which is copied only if it has escapes.
 #[derive(Deserialize)]
 #[serde(transparent)]
-struct Name<'t>(#[serde(borrow)] Cow<'t, str>);
+struct FieldName<'t>(#[serde(borrow)] Cow<'t, str>);
 
-impl Name<'_> {
-    /// How a path goes on below this field, if it leads there.
-    fn below<'p>(&self, path: &'p str) -> Option<&'p str> {
+impl FieldName<'_> {
+    /// Returns the rest of `path` if it starts with this field.
+    fn remaining_path<'p>(&self, path: &'p str) -> Option<&'p str> {
         let rest = path.strip_prefix(&*self.0).filter(|_| !self.0.contains('.'))?;
         if rest.is_empty() { Some(rest) } else { rest.strip_prefix('.') }
     }
 }
 
 #[derive(Clone, Copy)]
-struct Excerpt<'p>(&'p [&'p str]);
+struct ExcerptSeed<'p>(&'p [&'p str]);
 
-impl<'t> DeserializeSeed<'t> for Excerpt<'_> {
+impl<'t> DeserializeSeed<'t> for ExcerptSeed<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'t>>(self, text: D) -> Result<Value, D::Error> {
@@ -49,7 +50,7 @@ impl<'t> DeserializeSeed<'t> for Excerpt<'_> {
     }
 }
 
-impl<'t> Visitor<'t> for Excerpt<'_> {
+impl<'t> Visitor<'t> for ExcerptSeed<'_> {
     type Value = Value;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -66,24 +67,24 @@ impl<'t> Visitor<'t> for Excerpt<'_> {
 
     fn visit_map<A: MapAccess<'t>>(self, mut fields: A) -> Result<Value, A::Error> {
         let mut kept = Map::new();
-        while let Some(name) = fields.next_key::<Name<'t>>()? {
-            let below: Vec<&str> = self.0.iter().filter_map(|path| name.below(path)).collect();
+        while let Some(name) = fields.next_key::<FieldName<'t>>()? {
+            let below: Vec<&str> = self.0.iter().filter_map(|path| name.remaining_path(path)).collect();
             if below.is_empty() {
                 fields.next_value::<IgnoredAny>()?;
             } else {
-                kept.insert(name.0.into_owned(), fields.next_value_seed(Excerpt(&below))?);
+                kept.insert(name.0.into_owned(), fields.next_value_seed(ExcerptSeed(&below))?);
             }
         }
         Ok(kept.into())
     }
 }
 
-struct Part<'p, 't> {
+struct RawValueSeed<'p, 't> {
     path: &'p str,
     found: &'p Cell<Option<&'t str>>,
 }
 
-impl<'t> DeserializeSeed<'t> for Part<'_, 't> {
+impl<'t> DeserializeSeed<'t> for RawValueSeed<'_, 't> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'t>>(self, text: D) -> Result<(), D::Error> {
@@ -95,7 +96,7 @@ impl<'t> DeserializeSeed<'t> for Part<'_, 't> {
     }
 }
 
-impl<'t> Visitor<'t> for Part<'_, 't> {
+impl<'t> Visitor<'t> for RawValueSeed<'_, 't> {
     type Value = ();
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -103,9 +104,9 @@ impl<'t> Visitor<'t> for Part<'_, 't> {
     }
 
     fn visit_map<A: MapAccess<'t>>(self, mut fields: A) -> Result<(), A::Error> {
-        while let Some(name) = fields.next_key::<Name<'t>>()? {
-            if let Some(path) = name.below(self.path) {
-                fields.next_value_seed(Part { path, ..self })?;
+        while let Some(name) = fields.next_key::<FieldName<'t>>()? {
+            if let Some(path) = name.remaining_path(self.path) {
+                fields.next_value_seed(RawValueSeed { path, ..self })?;
                 break;
             }
             fields.next_value::<IgnoredAny>()?;
@@ -125,7 +126,7 @@ mod tests {
         "spec": {"containers": [{"env": [1], "image": "i"}, {}, null], "node": "n"}, "status": null}"#;
 
     #[test]
-    fn an_excerpt_has_what_is_asked_for_and_the_way_there() {
+    fn excerpt_keeps_requested_paths_and_their_parents() {
         for (paths, expected) in [
             (&[][..], json!({})),
             (&["metadata.name", "spec.node"], json!({"metadata": {"name": "a"}, "spec": {"node": "n"}})),
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_found_whatever_follows_it() {
+    fn raw_value_is_found_without_parsing_the_rest() {
         assert_eq!(part(POD, "metadata.name"), Some("\"a\""));
         assert_eq!(part(POD, "spec.node"), Some("\"n\""));
         assert_eq!(part(br#"{"a": {"b": [1, 2]}, "c": nonsense"#, "a"), Some(r#"{"b": [1, 2]}"#));
@@ -151,7 +152,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn both_find_what_the_tree_has(fields in prop::collection::vec("[ab\"]{1,2}(\\.[ab\"]{1,2}){2}", 0..12), path in "[ab\"]{1,2}(\\.[ab\"]){0,2}") {
+        fn excerpt_and_raw_value_agree_with_a_full_parse(fields in prop::collection::vec("[ab\"]{1,2}(\\.[ab\"]{1,2}){2}", 0..12), path in "[ab\"]{1,2}(\\.[ab\"]){0,2}") {
             let mut tree = json!({});
             fields.iter().for_each(|field| crate::json::set(&mut tree, field, field.as_str()));
             let (text, there) = (serde_json::to_vec(&tree).unwrap(), crate::json::get(&tree, &path));

@@ -1,10 +1,10 @@
-//! What is wrong with one field of an object, in the words clients know.
+//! Field paths and validation errors, formatted like those of apimachinery's `field` package.
 
 use std::fmt;
 
 use serde_json::Value;
 
-/// Where a field is: `spec.containers[0].name`.
+/// The path of a field, such as `spec.containers[0].name`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FieldPath(String);
 
@@ -21,7 +21,7 @@ impl FieldPath {
 
     /// The path of a field of this object.
     pub fn child(&self, name: &str) -> Self {
-        let name = shown(name);
+        let name = truncate_segment(name);
         if self.0.is_empty() { Self(name.to_owned()) } else { Self([&self.0, ".", name].concat()) }
     }
 
@@ -32,7 +32,7 @@ impl FieldPath {
 
     /// The path of an entry of this map.
     pub fn key(&self, key: &str) -> Self {
-        Self([&self.0, "[", shown(key), "]"].concat())
+        Self([&self.0, "[", truncate_segment(key), "]"].concat())
     }
 
     /// The path as text.
@@ -41,13 +41,14 @@ impl FieldPath {
     }
 }
 
-/// As many whole letters of a text as fit into so many bytes.
+/// Returns the longest prefix of `text` that fits in `bytes` and ends on a character boundary.
+// RENAME: truncate_to_bytes
 pub fn beginning(text: &str, bytes: usize) -> &str {
     (0..=bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
 }
 
-/// As much of a name as a path has. Everything below the name has a path of its own, and a client may send a megabyte.
-fn shown(name: &str) -> &str {
+/// Truncates a path segment. A client can send a megabyte-long key, which the path of every field below it would copy.
+fn truncate_segment(name: &str) -> &str {
     beginning(name, 1024)
 }
 
@@ -63,12 +64,12 @@ impl From<&str> for FieldPath {
     }
 }
 
-/// The sort of complaint; `reason()` is what `details.causes[].reason` carries.
+/// The type of a validation error. `reason()` is the value of `details.causes[].reason`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum FieldErrorType {
-    /// A value that the field refers to is not there.
+    /// The field refers to something that does not exist.
     NotFound,
-    /// The field must be given.
+    /// The field is required.
     Required,
     /// A value that must be unique is not.
     Duplicate,
@@ -76,13 +77,13 @@ pub enum FieldErrorType {
     Invalid,
     /// The value is not one of an enumeration.
     NotSupported,
-    /// The value would do elsewhere, but not under these conditions.
+    /// The value is well-formed, but not permitted under the current conditions.
     Forbidden,
     /// The value is longer than allowed.
     TooLong,
     /// The list holds more than allowed.
     TooMany,
-    /// The server failed while it looked at the field.
+    /// The server failed while validating the field.
     InternalError,
     /// The value is of the wrong JSON type.
     TypeInvalid,
@@ -120,28 +121,28 @@ impl FieldErrorType {
     }
 }
 
-/// One complaint about one field. Prints as `spec.replicas: Invalid value: -1: must be greater than or equal to 0`.
+/// A validation error for one field. Prints as `spec.replicas: Invalid value: -1: must be greater than or equal to 0`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FieldError {
-    /// The sort of complaint.
+    /// The error type.
     pub kind: FieldErrorType,
     /// The field.
     pub path: FieldPath,
-    /// The value that was given, where the text shows it.
+    /// The rejected value, if the message shows it.
     pub bad_value: Option<Value>,
-    /// What would have been right; may be empty.
+    /// An explanation; may be empty.
     pub detail: String,
 }
 
 impl FieldError {
-    /// A refusal names no more errors than these. A body may have a hundred thousand.
-    pub const TOLD_MAX: usize = 1000;
+    /// The maximum number of errors in one response. A request body can have a hundred thousand.
+    pub const MAX_REPORTED: usize = 1000;
 
     fn build(kind: FieldErrorType, path: &FieldPath, bad_value: Option<Value>, detail: impl Into<String>) -> Self {
         Self { kind, path: path.clone(), bad_value, detail: detail.into() }
     }
 
-    /// The field must be given.
+    /// The field is required.
     pub fn required(path: &FieldPath, detail: impl Into<String>) -> Self {
         Self::build(FieldErrorType::Required, path, None, detail)
     }
@@ -156,22 +157,22 @@ impl FieldError {
         Self::build(FieldErrorType::TypeInvalid, path, Some(value.into()), detail)
     }
 
-    /// The value is there already.
+    /// The value must be unique and is not.
     pub fn duplicate(path: &FieldPath, value: impl Into<Value>) -> Self {
         Self::build(FieldErrorType::Duplicate, path, Some(value.into()), "")
     }
 
-    /// What the value refers to is not there.
+    /// The value refers to something that does not exist.
     pub fn not_found(path: &FieldPath, value: impl Into<Value>) -> Self {
         Self::build(FieldErrorType::NotFound, path, Some(value.into()), "")
     }
 
-    /// The field must not be set, or not be set so, here.
+    /// The field or its value is not permitted here.
     pub fn forbidden(path: &FieldPath, detail: impl Into<String>) -> Self {
         Self::build(FieldErrorType::Forbidden, path, None, detail)
     }
 
-    /// The value is none of the supported ones, which are listed in the order given.
+    /// The value is not one of `supported`, which the message lists in order.
     pub fn not_supported(path: &FieldPath, value: impl Into<Value>, supported: &[&str]) -> Self {
         let quoted: Vec<String> = supported.iter().map(|s| quote(s)).collect();
         let detail = if quoted.is_empty() { String::new() } else { format!("supported values: {}", quoted.join(", ")) };
@@ -190,12 +191,12 @@ impl FieldError {
         Self::build(FieldErrorType::TooMany, path, Some(Value::from(actual)), format!("must have at most {max} {unit}"))
     }
 
-    /// The server failed while it looked at the field.
+    /// The server failed while validating the field.
     pub fn internal(path: &FieldPath, detail: impl Into<String>) -> Self {
         Self::build(FieldErrorType::InternalError, path, None, detail)
     }
 
-    /// The complaint without the path: what `details.causes[].message` carries.
+    /// The message without the path, as in `details.causes[].message`.
     pub fn body(&self) -> String {
         let mut text = self.kind.text().to_owned();
         match &self.bad_value {
@@ -225,7 +226,7 @@ impl fmt::Display for FieldError {
 
 impl std::error::Error for FieldError {}
 
-/// Quotes as error texts do: double quotes, with backslash escapes for quotes, backslashes and control characters.
+/// Quotes like Go's `%q`: double quotes, with backslash escapes for quotes, backslashes and control characters.
 pub fn quote(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
@@ -244,7 +245,7 @@ pub fn quote(text: &str) -> String {
     out
 }
 
-/// Many complaints as one text: one alone as it is, several in brackets, each once.
+/// Joins errors like apimachinery's `Aggregate`: duplicates are dropped, and more than one are listed in brackets.
 pub fn aggregate(errors: &[impl ToString]) -> String {
     let mut seen = std::collections::HashSet::new();
     let texts: Vec<String> = errors.iter().map(ToString::to_string).filter(|text| seen.insert(text.clone())).collect();
@@ -259,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_the_ones_clients_know() {
+    fn messages_match_upstream() {
         let replicas = FieldPath::new("spec").child("replicas");
         let cases = [
             (
@@ -289,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn several_complaints_stand_in_brackets_each_once() {
+    fn aggregate_deduplicates_and_adds_brackets() {
         let one = FieldError::required(&FieldPath::new("a"), "");
         let two = FieldError::required(&FieldPath::new("b"), "");
         assert_eq!(aggregate(std::slice::from_ref(&one)), "a: Required value");

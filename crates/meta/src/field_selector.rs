@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// One condition on a field: its path, its value, and whether the field must or must not have it.
+/// One requirement of a field selector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldRequirement {
     /// The field, such as `metadata.name`.
@@ -13,10 +13,10 @@ pub struct FieldRequirement {
     pub equal: bool,
 }
 
-/// Conditions that all have to be fulfilled; none at all matches everything.
+/// Requirements that must all hold. An empty selector matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSelector {
-    /// The conditions.
+    /// The requirements.
     pub requirements: Vec<FieldRequirement>,
 }
 
@@ -26,7 +26,7 @@ impl FieldSelector {
         Self::default()
     }
 
-    /// Reads the form of query strings; `\,`, `\=` and `\\` in a value stand for themselves.
+    /// Parses the query string form. In a value, `\,`, `\=` and `\\` are escapes.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut requirements = Vec::new();
         for term in split_terms(text) {
@@ -45,12 +45,12 @@ impl FieldSelector {
         self.requirements.is_empty()
     }
 
-    /// The value that a field must have, when the selector asks for one: a watch of one object asks for `metadata.name`.
+    /// The value that the selector requires for `path`, if any. A watch of a single object requires `metadata.name`.
     pub fn exact(&self, path: &str) -> Option<&str> {
         self.requirements.iter().find(|r| r.equal && r.path == path).map(|r| r.value.as_str())
     }
 
-    /// Whether fields, looked up by `get`, fulfil all conditions; a field that is not there is empty.
+    /// Whether the fields returned by `get` satisfy all requirements. A missing field counts as empty.
     pub fn matches_by<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> bool {
         self.requirements.iter().all(|r| (get(&r.path).unwrap_or_default() == r.value) == r.equal)
     }
@@ -66,7 +66,7 @@ impl fmt::Display for FieldSelector {
     }
 }
 
-/// Splits at commas that are not escaped; escapes stay.
+/// Splits at unescaped commas, keeping the escapes.
 fn split_terms(text: &str) -> Vec<String> {
     let mut terms = vec![String::new()];
     let mut escaped = false;

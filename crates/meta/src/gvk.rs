@@ -1,4 +1,4 @@
-//! How a type (kind) and a collection (resource) of the API are named.
+//! `GroupVersionKind` and `GroupVersionResource`: the names of API types and collections.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ pub fn split_api_version(api_version: &str) -> (&str, &str) {
     }
 }
 
-/// Joins group and version as `apiVersion` has it: `v1` for the core group.
+/// Joins group and version into an `apiVersion`: `v1` for the core group.
 pub fn join_api_version(group: &str, version: &str) -> String {
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
@@ -46,7 +46,7 @@ impl GroupVersionKind {
         join_api_version(&self.group, &self.version)
     }
 
-    /// `Kind.group`, or `Kind` alone for the core group, as error texts have it.
+    /// `Kind.group`, or just `Kind` for the core group, as used in error messages.
     pub fn group_kind(&self) -> String {
         qualify(&self.kind, &self.group)
     }
@@ -58,7 +58,7 @@ impl fmt::Display for GroupVersionKind {
     }
 }
 
-/// Group, version and resource: the name of a collection, as paths have it.
+/// Group, version and resource: the name of a collection in URL paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct GroupVersionResource {
     /// API group; empty for the core group.
@@ -80,7 +80,7 @@ impl GroupVersionResource {
         join_api_version(&self.group, &self.version)
     }
 
-    /// `resource.group`, or `resource` alone for the core group, as error texts have it.
+    /// `resource.group`, or just `resource` for the core group, as used in error messages.
     pub fn group_resource(&self) -> String {
         qualify(&self.resource, &self.group)
     }

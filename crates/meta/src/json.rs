@@ -1,17 +1,17 @@
-//! Short ways into JSON objects.
+//! Helpers for unstructured JSON objects: access by dotted path, safe parsing, and Go-compatible formatting.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-/// Fields of an object up to which looking at each is faster than hashing a name.
-const FEW: usize = 24;
+/// Up to this many fields, a linear scan is faster than hashing the name.
+const MAX_LINEAR_SCAN_FIELDS: usize = 24;
 
-/// A field of an object. The same as [`Value::get`], for those who ask all the time.
+/// A field of an object. Same result as [`Value::get`], but faster for small objects.
 pub fn field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
     match value.as_object()? {
-        fields if fields.len() <= FEW => fields.iter().find_map(|(key, value)| (key == name).then_some(value)),
+        fields if fields.len() <= MAX_LINEAR_SCAN_FIELDS => fields.iter().find_map(|(key, value)| (key == name).then_some(value)),
         fields => fields.get(name),
     }
 }
@@ -24,7 +24,7 @@ pub fn get<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
     })
 }
 
-/// The text at a dotted path; `""` where there is none.
+/// The string at a dotted path; `""` if there is none.
 pub fn text<'a>(value: &'a Value, path: &str) -> &'a str {
     get(value, path).and_then(Value::as_str).unwrap_or_default()
 }
@@ -34,12 +34,12 @@ pub fn int(value: &Value, path: &str) -> Option<i64> {
     get(value, path).and_then(Value::as_i64)
 }
 
-/// The boolean at a dotted path; false where there is none.
+/// The boolean at a dotted path; false if there is none.
 pub fn flag(value: &Value, path: &str) -> bool {
     get(value, path).and_then(Value::as_bool).unwrap_or(false)
 }
 
-/// The list at a dotted path; empty where there is none.
+/// The list at a dotted path; empty if there is none.
 pub fn list<'a>(value: &'a Value, path: &str) -> &'a [Value] {
     get(value, path).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
@@ -49,13 +49,13 @@ pub fn object<'a>(value: &'a Value, path: &str) -> Option<&'a Map<String, Value>
     get(value, path).and_then(Value::as_object)
 }
 
-/// The map of strings at a dotted path; empty where there is none, entries that are no strings left out.
+/// The map of strings at a dotted path; empty if there is none. Entries that are not strings are skipped.
 pub fn strings(value: &Value, path: &str) -> BTreeMap<String, String> {
     let entries = object(value, path).into_iter().flatten();
     entries.filter_map(|(k, v)| v.as_str().map(|v| (k.clone(), v.to_owned()))).collect()
 }
 
-/// The object at a dotted path, made where it is missing. `None` where something else is in the way.
+/// The object at a dotted path, created if missing. `None` if a value on the path is not an object.
 pub fn ensure_object<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut Map<String, Value>> {
     let mut at = value;
     for key in path.split('.').filter(|k| !k.is_empty()) {
@@ -69,7 +69,7 @@ pub fn ensure_object<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut Map
     at.as_object_mut()
 }
 
-/// Sets the value at a dotted path of objects, making those that are missing.
+/// Sets the value at a dotted path, creating missing parent objects.
 pub fn set(value: &mut Value, path: &str, new: impl Into<Value>) {
     let (parent, key) = path.rsplit_once('.').unwrap_or(("", path));
     if let Some(map) = ensure_object(value, parent) {
@@ -77,14 +77,15 @@ pub fn set(value: &mut Value, path: &str, new: impl Into<Value>) {
     }
 }
 
-/// Takes the value at a dotted path of objects away.
+/// Removes and returns the value at a dotted path of objects.
 pub fn remove(value: &mut Value, path: &str) -> Option<Value> {
     let (parent, key) = path.rsplit_once('.').unwrap_or(("", path));
     let parent = parent.split('.').filter(|k| !k.is_empty()).try_fold(value, |at, key| at.get_mut(key))?;
     parent.as_object_mut()?.remove(key)
 }
 
-/// Equality that expects fields in the same order, as they are where one object was made from the other; it hashes only where they are not.
+/// Deep equality, optimized for objects whose fields are in the same order (one derived from the other). It only hashes keys when the order
+/// differs.
 pub fn equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(a), Value::Object(b)) => {
@@ -98,11 +99,12 @@ pub fn equal(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// Levels of lists and structures that an object may have. Readers of JSON stop at 127, and lists, events and tables put some around it.
+/// The maximum nesting depth of an object. JSON parsers stop at 127 levels, and lists, watch events and tables add a few around the object.
 pub const MAX_DEPTH: usize = 120;
 
-/// Whether a value has more levels of lists and structures than these.
+/// Whether `value` nests more than `levels` arrays and objects deep.
 #[must_use]
+// RENAME: exceeds_depth
 pub fn nests_deeper(value: &Value, levels: usize) -> bool {
     match value {
         Value::Array(items) => levels == 0 || items.iter().any(|item| nests_deeper(item, levels - 1)),
@@ -111,8 +113,9 @@ pub fn nests_deeper(value: &Value, levels: usize) -> bool {
     }
 }
 
-/// How many maps all lists of a value hold, at any depth.
+/// Counts the objects that are list items, at any depth.
 #[must_use]
+// RENAME: count_list_objects
 pub fn items_in(value: &Value) -> usize {
     match value {
         Value::Array(items) => items.iter().map(|item| usize::from(item.is_object()) + items_in(item)).sum(),
@@ -121,23 +124,23 @@ pub fn items_in(value: &Value) -> usize {
     }
 }
 
-/// To serde_json, a structure with this key stands for the JSON in the key's text, and levels are counted anew there: a few hundred kilobytes
-/// overflow any stack.
-const RAW_VALUE: &str = "$serde_json::private::RawValue";
+/// serde_json parses the string under this key as nested JSON and resets its depth counter for it, so a few hundred kilobytes of input can
+/// overflow the stack.
+const RAW_VALUE_KEY: &str = "$serde_json::private::RawValue";
 
-/// Reads JSON that a client has sent inside of something else, as in an annotation.
+/// Parses untrusted JSON that is embedded in another value, such as an annotation.
 ///
 /// # Errors
-/// When it is no JSON, or names serde_json's own key anywhere.
+/// If `text` is not JSON, or contains serde_json's private raw value key.
 pub fn parse(text: &[u8]) -> Result<Value, serde_json::Error> {
-    if unescaped(&String::from_utf8_lossy(text)).contains(RAW_VALUE) {
-        Err(serde::de::Error::custom(format_args!("{RAW_VALUE:?} is reserved")))
+    if unescaped(&String::from_utf8_lossy(text)).contains(RAW_VALUE_KEY) {
+        Err(serde::de::Error::custom(format_args!("{RAW_VALUE_KEY:?} is reserved")))
     } else {
         serde_json::from_slice(text)
     }
 }
 
-/// A text with letters in the place of their escapes `\u00XX`. Most have none.
+/// Replaces `\u00XX` escapes with their characters. Allocates only if there are any.
 fn unescaped(text: &str) -> Cow<'_, str> {
     let Some((first, rest)) = text.split_once("\\u00") else { return text.into() };
     let mut plain = first.to_owned();
@@ -149,25 +152,27 @@ fn unescaped(text: &str) -> Cow<'_, str> {
     plain.into()
 }
 
-/// Why an object could not be read again once it is written down, if there is a reason.
+/// Returns why `object` could not be parsed again after being stored, or `None` if it could.
 #[must_use]
+// RENAME: unreadable_reason
 pub fn unreadable(object: &Value) -> Option<String> {
-    fn within(value: &Value, levels: usize) -> Option<String> {
+    fn find_problem(value: &Value, levels: usize) -> Option<String> {
         match value {
             Value::Array(_) | Value::Object(_) if levels == 0 => Some(format!("nests deeper than {MAX_DEPTH} levels")),
-            Value::Array(items) => items.iter().find_map(|item| within(item, levels - 1)),
+            Value::Array(items) => items.iter().find_map(|item| find_problem(item, levels - 1)),
             Value::Object(fields) => fields.iter().find_map(|(key, field)| match key.as_str() {
-                RAW_VALUE => Some(format!("has the reserved key {RAW_VALUE:?}")),
-                _ => within(field, levels - 1),
+                RAW_VALUE_KEY => Some(format!("has the reserved key {RAW_VALUE_KEY:?}")),
+                _ => find_problem(field, levels - 1),
             }),
             _ => None,
         }
     }
-    within(object, MAX_DEPTH)
+    find_problem(object, MAX_DEPTH)
 }
 
-/// A value as Go's encoder writes it, which escapes the characters that have a meaning in HTML or JavaScript.
+/// Serializes like Go's `encoding/json`, which escapes the characters that are special in HTML or JavaScript.
 #[must_use]
+// RENAME: to_html_escaped_json
 pub fn html_safe(value: &Value) -> String {
     const ESCAPES: [(char, &str); 5] =
         [('<', r"\u003c"), ('>', r"\u003e"), ('&', r"\u0026"), ('\u{2028}', r"\u2028"), ('\u{2029}', r"\u2029")];
@@ -177,8 +182,9 @@ pub fn html_safe(value: &Value) -> String {
     )
 }
 
-/// A value as Go prints it with `%v`, which is how some of upstream's texts show it.
+/// Formats like Go's `%v`, which some upstream error messages use.
 #[must_use]
+// RENAME: format_like_go
 pub fn printed(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".to_owned(),
@@ -199,14 +205,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_value_is_printed_as_go_does() {
+    fn values_are_formatted_like_go() {
         let value = json!({"spec": {"replicas": "x", "list": [1, null, {"b": true, "a": ""}]}});
         assert_eq!(printed(&value), "map[spec:map[list:[1 <nil> map[a: b:true]] replicas:x]]");
     }
 
     #[test]
-    fn a_field_is_found_among_few_and_among_many() {
-        for count in [1, FEW, FEW + 1] {
+    fn field_lookup_works_in_small_and_large_objects() {
+        for count in [1, MAX_LINEAR_SCAN_FIELDS, MAX_LINEAR_SCAN_FIELDS + 1] {
             let value: Value = (0..count).map(|number| (number.to_string(), number)).collect();
             for name in (0..=count).map(|number| number.to_string()) {
                 assert_eq!(field(&value, &name), value.get(&name));
@@ -216,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_lead_in_and_out() {
+    fn get_set_and_remove_by_dotted_path() {
         let mut v = json!({"spec": {"items": [{"name": "a"}]}});
         assert_eq!(text(&v, "spec.items.0.name"), "a");
         set(&mut v, "status.phase", "Active");
@@ -227,10 +233,10 @@ mod tests {
     }
 
     #[test]
-    fn no_text_stands_for_the_json_in_it() {
+    fn parse_rejects_the_raw_value_key() {
         for key in ["$serde_json::private::RawValue", r"\u0024serde_json\u003A\u003aprivate::RawValu\u0065"] {
             let text = format!(r#"{{"{key}":"[1]"}}"#);
-            assert_eq!(serde_json::from_str::<Value>(&text).ok(), Some(serde_json::json!([1])), "so the library reads it");
+            assert_eq!(serde_json::from_str::<Value>(&text).ok(), Some(serde_json::json!([1])), "serde_json expands the key");
             assert!(parse(text.as_bytes()).is_err(), "{text}");
         }
         assert_eq!(parse(br#"{"$a":"\u00e9\\u00"}"#).ok(), Some(serde_json::json!({"$a": "é\\u00"})));

@@ -1,4 +1,4 @@
-//! Label selectors: as query strings have them (`app=web,tier in (a, b),!old`) and as objects have them.
+//! Label selectors, in query string form (`app=web,tier in (a, b),!old`) and in object form.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,16 +8,16 @@ use serde_json::Value;
 use crate::json;
 use crate::names;
 
-/// One condition on the labels of an object.
+/// One requirement of a label selector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Requirement {
-    /// The label is there, with one of these values.
+    /// The label has one of these values.
     In(String, BTreeSet<String>),
-    /// The label is not there, or has none of these values.
+    /// The label is absent or has none of these values.
     NotIn(String, BTreeSet<String>),
-    /// The label is there.
+    /// The label is present.
     Exists(String),
-    /// The label is not there.
+    /// The label is absent.
     DoesNotExist(String),
     /// The label's value is an integer greater than this.
     GreaterThan(String, i64),
@@ -26,7 +26,7 @@ pub enum Requirement {
 }
 
 impl Requirement {
-    /// Whether labels, looked up by `get`, fulfil the condition.
+    /// Whether labels, looked up by `get`, satisfy the condition.
     fn matches<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> bool {
         let number = |key: &str| get(key).and_then(|value| value.parse::<i64>().ok());
         match self {
@@ -40,7 +40,7 @@ impl Requirement {
     }
 }
 
-/// Conditions that all have to be fulfilled; none at all matches everything.
+/// Requirements that must all hold. An empty selector matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LabelSelector {
     requirements: Vec<Requirement>,
@@ -58,7 +58,7 @@ impl LabelSelector {
         Self { requirements: Vec::new(), nothing: true }
     }
 
-    /// Reads the form of query strings. The error says what was found and what was expected, in the words that clients know.
+    /// Parses the query string form. Error messages match upstream's.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut parser = Parser { rest: text };
         let mut requirements = Vec::new();
@@ -82,7 +82,7 @@ impl LabelSelector {
         }
     }
 
-    /// Reads the form that objects have: `matchLabels` and `matchExpressions`. Null matches nothing, an empty object everything.
+    /// Parses the object form: `matchLabels` and `matchExpressions`. Null matches nothing, and an empty object matches everything.
     pub fn from_json(value: &Value) -> Result<Self, String> {
         if value.is_null() {
             return Ok(Self::nothing());
@@ -114,23 +114,23 @@ impl LabelSelector {
         self.requirements.is_empty() && !self.nothing
     }
 
-    /// The conditions.
+    /// The requirements.
     pub fn requirements(&self) -> &[Requirement] {
         &self.requirements
     }
 
-    /// Whether labels fulfil all conditions.
+    /// Whether labels satisfy all conditions.
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         self.matches_by(|key| labels.get(key).map(String::as_str))
     }
 
-    /// Whether the labels of an object (`metadata.labels`) fulfil all conditions.
+    /// Whether the labels of an object (`metadata.labels`) satisfy all conditions.
     pub fn matches_object(&self, object: &Value) -> bool {
         let labels = object.get("metadata").and_then(|metadata| metadata.get("labels"));
         self.matches_by(|key| labels.and_then(|labels| labels.get(key)).and_then(Value::as_str))
     }
 
-    /// Whether labels, looked up by `get`, fulfil all conditions.
+    /// Whether labels, looked up by `get`, satisfy all conditions.
     pub fn matches_by<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> bool {
         !self.nothing && self.requirements.iter().all(|requirement| requirement.matches(&get))
     }
@@ -158,13 +158,13 @@ impl fmt::Display for LabelSelector {
     }
 }
 
-/// What ends a word.
+/// Characters that end an identifier.
 const SYMBOLS: &str = "=!<>(),";
 
-/// What stands for itself, the longer ones first.
+/// Operators and punctuation, longest first.
 const TOKENS: &[&str] = &["!=", "==", "=", "!", "<", ">", "(", ")", ","];
 
-/// Reads the query form from the left.
+/// A parser for the query string form.
 struct Parser<'a> {
     rest: &'a str,
 }
@@ -179,13 +179,13 @@ impl<'a> Parser<'a> {
         self.rest.is_empty()
     }
 
-    /// Whether a word is next, or the mark that its label is not to be there.
+    /// Whether the next token starts a requirement: an identifier or `!`.
     fn is_at_requirement(&mut self) -> bool {
         let next = self.peek();
         next == "!" || next.starts_with(|c: char| !SYMBOLS.contains(c))
     }
 
-    /// The next word or symbol, which stays where it is; nothing at the end.
+    /// Returns the next token without consuming it; empty at the end.
     fn peek(&mut self) -> &'a str {
         self.skip_space();
         let symbol = TOKENS.iter().find(|symbol| self.rest.starts_with(**symbol));
@@ -196,7 +196,7 @@ impl<'a> Parser<'a> {
         self.rest.split_at(end).0
     }
 
-    /// Takes `token` when it is next.
+    /// Consumes `token` if it is next.
     fn take(&mut self, token: &str) -> bool {
         let found = self.peek() == token;
         if found {
@@ -205,8 +205,8 @@ impl<'a> Parser<'a> {
         found
     }
 
-    /// Takes a word.
-    fn word(&mut self) -> Result<&'a str, String> {
+    /// Consumes an identifier.
+    fn identifier(&mut self) -> Result<&'a str, String> {
         let word = self.peek();
         if word.is_empty() || word.starts_with(|c: char| SYMBOLS.contains(c)) {
             return Err(format!("found '{word}', expected: identifier"));
@@ -217,7 +217,7 @@ impl<'a> Parser<'a> {
 
     fn requirement(&mut self) -> Result<Requirement, String> {
         let absent = self.take("!");
-        let key = self.word()?.to_owned();
+        let key = self.identifier()?.to_owned();
         if let Some(reason) = names::qualified_name(&key).first() {
             return Err(format!("<nil>: Invalid value: {}: {reason}", crate::field::quote(&key)));
         }
@@ -240,14 +240,14 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// What stands behind an operator; may be empty.
+    /// Consumes the value after an operator, which may be empty.
     fn operand(&mut self) -> Result<&'a str, String> {
-        if matches!(self.peek(), "" | ",") { Ok("") } else { self.word() }
+        if matches!(self.peek(), "" | ",") { Ok("") } else { self.identifier() }
     }
 
     fn value(&mut self, key: &str) -> Result<String, String> {
         let value = self.operand()?;
-        check(key, 0, value)?;
+        validate_value(key, 0, value)?;
         Ok(value.to_owned())
     }
 
@@ -258,14 +258,14 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// Values in brackets, in order and each once. There may be nothing between commas, which is a value as well.
+    /// Consumes a parenthesized list of values. Nothing between two commas is the empty value.
     fn values(&mut self, key: &str) -> Result<BTreeSet<String>, String> {
         if !self.take("(") {
             return Err(format!("found '{}' expected: '('", self.peek()));
         }
         let mut values = BTreeSet::new();
         loop {
-            values.insert(if matches!(self.peek(), "," | ")") { "" } else { self.word()? });
+            values.insert(if matches!(self.peek(), "," | ")") { "" } else { self.identifier()? });
             if self.take(")") {
                 break;
             }
@@ -273,13 +273,13 @@ impl<'a> Parser<'a> {
                 return Err(format!("found '{}', expected: ',' or ')'", self.peek()));
             }
         }
-        values.iter().enumerate().try_for_each(|(index, value)| check(key, index, value))?;
+        values.iter().enumerate().try_for_each(|(index, value)| validate_value(key, index, value))?;
         Ok(values.into_iter().map(str::to_owned).collect())
     }
 }
 
-/// Refuses what is no value of a label.
-fn check(key: &str, index: usize, value: &str) -> Result<(), String> {
+/// Rejects an invalid label value.
+fn validate_value(key: &str, index: usize, value: &str) -> Result<(), String> {
     match names::label_value(value).first() {
         None => Ok(()),
         Some(reason) => Err(format!("values[{index}][{key}]: Invalid value: {}: {reason}", crate::field::quote(value))),
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_told_in_the_words_that_clients_know() {
+    fn parse_errors_match_upstream() {
         let name =
             "name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character";
         let value = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.'";
@@ -340,8 +340,8 @@ mod tests {
             ("-a=x", &format!("unable to parse requirement: <nil>: Invalid value: \"-a\": {name}")),
             ("a in (c,-b)", &format!("unable to parse requirement: values[0][a]: Invalid value: \"-b\": {value}")),
         ] {
-            let told = LabelSelector::parse(text).err().unwrap_or_default();
-            assert!(told.starts_with(expected), "{text}: {told}");
+            let message = LabelSelector::parse(text).err().unwrap_or_default();
+            assert!(message.starts_with(expected), "{text}: {message}");
         }
         assert_eq!(LabelSelector::parse("a notin ( c,,b, c)").map(|selector| selector.to_string()), Ok("a notin (,b,c)".to_owned()));
         assert_eq!(LabelSelector::parse("a in ()").map(|selector| selector.to_string()), Ok("a=".to_owned()));

@@ -1,6 +1,6 @@
-//! Kubernetes vocabulary without I/O: names, kinds, selectors, quantities, timestamps, and the `Status` that
-//! every refusal becomes. It must never know a socket, a file, a clock or a store: a moment in time is always
-//! an argument, and every function is a function of its inputs.
+//! The core types of the Kubernetes API, like upstream's apimachinery: names, kinds, selectors, quantities, timestamps and `Status`.
+//!
+//! This crate is pure. It must not depend on sockets, files, a clock or a store: the current time is always an argument.
 
 pub mod excerpt;
 pub mod field;

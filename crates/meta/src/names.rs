@@ -1,9 +1,9 @@
-//! The rules for names. Each function gives the complaints about a name, in the words clients know; none means that it is fine.
+//! Name validation. Each function returns upstream's error messages for a name, and none if the name is valid.
 
-/// Longest DNS label, and longest name of a port's service and the like, in bytes.
-pub const DNS_LABEL_MAX: usize = 63;
+/// The maximum length of a DNS label, a label value and the name part of a qualified name.
+pub const MAX_DNS_LABEL_BYTES: usize = 63;
 /// Longest DNS subdomain, in bytes.
-pub const DNS_SUBDOMAIN_MAX: usize = 253;
+pub const MAX_DNS_SUBDOMAIN_BYTES: usize = 253;
 
 const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
 const SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
@@ -13,22 +13,23 @@ const LABEL_VALUE: &str = "a valid label must be an empty string or consist of a
 const ENV: &str = "a valid environment variable name must consist only of printable ASCII characters other than '='";
 const CONFIG_KEY: &str = "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')";
 
-/// The complaint about a name of more than `max` bytes.
+/// The error message for a name longer than `max` bytes.
 pub fn too_long(name: &str, max: usize) -> Option<String> {
     (name.len() > max).then(|| format!("must be no more than {max} bytes"))
 }
 
-fn lower(b: u8) -> bool {
+fn is_lower_alphanumeric(b: u8) -> bool {
     b.is_ascii_lowercase() || b.is_ascii_digit()
 }
 
 fn is_label(name: &str) -> bool {
     let bytes = name.as_bytes();
-    matches!((bytes.first(), bytes.last()), (Some(a), Some(z)) if lower(*a) && lower(*z)) && bytes.iter().all(|b| lower(*b) || *b == b'-')
+    matches!((bytes.first(), bytes.last()), (Some(a), Some(z)) if is_lower_alphanumeric(*a) && is_lower_alphanumeric(*z))
+        && bytes.iter().all(|b| is_lower_alphanumeric(*b) || *b == b'-')
 }
 
-/// Text that begins and ends with a letter or digit, with `-`, `_` and `.` between.
-fn is_word(name: &str) -> bool {
+/// Whether `name` starts and ends with a letter or digit, and otherwise only adds `-`, `_` and `.`.
+fn is_name_part(name: &str) -> bool {
     let bytes = name.as_bytes();
     matches!((bytes.first(), bytes.last()), (Some(a), Some(z)) if a.is_ascii_alphanumeric() && z.is_ascii_alphanumeric())
         && bytes.iter().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(b))
@@ -36,7 +37,7 @@ fn is_word(name: &str) -> bool {
 
 /// RFC 1123 label: `my-name`.
 pub fn dns1123_label(name: &str) -> Vec<String> {
-    let mut errors: Vec<String> = too_long(name, DNS_LABEL_MAX).into_iter().collect();
+    let mut errors: Vec<String> = too_long(name, MAX_DNS_LABEL_BYTES).into_iter().collect();
     if !is_label(name) {
         let dotted = name.split('.').all(is_label);
         errors.push(if dotted { "must not contain dots" } else { LABEL }.to_owned());
@@ -46,7 +47,7 @@ pub fn dns1123_label(name: &str) -> Vec<String> {
 
 /// RFC 1123 subdomain: `my-name.example.com`.
 pub fn dns1123_subdomain(name: &str) -> Vec<String> {
-    let mut errors: Vec<String> = too_long(name, DNS_SUBDOMAIN_MAX).into_iter().collect();
+    let mut errors: Vec<String> = too_long(name, MAX_DNS_SUBDOMAIN_BYTES).into_iter().collect();
     if !name.split('.').all(is_label) {
         errors.push(SUBDOMAIN.to_owned());
     }
@@ -55,14 +56,14 @@ pub fn dns1123_subdomain(name: &str) -> Vec<String> {
 
 /// RFC 1035 label: as RFC 1123's, but beginning with a letter.
 pub fn dns1035_label(name: &str) -> Vec<String> {
-    let mut errors: Vec<String> = too_long(name, DNS_LABEL_MAX).into_iter().collect();
+    let mut errors: Vec<String> = too_long(name, MAX_DNS_LABEL_BYTES).into_iter().collect();
     if !is_label(name) || !name.as_bytes().first().is_some_and(u8::is_ascii_lowercase) {
         errors.push(LABEL_1035.to_owned());
     }
     errors
 }
 
-/// A name that may have a DNS prefix: `example.com/my-name`. Keys of labels, names of resources and conditions.
+/// A name with an optional DNS prefix, such as `example.com/my-name`. Label keys, resource names and condition types have this form.
 pub fn qualified_name(name: &str) -> Vec<String> {
     let mut errors = Vec::new();
     let (prefix, rest) = match name.split_once('/') {
@@ -81,10 +82,10 @@ pub fn qualified_name(name: &str) -> Vec<String> {
     }
     if rest.is_empty() {
         errors.push("name part must be non-empty".to_owned());
-    } else if let Some(long) = too_long(rest, DNS_LABEL_MAX) {
+    } else if let Some(long) = too_long(rest, MAX_DNS_LABEL_BYTES) {
         errors.push(format!("name part {long}"));
     }
-    if !is_word(rest) {
+    if !is_name_part(rest) {
         errors.push(QUALIFIED.to_owned());
     }
     errors
@@ -92,8 +93,8 @@ pub fn qualified_name(name: &str) -> Vec<String> {
 
 /// The value of a label; may be empty.
 pub fn label_value(value: &str) -> Vec<String> {
-    let mut errors: Vec<String> = too_long(value, DNS_LABEL_MAX).into_iter().collect();
-    if !value.is_empty() && !is_word(value) {
+    let mut errors: Vec<String> = too_long(value, MAX_DNS_LABEL_BYTES).into_iter().collect();
+    if !value.is_empty() && !is_name_part(value) {
         errors.push(LABEL_VALUE.to_owned());
     }
     errors
@@ -106,7 +107,7 @@ pub fn env_var_name(name: &str) -> Vec<String> {
 
 /// A key of a ConfigMap or Secret.
 pub fn config_map_key(key: &str) -> Vec<String> {
-    let mut errors: Vec<String> = too_long(key, DNS_SUBDOMAIN_MAX).into_iter().collect();
+    let mut errors: Vec<String> = too_long(key, MAX_DNS_SUBDOMAIN_BYTES).into_iter().collect();
     if key.is_empty() || !key.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b)) {
         errors.push(CONFIG_KEY.to_owned());
     } else if key == "." {
@@ -117,7 +118,7 @@ pub fn config_map_key(key: &str) -> Vec<String> {
     errors
 }
 
-/// A name that only has to fit into a path: names of RBAC objects.
+/// A name that only has to be a valid URL path segment, such as that of an RBAC object.
 pub fn path_segment(name: &str) -> Vec<String> {
     match name {
         "." | ".." => vec![format!("may not be '{name}'")],
@@ -125,13 +126,13 @@ pub fn path_segment(name: &str) -> Vec<String> {
     }
 }
 
-/// The name of a container's port, or of a service in a probe: at most 15 letters, digits and single dashes, with a letter.
+/// A port name (IANA service name): at most 15 lower-case letters, digits and single hyphens, with at least one letter.
 pub fn port_name(name: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if name.len() > 15 {
         errors.push("must be no more than 15 bytes".to_owned());
     }
-    if !name.bytes().all(|b| lower(b) || b == b'-') {
+    if !name.bytes().all(|b| is_lower_alphanumeric(b) || b == b'-') {
         errors.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_owned());
     }
     if !name.bytes().any(|b| b.is_ascii_lowercase()) {
@@ -146,7 +147,7 @@ pub fn port_name(name: &str) -> Vec<String> {
     errors
 }
 
-/// A number of a port.
+/// A port number.
 pub fn port_number(port: i64) -> Vec<String> {
     if (1..=65_535).contains(&port) { Vec::new() } else { vec!["must be between 1 and 65535, inclusive".to_owned()] }
 }
@@ -156,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_judged_by_their_rules() {
+    fn valid_names_pass_and_invalid_names_fail() {
         type Rule = fn(&str) -> Vec<String>;
         let long = "a".repeat(64);
         let cases: &[(Rule, &[&str], &[&str])] = &[

@@ -1,4 +1,4 @@
-//! Quantities: `100m`, `1.5Gi`, `2e3`. Exact, to a billionth; written back in the canonical form.
+//! Resource quantities such as `100m`, `1.5Gi` and `2e3`, with nano precision. They are formatted in canonical form.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -6,8 +6,7 @@ use std::iter::Sum;
 use std::ops::{Add, AddAssign, Sub};
 use std::str::FromStr;
 
-/// Parts of one that a quantity is counted in.
-const NANO: i128 = 1_000_000_000;
+const NANOS_PER_UNIT: i128 = 1_000_000_000;
 
 /// How a quantity is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +26,7 @@ pub struct Quantity {
     format: Format,
 }
 
-/// A text that is no quantity.
+/// The string is not a valid quantity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
 pub struct ParseQuantityError;
@@ -36,22 +35,22 @@ const DECIMAL: &[(&str, i32)] = &[("n", -9), ("u", -6), ("m", -3), ("", 0), ("k"
 const BINARY: &[(&str, u32)] = &[("Ki", 10), ("Mi", 20), ("Gi", 30), ("Ti", 40), ("Pi", 50), ("Ei", 60)];
 
 impl Quantity {
-    /// Nothing.
+    /// Zero.
     pub const ZERO: Self = Self { nanos: 0, format: Format::DecimalSi };
 
     /// A whole number.
     pub fn from_integer(value: i64) -> Self {
-        Self { nanos: i128::from(value) * NANO, format: Format::DecimalSi }
+        Self { nanos: i128::from(value) * NANOS_PER_UNIT, format: Format::DecimalSi }
     }
 
     /// A number of thousandths: millicores.
     pub fn from_milli(value: i64) -> Self {
-        Self { nanos: i128::from(value) * (NANO / 1000), format: Format::DecimalSi }
+        Self { nanos: i128::from(value) * (NANOS_PER_UNIT / 1000), format: Format::DecimalSi }
     }
 
     /// A number of bytes, written with powers of 1024.
     pub fn from_bytes(value: i64) -> Self {
-        Self { nanos: i128::from(value) * NANO, format: Format::BinarySi }
+        Self { nanos: i128::from(value) * NANOS_PER_UNIT, format: Format::BinarySi }
     }
 
     /// Reads a JSON value: a string or a number.
@@ -65,12 +64,12 @@ impl Quantity {
 
     /// The whole number, rounded up.
     pub fn value(self) -> i64 {
-        saturate(divide_up(self.nanos, NANO))
+        saturate(divide_up(self.nanos, NANOS_PER_UNIT))
     }
 
     /// Thousandths, rounded up.
     pub fn milli_value(self) -> i64 {
-        saturate(divide_up(self.nanos, NANO / 1000))
+        saturate(divide_up(self.nanos, NANOS_PER_UNIT / 1000))
     }
 
     /// How the quantity is written.
@@ -78,12 +77,12 @@ impl Quantity {
         self.format
     }
 
-    /// Whether the quantity is less than nothing.
+    /// Whether the quantity is less than zero.
     pub fn is_negative(self) -> bool {
         self.nanos < 0
     }
 
-    /// Whether the quantity is nothing.
+    /// Whether the quantity is zero.
     pub fn is_zero(self) -> bool {
         self.nanos == 0
     }
@@ -120,7 +119,7 @@ impl FromStr for Quantity {
     }
 }
 
-/// By what the digits are multiplied.
+/// The multiplier of a suffix: a power of ten or of two.
 enum Scale {
     Ten(i32),
     Two(u32),
@@ -137,10 +136,10 @@ fn parse_suffix(suffix: &str) -> Option<(Scale, Format)> {
     Some((Scale::Ten(exponent), Format::DecimalExponent))
 }
 
-/// The number in billionths: what is smaller than one is rounded up, what is too large is held at the largest that is kept.
+/// Converts the number to nano units, rounding fractions up and clamping values that are too large.
 fn scaled(whole: &str, fraction: &str, scale: Scale) -> Result<i128, ParseQuantityError> {
-    /// Beyond this a quantity is held: 2^63 wholes.
-    const LARGEST: i128 = (1_i128 << 63) * NANO;
+    /// Quantities are clamped to 2^63 units.
+    const MAX_NANOS: i128 = (1_i128 << 63) * NANOS_PER_UNIT;
     let fraction = fraction.trim_end_matches('0');
     let digits: String = [whole, fraction].concat();
     let digits = digits.trim_start_matches('0');
@@ -149,21 +148,21 @@ fn scaled(whole: &str, fraction: &str, scale: Scale) -> Result<i128, ParseQuanti
     }
     let fraction_digits = i32::try_from(fraction.len()).map_err(|_| ParseQuantityError)?;
     if digits.len() > 36 {
-        return Ok(LARGEST);
+        return Ok(MAX_NANOS);
     }
     let mantissa: i128 = digits.parse().map_err(|_| ParseQuantityError)?;
     let (mantissa, power) = match scale {
         Scale::Ten(power) => (Some(mantissa), power),
         Scale::Two(power) => (mantissa.checked_mul(1_i128 << power), 0),
     };
-    let Some(mantissa) = mantissa else { return Ok(LARGEST) };
+    let Some(mantissa) = mantissa else { return Ok(MAX_NANOS) };
     let exponent = power.saturating_add(9).saturating_sub(fraction_digits);
     if exponent >= 0 {
         let factor = u32::try_from(exponent).ok().and_then(|e| 10_i128.checked_pow(e));
-        return Ok(factor.and_then(|factor| mantissa.checked_mul(factor)).map_or(LARGEST, |nanos| nanos.min(LARGEST)));
+        return Ok(factor.and_then(|factor| mantissa.checked_mul(factor)).map_or(MAX_NANOS, |nanos| nanos.min(MAX_NANOS)));
     }
     let divisor = 10_i128.checked_pow(exponent.unsigned_abs());
-    Ok(divisor.map_or(1, |divisor| divide_up(mantissa, divisor)).min(LARGEST))
+    Ok(divisor.map_or(1, |divisor| divide_up(mantissa, divisor)).min(MAX_NANOS))
 }
 
 impl fmt::Display for Quantity {
@@ -173,8 +172,8 @@ impl fmt::Display for Quantity {
         }
         let sign = if self.nanos < 0 { "-" } else { "" };
         let nanos = self.nanos.unsigned_abs();
-        let nano = NANO.unsigned_abs();
-        // Less than 1024 of anything is never written with powers of 1024.
+        let nano = NANOS_PER_UNIT.unsigned_abs();
+        // Values below 1024 never get a binary suffix.
         if self.format == Format::BinarySi && nanos.is_multiple_of(nano) && nanos >= 1024 * nano {
             let whole = nanos / nano;
             let (suffix, power) = BINARY.iter().rev().find(|(_, power)| whole.is_multiple_of(1 << power)).copied().unwrap_or(("", 0));
@@ -218,7 +217,7 @@ impl Add for Quantity {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
-        // Nothing takes the form of what is added to it.
+        // Zero adopts the format of the other operand.
         let format = if self.is_zero() { other.format } else { self.format };
         Self { nanos: self.nanos.saturating_add(other.nanos), format }
     }
@@ -304,7 +303,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_canonical_form_means_the_same(whole in 0_i64..1_000_000_000, suffix in "(|m|k|M|Ki|Mi|Gi|e3)") {
+        fn canonical_form_round_trips(whole in 0_i64..1_000_000_000, suffix in "(|m|k|M|Ki|Mi|Gi|e3)") {
             let q: Quantity = format!("{whole}{suffix}").parse().map_err(|_| TestCaseError::fail("parse"))?;
             let again: Quantity = q.to_string().parse().map_err(|_| TestCaseError::fail("parse again"))?;
             prop_assert_eq!(q, again);

@@ -1,21 +1,21 @@
-//! Which addresses of a block Services may have: of 10.43.0.0/16 all but 10.43.0.0 and 10.43.255.255.
+//! The allocatable addresses of a Service CIDR: for 10.43.0.0/16, all but 10.43.0.0 and 10.43.255.255.
 
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
-/// The addresses of a block that Services may have: all but its first and its last.
+/// The addresses of a CIDR that Services can have: all but the network and broadcast addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceAddresses(Range<u32>);
 
 impl ServiceAddresses {
-    /// Those of the block that `network` lies in.
+    /// The addresses of the CIDR that contains `network`.
     pub fn new(network: Ipv4Addr, prefix_bits: u8) -> Self {
         let rest = u32::MAX.checked_shr(prefix_bits.into()).unwrap_or(0);
         let network = network.to_bits() & !rest;
         Self(network.saturating_add(1)..(network | rest))
     }
 
-    /// Those of a block such as `10.43.0.0/16`. `None` for what is no block, and for IPv6, which Services do not have here.
+    /// Parses a CIDR such as `10.43.0.0/16`. Returns `None` for invalid input and for IPv6, which Services do not support.
     pub fn parse(cidr: &str) -> Option<Self> {
         let (network, bits) = cidr.split_once('/')?;
         Some(Self::new(network.parse().ok()?, bits.parse().ok()?))
@@ -31,7 +31,8 @@ impl ServiceAddresses {
         self.0.contains(&address.to_bits())
     }
 
-    /// All of them as numbers, for whoever chooses one.
+    /// The addresses as integers, for the allocator.
+    // RENAME: range
     pub fn numbers(&self) -> Range<u32> {
         self.0.clone()
     }
@@ -43,8 +44,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_have_all_but_the_first_and_the_last() {
-        // The block, the lowest and the highest address that Services may have, and how many there are.
+    fn network_and_broadcast_addresses_are_excluded() {
+        // CIDR, lowest and highest allocatable address, and their count.
         for (cidr, lowest, highest, count) in [
             ("10.43.0.0/16", "10.43.0.1", "10.43.255.254", 65534),
             ("10.43.7.7/16", "10.43.0.1", "10.43.255.254", 65534),
@@ -56,13 +57,13 @@ mod tests {
             let (lowest, highest): (Ipv4Addr, Ipv4Addr) = (lowest.parse().unwrap(), highest.parse().unwrap());
             assert_eq!((block.first(), block.numbers().end - block.numbers().start), (lowest, count), "{cidr}");
             assert!(block.contains(lowest) && block.contains(highest), "{cidr}");
-            let beside = [lowest.to_bits() - 1, highest.to_bits() + 1].map(Ipv4Addr::from_bits);
-            assert!(!beside.into_iter().any(|address| block.contains(address)), "{cidr}");
+            let outside = [lowest.to_bits() - 1, highest.to_bits() + 1].map(Ipv4Addr::from_bits);
+            assert!(!outside.into_iter().any(|address| block.contains(address)), "{cidr}");
         }
     }
 
     #[test]
-    fn small_blocks_have_none() {
+    fn tiny_and_invalid_cidrs_have_no_addresses() {
         for cidr in ["10.1.2.4/31", "10.1.2.4/32", "255.255.255.255/32", "10.1.2.4/33"] {
             assert!(ServiceAddresses::parse(cidr).unwrap().numbers().is_empty(), "{cidr}");
         }

@@ -1,4 +1,4 @@
-//! The answer that is not an object: metav1 `Status`, which is also the error type of the whole API side.
+//! metav1 `Status`: the body of an error response, and the error type of the API server.
 
 use std::fmt;
 
@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use crate::field::{FieldError, aggregate};
 use crate::gvk::qualify;
 
-/// Why a request was refused, for machines.
+/// The machine-readable reason for a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Default)]
 pub enum Reason {
-    /// Nothing more is known than the code.
+    /// No reason beyond the HTTP status code.
     #[default]
     #[serde(rename = "")]
     Unknown,
@@ -19,15 +19,15 @@ pub enum Reason {
     Unauthorized,
     /// Not allowed.
     Forbidden,
-    /// Not there.
+    /// The object does not exist.
     NotFound,
-    /// There already.
+    /// The object already exists.
     AlreadyExists,
-    /// The object changed meanwhile, or fields belong to somebody else.
+    /// The object was modified concurrently, or another field manager owns the fields.
     Conflict,
-    /// Was there once; the resource version is too old.
+    /// The resource is no longer available.
     Gone,
-    /// The object breaks rules of its kind.
+    /// The object failed validation.
     Invalid,
     /// The server could not finish in time, and a retry may help.
     ServerTimeout,
@@ -35,13 +35,13 @@ pub enum Reason {
     Timeout,
     /// Too many requests at once.
     TooManyRequests,
-    /// The request makes no sense.
+    /// The request is malformed.
     BadRequest,
-    /// The verb does not fit the resource.
+    /// The resource does not support the verb.
     MethodNotAllowed,
-    /// No representation fits what the client accepts.
+    /// None of the media types in `Accept` is supported.
     NotAcceptable,
-    /// The body is larger than the server takes.
+    /// The body exceeds the size limit.
     RequestEntityTooLarge,
     /// The body's format is not known.
     UnsupportedMediaType,
@@ -49,18 +49,18 @@ pub enum Reason {
     InternalError,
     /// The continue token or resource version is too old.
     Expired,
-    /// The server cannot serve this now.
+    /// The service is temporarily unavailable.
     ServiceUnavailable,
 }
 
-/// One reason among several, usually one field.
+/// One cause of a failure, usually an invalid field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StatusCause {
     /// Machine-readable reason of this cause.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// Text for people.
+    /// Human-readable message.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
     /// The field, where there is one.
@@ -68,7 +68,7 @@ pub struct StatusCause {
     pub field: String,
 }
 
-/// What the request was about.
+/// The object that a status refers to, and the causes of the failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct StatusDetails {
@@ -78,7 +78,7 @@ pub struct StatusDetails {
     /// Group of the resource.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub group: String,
-    /// Kind or, mostly, the resource.
+    /// The kind or, in most errors, the resource name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kind: String,
     /// UID of the object.
@@ -87,7 +87,7 @@ pub struct StatusDetails {
     /// The causes, field by field.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub causes: Vec<StatusCause>,
-    /// Seconds after which a retry makes sense; 0 says nothing.
+    /// Seconds to wait before retrying; 0 if unspecified.
     #[serde(skip_serializing_if = "is_zero")]
     pub retry_after_seconds: u32,
 }
@@ -96,7 +96,7 @@ fn is_zero(n: &u32) -> bool {
     *n == 0
 }
 
-/// A refusal (or, rarely, a success without an object).
+/// An API error or, rarely, a success response without an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     code: u16,
@@ -111,16 +111,16 @@ impl Status {
         Self { code, reason, message: message.into(), details: details.map(Box::new), success: false }
     }
 
-    fn about(group: &str, kind: &str, name: &str) -> StatusDetails {
+    fn details_for(group: &str, kind: &str, name: &str) -> StatusDetails {
         StatusDetails { group: group.to_owned(), kind: kind.to_owned(), name: name.to_owned(), ..StatusDetails::default() }
     }
 
-    /// Code 200 with `status: Success`, as deletions answer; `details` may name what was deleted.
+    /// 200 with `status: Success`, the response to a delete. `details` can name the deleted object.
     pub fn success(details: Option<StatusDetails>) -> Self {
         Self { code: 200, reason: Reason::Unknown, message: String::new(), details: details.map(Box::new), success: true }
     }
 
-    /// A refusal put together by hand, for what the constructors below do not cover (such as an answer of another server).
+    /// A failure that the constructors below do not cover, such as another server's response.
     pub fn custom(code: u16, reason: Reason, message: impl Into<String>, details: Option<StatusDetails>) -> Self {
         Self::failure(code, reason, message, details)
     }
@@ -128,7 +128,7 @@ impl Status {
     /// 404: no such object.
     pub fn not_found(group: &str, resource: &str, name: &str) -> Self {
         let message = format!("{} {name:?} not found", qualify(resource, group));
-        Self::failure(404, Reason::NotFound, message, Some(Self::about(group, resource, name)))
+        Self::failure(404, Reason::NotFound, message, Some(Self::details_for(group, resource, name)))
     }
 
     /// 404: no such path.
@@ -136,26 +136,26 @@ impl Status {
         Self::failure(404, Reason::NotFound, "the server could not find the requested resource", Some(StatusDetails::default()))
     }
 
-    /// 409: an object of this name is there already.
+    /// 409: an object with this name already exists.
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
         let message = format!("{} {name:?} already exists", qualify(resource, group));
-        Self::failure(409, Reason::AlreadyExists, message, Some(Self::about(group, resource, name)))
+        Self::failure(409, Reason::AlreadyExists, message, Some(Self::details_for(group, resource, name)))
     }
 
-    /// 409: the name that was generated is taken. Another attempt makes another name.
+    /// 409: the generated name is taken. A retry generates another one.
     pub fn generate_name_conflict(group: &str, resource: &str, name: &str) -> Self {
         let message = format!(
             "{} {name:?} already exists, the server was not able to generate a unique name for the object",
             qualify(resource, group)
         );
-        let details = StatusDetails { retry_after_seconds: 1, ..Self::about(group, resource, name) };
+        let details = StatusDetails { retry_after_seconds: 1, ..Self::details_for(group, resource, name) };
         Self::failure(409, Reason::AlreadyExists, message, Some(details))
     }
 
-    /// 409: the operation does not fit the object's state; `why` says so.
+    /// 409: the operation conflicts with the object's state.
     pub fn conflict(group: &str, resource: &str, name: &str, why: impl fmt::Display) -> Self {
         let message = format!("Operation cannot be fulfilled on {} {name:?}: {why}", qualify(resource, group));
-        Self::failure(409, Reason::Conflict, message, Some(Self::about(group, resource, name)))
+        Self::failure(409, Reason::Conflict, message, Some(Self::details_for(group, resource, name)))
     }
 
     /// 409: the resource version that was sent is not the current one.
@@ -163,14 +163,14 @@ impl Status {
         Self::conflict(group, resource, name, "the object has been modified; please apply your changes to the latest version and try again")
     }
 
-    /// 409: fields that an apply wants belong to other managers.
+    /// 409: a server-side apply changes fields that other managers own.
     pub fn apply_conflict(message: impl Into<String>, causes: Vec<StatusCause>) -> Self {
         Self::failure(409, Reason::Conflict, message, Some(StatusDetails { causes, ..StatusDetails::default() }))
     }
 
-    /// 422: the object breaks rules of its kind. The first thousand errors are told.
+    /// 422: the object failed validation. At most the first thousand errors are reported.
     pub fn invalid(group: &str, kind: &str, name: &str, mut errors: Vec<FieldError>) -> Self {
-        errors.truncate(FieldError::TOLD_MAX);
+        errors.truncate(FieldError::MAX_REPORTED);
         let mut message = format!("{} {name:?} is invalid", qualify(kind, group));
         if !errors.is_empty() {
             message.push_str(": ");
@@ -180,11 +180,11 @@ impl Status {
             .iter()
             .map(|e| StatusCause { reason: e.kind.reason().to_owned(), message: e.body(), field: e.path.as_str().to_owned() })
             .collect();
-        let details = StatusDetails { causes, ..Self::about(group, kind, name) };
+        let details = StatusDetails { causes, ..Self::details_for(group, kind, name) };
         Self::failure(422, Reason::Invalid, message, Some(details))
     }
 
-    /// 403: not allowed; `why` says so.
+    /// 403: the request is not allowed.
     pub fn forbidden(group: &str, resource: &str, name: &str, why: impl fmt::Display) -> Self {
         let message = if resource.is_empty() {
             format!("forbidden: {why}")
@@ -193,7 +193,7 @@ impl Status {
         } else {
             format!("{} {name:?} is forbidden: {why}", qualify(resource, group))
         };
-        Self::failure(403, Reason::Forbidden, message, Some(Self::about(group, resource, name)))
+        Self::failure(403, Reason::Forbidden, message, Some(Self::details_for(group, resource, name)))
     }
 
     /// 401: no or bad credentials.
@@ -202,18 +202,18 @@ impl Status {
         Self::failure(401, Reason::Unauthorized, if why.is_empty() { "Unauthorized".to_owned() } else { why }, None)
     }
 
-    /// 400: the request makes no sense.
+    /// 400: the request is malformed.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::failure(400, Reason::BadRequest, message, None)
     }
 
-    /// 405: the verb does not fit the resource.
+    /// 405: the resource does not support the verb.
     pub fn method_not_supported(group: &str, resource: &str, action: &str) -> Self {
         let message = format!("{action} is not supported on resources of kind {:?}", qualify(resource, group));
-        Self::failure(405, Reason::MethodNotAllowed, message, Some(Self::about(group, resource, "")))
+        Self::failure(405, Reason::MethodNotAllowed, message, Some(Self::details_for(group, resource, "")))
     }
 
-    /// 405: the path takes no such HTTP method.
+    /// 405: the path does not support the HTTP method.
     pub fn method_not_allowed() -> Self {
         Self::failure(
             405,
@@ -228,7 +228,7 @@ impl Status {
         Self::failure(410, Reason::Expired, message, None)
     }
 
-    /// 410: it was there once and will not come back.
+    /// 410: the resource is no longer available.
     pub fn gone(message: impl Into<String>) -> Self {
         Self::failure(410, Reason::Gone, message, None)
     }
@@ -238,7 +238,7 @@ impl Status {
         Self::failure(413, Reason::RequestEntityTooLarge, format!("Request entity too large: {message}"), None)
     }
 
-    /// 429: come back after `retry_after` seconds.
+    /// 429: retry after `retry_after` seconds.
     pub fn too_many_requests(message: impl Into<String>, retry_after: u32) -> Self {
         let details = StatusDetails { retry_after_seconds: retry_after, ..StatusDetails::default() };
         Self::failure(429, Reason::TooManyRequests, message, Some(details))
@@ -252,7 +252,7 @@ impl Status {
         Self::failure(500, Reason::InternalError, format!("Internal error occurred: {why}"), Some(details))
     }
 
-    /// 501: this server has no such thing.
+    /// 501: the feature is not implemented.
     pub fn not_implemented(what: impl fmt::Display) -> Self {
         Self::failure(501, Reason::Unknown, format!("{what} is not implemented"), None)
     }
@@ -269,7 +269,7 @@ impl Status {
             "The {operation} operation against {} could not be completed at this time, please try again.",
             qualify(resource, group)
         );
-        let details = StatusDetails { retry_after_seconds: retry_after, ..Self::about(group, resource, operation) };
+        let details = StatusDetails { retry_after_seconds: retry_after, ..Self::details_for(group, resource, operation) };
         Self::failure(500, Reason::ServerTimeout, message, Some(details))
     }
 
@@ -285,20 +285,23 @@ impl Status {
         Self::failure(415, Reason::UnsupportedMediaType, message, Some(StatusDetails::default()))
     }
 
-    /// 503: not now.
+    /// 503: the service is temporarily unavailable.
     pub fn service_unavailable(message: impl Into<String>) -> Self {
         Self::failure(503, Reason::ServiceUnavailable, message, None)
     }
 
-    /// This status, with these words before its text.
+    /// Prepends `prefix` to the message.
     #[must_use]
-    pub fn preceded_by(mut self, words: &str) -> Self {
-        self.message.insert_str(0, words);
+    // RENAME: with_message_prefix
+    pub fn preceded_by(mut self, prefix: &str) -> Self {
+        self.message.insert_str(0, prefix);
         self
     }
 
-    /// The same for somebody who may be anybody: it repeats little of a long request. An answer takes room for as long as it is not read.
+    /// Truncates a long message and drops its details. Use this for untrusted clients: messages quote the request, and a response occupies
+    /// memory until the client reads it.
     #[must_use]
+    // RENAME: truncated
     pub fn brief(self) -> Self {
         match self.message.char_indices().nth(2048) {
             Some((end, _)) => Self { message: format!("{}...", &self.message[..end]), details: None, ..self },
@@ -316,37 +319,37 @@ impl Status {
         self.reason
     }
 
-    /// The text for people.
+    /// The human-readable message.
     pub fn message(&self) -> &str {
         &self.message
     }
 
-    /// What the request was about, where known.
+    /// The object that the status refers to, if known.
     pub fn details(&self) -> Option<&StatusDetails> {
         self.details.as_deref()
     }
 
-    /// Seconds that a `Retry-After` header should carry, where there is such advice.
+    /// The value for a `Retry-After` header in seconds, if any.
     pub fn retry_after(&self) -> Option<u32> {
         self.details.as_ref().map(|d| d.retry_after_seconds).filter(|s| *s > 0)
     }
 
-    /// Whether this says that the object is not there.
+    /// Whether the reason is `NotFound`.
     pub fn is_not_found(&self) -> bool {
         self.reason == Reason::NotFound
     }
 
-    /// Whether this says that the object changed meanwhile.
+    /// Whether the reason is `Conflict`.
     pub fn is_conflict(&self) -> bool {
         self.reason == Reason::Conflict
     }
 
-    /// Whether this says that an object of the name is there already.
+    /// Whether the reason is `AlreadyExists`.
     pub fn is_already_exists(&self) -> bool {
         self.reason == Reason::AlreadyExists
     }
 
-    /// The body of the answer.
+    /// The response body.
     pub fn to_json(&self) -> Value {
         let mut out =
             json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": if self.success { "Success" } else { "Failure" }});
@@ -354,7 +357,7 @@ impl Status {
             out["message"] = Value::from(self.message.as_str());
         }
         if self.reason != Reason::Unknown {
-            out["reason"] = Value::from(format!("{:?}", self.reason));
+            out["reason"] = json!(self.reason);
         }
         if let Some(details) = &self.details {
             out["details"] = serde_json::to_value(details.as_ref()).unwrap_or_default();
@@ -365,7 +368,7 @@ impl Status {
         out
     }
 
-    /// Reads a Status that another server sent; `None` when the value is not one.
+    /// Parses a `Status` response; `None` if `value` is not one.
     pub fn from_json(value: &Value) -> Option<Self> {
         if value.get("kind").and_then(Value::as_str) != Some("Status") {
             return None;

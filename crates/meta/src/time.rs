@@ -1,11 +1,18 @@
-//! Moments as the API writes them. There is no clock here: now is always somebody else's argument.
+//! Timestamps and durations in the formats of the Kubernetes API. This module never reads a clock.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-const DAY: i64 = 86_400;
+use jiff::SignedDuration;
+use jiff::civil::{DateTime, datetime};
 
-/// A moment in UTC, to the nanosecond.
+const SECONDS_PER_DAY: i64 = 86_400;
+const EPOCH: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
+
+/// A UTC timestamp with nanosecond precision.
+///
+/// This is not a `jiff::Timestamp` because that type ends on 9999-12-30, while Go accepts all of year 9999, and because callers add
+/// client-supplied seconds, which must saturate instead of failing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp {
     seconds: i64,
@@ -13,12 +20,12 @@ pub struct Timestamp {
 }
 
 impl Timestamp {
-    /// A moment by seconds since 1970.
+    /// Creates a timestamp from seconds since the Unix epoch.
     pub fn from_seconds(seconds: i64) -> Self {
         Self { seconds, nanos: 0 }
     }
 
-    /// A moment by milliseconds since 1970.
+    /// Creates a timestamp from milliseconds since the Unix epoch.
     pub fn from_millis(millis: i64) -> Self {
         Self { seconds: millis.div_euclid(1000), nanos: u32::try_from(millis.rem_euclid(1000)).unwrap_or(0) * 1_000_000 }
     }
@@ -38,68 +45,57 @@ impl Timestamp {
         self.seconds * 1000 + i64::from(self.nanos / 1_000_000)
     }
 
-    /// Whole seconds from `earlier` to this moment; negative when `earlier` is later.
+    /// Whole seconds from `earlier` to this time; negative if `earlier` is later.
     pub fn seconds_since(self, earlier: Self) -> i64 {
         let nanos = i128::from(self.seconds - earlier.seconds) * 1_000_000_000 + i128::from(self.nanos) - i128::from(earlier.nanos);
         i64::try_from(nanos / 1_000_000_000).unwrap_or(i64::MAX)
     }
 
-    /// The moment so many seconds later.
+    /// Adds `seconds`, saturating on overflow.
     pub fn plus_seconds(self, seconds: i64) -> Self {
         Self { seconds: self.seconds.saturating_add(seconds), nanos: self.nanos }
     }
 
-    /// Reads RFC 3339, with any offset and any fraction of a second.
+    /// Parses RFC 3339, with any offset and any number of fractional digits. A leap second becomes the first second of the next minute.
+    ///
+    /// The fields are split here and jiff does the calendar work. Its own parser accepts ISO 8601 forms that Go rejects, such as a time
+    /// without seconds or with a zone annotation, and rejects more than nine fractional digits.
     pub fn parse(text: &str) -> Option<Self> {
-        let bytes = text.as_bytes();
-        let number = |from: usize, to: usize| -> Option<i64> {
-            let part = bytes.get(from..to)?;
-            part.iter().try_fold(0i64, |n, b| b.is_ascii_digit().then(|| n * 10 + i64::from(b - b'0')))
-        };
-        let is = |at: usize, c: &[u8]| bytes.get(at).is_some_and(|b| c.contains(b));
-        if !(is(4, b"-") && is(7, b"-") && is(10, b"Tt ") && is(13, b":") && is(16, b":")) {
+        let (head, tail) = text.as_bytes().split_first_chunk::<19>()?;
+        let [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2, b'T' | b't' | b' ', h1, h2, b':', n1, n2, b':', s1, s2] = *head else {
             return None;
-        }
-        let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
-        let (hour, minute, second) = (number(11, 13)?, number(14, 16)?, number(17, 19)?);
-        if !(1..=12).contains(&month) || day < 1 || day > days_in_month(year, month) || hour > 23 || minute > 59 || second > 60 {
-            return None;
-        }
-        let (nanos, at) = fraction(bytes)?;
-        let offset = match bytes.get(at)? {
-            b'Z' | b'z' if bytes.len() == at + 1 => 0,
-            sign @ (b'+' | b'-') if bytes.len() == at + 6 && is(at + 3, b":") => {
-                let (h, m) = (number(at + 1, at + 3)?, number(at + 4, at + 6)?);
-                if h > 23 || m > 59 {
-                    return None;
-                }
-                (h * 3600 + m * 60) * if *sign == b'-' { -1 } else { 1 }
-            }
-            _ => return None,
         };
-        let seconds = days_from_civil(year, month, day) * DAY + hour * 3600 + minute * 60 + second - offset;
+        let year = i16::from(two_digits(y1, y2, 99)?) * 100 + i16::from(two_digits(y3, y4, 99)?);
+        let (month, day) = (two_digits(m1, m2, 12)?, two_digits(d1, d2, 31)?);
+        let minute = DateTime::new(year, month, day, two_digits(h1, h2, 23)?, two_digits(n1, n2, 59)?, 0, 0).ok()?;
+        let (nanos, offset) = split_fraction(tail)?;
+        let seconds = minute.duration_since(EPOCH).as_secs() + i64::from(two_digits(s1, s2, 60)?) - offset_seconds(offset)?;
         Some(Self { seconds, nanos })
     }
 
-    /// Whether a text, if it is a moment at all, is what [`Timestamp::rfc3339`] writes for it. That is seen much sooner than it is written.
-    pub fn is_plain(text: &str) -> bool {
+    /// Whether a valid timestamp string is already in the form of [`Timestamp::rfc3339`]. Much faster than formatting and comparing.
+    pub fn is_canonical(text: &str) -> bool {
         matches!(text.as_bytes().get(10..), Some([b'T', _, _, _, _, _, _, b'0'..=b'5', _, b'Z']))
     }
 
     /// `2026-01-02T03:04:05Z`: the form of `Time` fields.
     pub fn rfc3339(self) -> String {
-        format!("{}Z", self.civil())
+        format!("{}Z", self.date_and_time())
     }
 
     /// `2026-01-02T03:04:05.123456Z`: the form of `MicroTime` fields.
     pub fn rfc3339_micro(self) -> String {
-        format!("{}.{:06}Z", self.civil(), self.nanos / 1000)
+        format!("{}.{:06}Z", self.date_and_time(), self.nanos / 1000)
     }
 
-    fn civil(self) -> String {
-        let (year, month, day) = civil_from_days(self.seconds.div_euclid(DAY));
-        let s = self.seconds.rem_euclid(DAY);
-        format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}", s / 3600, s / 60 % 60, s % 60)
+    /// Formats the date and time to the second, without an offset.
+    fn date_and_time(self) -> String {
+        // jiff ends with the year 9999, which a huge grace period can exceed. The calendar repeats every 400 years, so whole cycles are
+        // taken out and added back to the year.
+        const CYCLE_SECONDS: i64 = 146_097 * SECONDS_PER_DAY;
+        let time = EPOCH.saturating_add(SignedDuration::from_secs(self.seconds.rem_euclid(CYCLE_SECONDS)));
+        let year = i64::from(time.year()) + 400 * self.seconds.div_euclid(CYCLE_SECONDS);
+        format!("{year:04}-{:02}-{:02}T{:02}:{:02}:{:02}", time.month(), time.day(), time.hour(), time.minute(), time.second())
     }
 }
 
@@ -126,52 +122,33 @@ impl From<Timestamp> for SystemTime {
     }
 }
 
-/// Nanoseconds of the fraction after the seconds, and where the offset begins.
-fn fraction(bytes: &[u8]) -> Option<(u32, usize)> {
-    if bytes.get(19) != Some(&b'.') {
-        return Some((0, 19));
+/// Parses two ASCII digits as a number of at most `max`.
+fn two_digits(tens: u8, ones: u8, max: i8) -> Option<i8> {
+    let digit = |byte: u8| byte.is_ascii_digit().then(|| (byte - b'0').cast_signed());
+    Some(digit(tens)? * 10 + digit(ones)?).filter(|number| *number <= max)
+}
+
+/// Splits an optional fraction of a second from the start of `text`. Digits beyond nanoseconds are ignored.
+fn split_fraction(text: &[u8]) -> Option<(u32, &[u8])> {
+    let Some(text) = text.strip_prefix(b".") else { return Some((0, text)) };
+    let (digits, rest) = text.split_at(text.iter().take_while(|byte| byte.is_ascii_digit()).count());
+    let nanos = digits.iter().chain(&[b'0'; 9]).take(9).fold(0, |nanos, digit| nanos * 10 + u32::from(digit - b'0'));
+    (!digits.is_empty()).then_some((nanos, rest))
+}
+
+/// Parses `Z`, `+HH:MM` or `-HH:MM`.
+fn offset_seconds(text: &[u8]) -> Option<i64> {
+    match *text {
+        [b'Z' | b'z'] => Some(0),
+        [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2] => {
+            let seconds = i64::from(two_digits(h1, h2, 23)?) * 3600 + i64::from(two_digits(m1, m2, 59)?) * 60;
+            Some(if sign == b'-' { -seconds } else { seconds })
+        }
+        _ => None,
     }
-    let (mut nanos, mut scale, mut at) = (0u32, 100_000_000u32, 20);
-    while let Some(digit) = bytes.get(at).filter(|b| b.is_ascii_digit()) {
-        nanos += u32::from(digit - b'0') * scale;
-        scale /= 10;
-        at += 1;
-    }
-    (at > 20).then_some((nanos, at))
 }
 
-fn days_in_month(year: i64, month: i64) -> i64 {
-    match month {
-        2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-/// Days since 1970-01-01 of a date of the Gregorian calendar. Years begin in March here, so that leap days come last.
-fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
-}
-
-fn civil_from_days(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    (year_of_era + era * 400 + i64::from(month <= 2), month, day)
-}
-
-/// A span as `kubectl get` prints ages: `45s`, `5m3s`, `3h12m`, `2d4h`, `400d`, `3y20d`.
+/// Formats a duration like the ages in `kubectl get`: `45s`, `5m3s`, `3h12m`, `2d4h`, `400d`, `3y20d`.
 pub fn human_duration(seconds: i64) -> String {
     let two = |a: i64, ua: char, b: i64, ub: char| if b == 0 { format!("{a}{ua}") } else { format!("{a}{ua}{b}{ub}") };
     let (minutes, hours) = (seconds / 60, seconds / 3600);
@@ -190,20 +167,20 @@ pub fn human_duration(seconds: i64) -> String {
     }
 }
 
-/// A span in one unit: `45s`, `5m`, `3h`, `12d`, `2y`.
+/// Formats a duration in a single unit: `45s`, `5m`, `3h`, `12d`, `2y`.
 pub fn short_human_duration(seconds: i64) -> String {
     match seconds {
         s if s < -1 => "<invalid>".to_owned(),
         s if s < 0 => "0s".to_owned(),
         s if s < 60 => format!("{s}s"),
         s if s < 3600 => format!("{}m", s / 60),
-        s if s < DAY => format!("{}h", s / 3600),
-        s if s < DAY * 365 => format!("{}d", s / DAY),
-        s => format!("{}y", s / DAY / 365),
+        s if s < SECONDS_PER_DAY => format!("{}h", s / 3600),
+        s if s < SECONDS_PER_DAY * 365 => format!("{}d", s / SECONDS_PER_DAY),
+        s => format!("{}y", s / SECONDS_PER_DAY / 365),
     }
 }
 
-/// The age of a timestamp that an object carries, `<unknown>` where it carries none.
+/// The age of an RFC 3339 timestamp, or `<unknown>` if it is missing or invalid.
 pub fn age(created: &str, now: Timestamp) -> String {
     match Timestamp::parse(created) {
         Some(then) => human_duration(now.seconds_since(then)),
@@ -211,14 +188,14 @@ pub fn age(created: &str, now: Timestamp) -> String {
     }
 }
 
-/// What a duration may be counted in, and its seconds.
+/// The units of a Go duration, and their length in seconds.
 const UNITS: [(&str, f64); 8] =
     [("ns", 1e-9), ("us", 1e-6), ("\u{b5}s", 1e-6), ("\u{3bc}s", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
 
-/// A duration as Go writes it, such as `1m30s`; zero for a negative one.
+/// Parses a Go duration such as `1m30s`. A negative duration becomes zero.
 ///
 /// # Errors
-/// In the words of Go.
+/// Returns the message of Go's `time.ParseDuration`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("time: invalid duration {text:?}");
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -231,16 +208,16 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let is_digit = |letter: char| letter.is_ascii_digit() || letter == '.';
     let mut seconds = 0.0;
     while !rest.is_empty() {
-        let (number, behind) = rest.split_at(rest.find(|letter: char| !is_digit(letter)).unwrap_or(rest.len()));
+        let (number, tail) = rest.split_at(rest.find(|letter: char| !is_digit(letter)).unwrap_or(rest.len()));
         let number: f64 = number.parse().map_err(|_| invalid())?;
-        let (unit, behind) = behind.split_at(behind.find(is_digit).unwrap_or(behind.len()));
+        let (unit, tail) = tail.split_at(tail.find(is_digit).unwrap_or(tail.len()));
         if unit.is_empty() {
             return Err(format!("time: missing unit in duration {text:?}"));
         }
         let known = UNITS.iter().find(|(name, _)| *name == unit);
         let (_, each) = known.ok_or_else(|| format!("time: unknown unit {unit:?} in duration {text:?}"))?;
         seconds += number * each;
-        rest = behind;
+        rest = tail;
     }
     if text.starts_with('-') { Ok(Duration::ZERO) } else { Duration::try_from_secs_f64(seconds).map_err(|_| invalid()) }
 }
@@ -276,6 +253,32 @@ mod tests {
     }
 
     #[test]
+    fn range_and_syntax_are_those_of_rfc3339_not_of_jiff() {
+        for (given, expected) in [
+            ("0000-01-01T00:00:00Z", "0000-01-01T00:00:00.000000Z"),
+            ("9999-12-31T23:59:59Z", "9999-12-31T23:59:59.000000Z"),
+            ("2016-12-31 23:59:60z", "2017-01-01T00:00:00.000000Z"),
+            ("2026-01-02t03:04:05.1234567891234Z", "2026-01-02T03:04:05.123456Z"),
+        ] {
+            assert_eq!(Timestamp::parse(given).unwrap().rfc3339_micro(), expected);
+        }
+        for bad in [
+            "2026-01-02T03:04Z",
+            "20260102T030405Z",
+            "2026-01-02T03:04:05,5Z",
+            "2026-01-02T03:04:05+01",
+            "2026-01-02T03:04:05+24:00",
+            "2026-01-02T03:04:05Z[UTC]",
+            "2026-00-02T03:04:05Z",
+            "2100-02-29T03:04:05Z",
+        ] {
+            assert_eq!(Timestamp::parse(bad), None, "{bad}");
+        }
+        assert_eq!(Timestamp::from_seconds(253_402_300_800).rfc3339(), "10000-01-01T00:00:00Z");
+        assert_eq!(Timestamp::from_seconds(i64::MAX).rfc3339(), "292277026596-12-04T15:30:07Z");
+    }
+
+    #[test]
     fn ages_read_as_kubectl_prints_them() {
         let cases = [
             (-5, "<invalid>"),
@@ -292,11 +295,11 @@ mod tests {
             (47 * 3600, "47h"),
             (48 * 3600, "2d"),
             (52 * 3600, "2d4h"),
-            (8 * DAY, "8d"),
-            (729 * DAY, "729d"),
-            (730 * DAY, "2y"),
-            (750 * DAY, "2y20d"),
-            (3000 * DAY, "8y"),
+            (8 * SECONDS_PER_DAY, "8d"),
+            (729 * SECONDS_PER_DAY, "729d"),
+            (730 * SECONDS_PER_DAY, "2y"),
+            (750 * SECONDS_PER_DAY, "2y20d"),
+            (3000 * SECONDS_PER_DAY, "8y"),
         ];
         for (seconds, text) in cases {
             assert_eq!(human_duration(seconds), text, "{seconds}");
@@ -306,16 +309,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_back(seconds in -62_000_000_000i64..250_000_000_000) {
+        fn formatting_and_parsing_round_trip(seconds in -62_000_000_000i64..250_000_000_000) {
             let t = Timestamp::from_seconds(seconds);
             prop_assert_eq!(Timestamp::parse(&t.rfc3339()), Some(t));
-            prop_assert!(Timestamp::is_plain(&t.rfc3339()));
+            prop_assert!(Timestamp::is_canonical(&t.rfc3339()));
         }
 
         #[test]
-        fn what_is_plain_is_written_as_it_was(text in "[0-9]{4}-0[1-9]-[0-2][0-9][Tt ][01][0-9]:[0-5][0-9]:(60|59|00)(\\.5)?(Z|z|\\+00:00)") {
+        fn is_canonical_agrees_with_formatting(text in "[0-9]{4}-0[1-9]-[0-2][0-9][Tt ][01][0-9]:[0-5][0-9]:(60|59|00)(\\.5)?(Z|z|\\+00:00)") {
             if let Some(time) = Timestamp::parse(&text) {
-                prop_assert_eq!(Timestamp::is_plain(&text), time.rfc3339() == text);
+                prop_assert_eq!(Timestamp::is_canonical(&text), time.rfc3339() == text);
             }
         }
     }

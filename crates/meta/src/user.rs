@@ -1,4 +1,4 @@
-//! Who is asking.
+//! The identity of the user who makes a request.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub struct UserInfo {
     /// Groups, in the order the authenticator gave.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// Anything more the authenticator knows.
+    /// Additional information from the authenticator.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub extra: BTreeMap<String, Vec<String>>,
 }
@@ -28,7 +28,7 @@ impl UserInfo {
         Self { name: name.into(), groups: groups.into_iter().map(Into::into).collect(), ..Self::default() }
     }
 
-    /// The user that a service account is.
+    /// The user of a service account.
     pub fn service_account(namespace: &str, name: &str) -> Self {
         Self::new(
             format!("system:serviceaccount:{namespace}:{name}"),
@@ -36,7 +36,7 @@ impl UserInfo {
         )
     }
 
-    /// The user that a request without credentials is.
+    /// The user of a request without credentials.
     pub fn anonymous() -> Self {
         Self::new("system:anonymous", ["system:unauthenticated"])
     }

@@ -6,32 +6,33 @@ use serde_json::{Map, Value, json};
 use tricorn_meta::json::equal;
 use tricorn_meta::{GroupVersionKind, Reason, Status};
 use tricorn_schema::Node;
-use tricorn_schema::kinds::ANNOTATIONS_MAX;
+use tricorn_schema::kinds::MAX_ANNOTATIONS_BYTES;
 
-use crate::compare::{Changes, NEVER_OWNED, compare};
-use crate::conflict::{Conflicts, Contested};
-use crate::fields::FieldSet;
-use crate::managed::{self, Entry, Writer};
+use crate::compare::{Comparison, compare, never_owned};
+use crate::conflict::{Conflicts, ManagerConflict};
+use crate::fieldpath::FieldSet;
+use crate::managed_fields::{self, Entry, Writer};
 use crate::merge::merge;
-use crate::prune::{Emptied, prune};
+use crate::prune::{EmptyContainer, prune};
 use crate::reconcile::reconcile;
-use crate::track::all_of;
+use crate::track::owned_on_create;
 use crate::typed::{Type, to_set};
 use crate::validate::validate;
-use crate::versions::{Moved, Moves, Versioned};
+use crate::versions::{OwnershipChange, OwnershipChanges, Versioned};
 
-/// The annotation in which client-side apply keeps what it applied last.
+/// The annotation in which client-side apply stores the last applied configuration.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// The manager whose client-side past is taken over without conflicts.
+/// The manager that can take over fields from client-side apply without conflicts.
 const KUBECTL: &str = "kubectl";
 
-/// The manager that is recorded for what was there before anybody tracked the object.
+/// The manager recorded for the existing fields of an object that has no managed fields yet.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
-/// Applies the configuration `applied` to the stored object `live` (`None`: it is created) and answers the new object with
-/// its managed fields. Without `force`, fields that the configuration changes and another manager owns make a conflict (409).
-/// When nothing changes the answer equals `live`.
+/// Applies the configuration `applied` to the stored object `live` (`None` on create), and returns the new object with its managed fields.
+/// If nothing changes, the result equals `live`.
+///
+/// Without `force`, changing a field that another manager owns is a conflict (409).
 pub fn apply<'a>(
     kind: impl Into<Versioned<'a>>,
     live: Option<&Value>,
@@ -41,89 +42,89 @@ pub fn apply<'a>(
 ) -> Result<Value, Status> {
     let kind = kind.into();
     let node = kind.node;
-    check(node, applied, writer)?;
+    validate_configuration(node, applied, writer)?;
     let of = Type::Known(node);
-    let mut entries = standing(kind, live, writer)?;
-    let live_object = bare(live.unwrap_or(&Value::Null), applied);
+    let mut entries = live_entries(kind, live, writer)?;
+    let live_object = without_managed_fields(live.unwrap_or(&Value::Null), applied);
     if let (true, Some(_)) = (entries.is_empty(), live) {
-        let fields = all_of(node, &live_object, writer);
-        entries.push(entry(BEFORE_FIRST_APPLY, false, writer, Some(writer.time.to_owned()), fields));
+        let fields = owned_on_create(node, &live_object, writer);
+        entries.push(new_entry(BEFORE_FIRST_APPLY, false, writer, Some(writer.time.to_owned()), fields));
     }
-    entries.retain(|e| kind.seen_in(&e.api_version, writer).is_some());
+    entries.retain(|e| kind.for_version(&e.api_version, writer).is_some());
     let mut set = to_set(of, applied);
-    writer.leave_out(&mut set);
-    let last = take_over(&mut entries, &set, writer);
+    writer.remove_unowned(&mut set);
+    let last = replace_applied_set(&mut entries, &set, writer);
     let mut object = merge(of, &live_object, applied);
-    let translated = |set: FieldSet, api_version: &str| kind.translated(set, api_version, &object, writer);
+    let translated = |set: FieldSet, api_version: &str| kind.translate_set(set, api_version, &object, writer);
     let last = last.map(|(fields, api_version)| translated(fields, &api_version)).unwrap_or_default();
-    let mut let_go = last.clone();
-    let_go.subtract(&set);
-    if !let_go.is_empty() {
-        // To translate takes the whole object, and there may be thousands of entries.
+    let mut no_longer_applied = last.clone();
+    no_longer_applied.subtract(&set);
+    if !no_longer_applied.is_empty() {
+        // Translating a set converts the whole object and there can be thousands of entries, so translate once per version.
         let mut by_version = BTreeMap::<&str, FieldSet>::new();
         entries.iter().for_each(|e| by_version.entry(&e.api_version).or_default().union(e.fields.clone()));
         let mut owned = FieldSet::default();
         by_version.into_iter().for_each(|(api_version, fields)| owned.union(translated(fields, api_version)));
-        // Most fields of custom kinds may not be null.
-        let emptied = if writer.builtin { Emptied::BecomesNull } else { Emptied::Stays };
-        // What pruning has emptied is empty again where the configuration asks for that.
+        // Most fields of custom resources are not nullable.
+        let emptied = if writer.builtin { EmptyContainer::BecomesNull } else { EmptyContainer::Kept };
+        // Merge again to restore empty containers that the configuration sets and pruning removed.
         object = merge(of, &prune(of, object, &last, &owned, emptied), applied);
     }
-    // Who has said nothing that was not there gets no first time for that.
-    let wants_time = entries.iter().any(|e| e.is_of(writer, true) && e.time.is_none()) && !equal(&live_object, &object);
-    let changes = changed(of, &live_object, &object, writer);
+    // A new entry gets its first timestamp only if the apply changed the object.
+    let wants_time = entries.iter().any(|e| e.belongs_to(writer, true) && e.time.is_none()) && !equal(&live_object, &object);
+    let changes = owned_changes(of, &live_object, &object, writer);
     let mut unchanged = changes.is_empty();
-    let others = |api_version: &str| {
-        let mut changes = kind.compared(api_version, &live_object, &object)?;
+    let in_other_version = |api_version: &str| {
+        let mut changes = kind.compare_in_version(api_version, &live_object, &object)?;
         changes.ignore(writer);
-        Some(Moved::from(changes))
+        Some(OwnershipChange::from(changes))
     };
-    settle(node, &mut entries, &mut Moves::new(writer, changes.into(), &others), writer, force, live)?;
+    resolve_conflicts(node, &mut entries, &mut OwnershipChanges::new(writer, changes.into(), &in_other_version), writer, force, live)?;
     if writer.builtin {
-        // A built-in kind has no nulls: a field set to null is a field that is not there. Not before, though: a null over what another
-        // manager owns is a conflict.
+        // In a built-in kind, a null field is an absent field. Nulls are dropped only now, because setting another manager's field to null
+        // must be a conflict.
         tricorn_schema::prune(node, &mut object);
-        unchanged = unchanged || changed(of, &live_object, &object, writer).is_empty();
+        unchanged = unchanged || owned_changes(of, &live_object, &object, writer).is_empty();
     }
-    finish(&mut entries, !unchanged || wants_time, writer);
-    managed::store(&mut object, managed::encode(entries));
+    finalize_entries(&mut entries, !unchanged || wants_time, writer);
+    managed_fields::store(&mut object, managed_fields::encode(entries));
     if writer.name() == KUBECTL {
-        renew_last_applied(&mut object, applied);
+        update_last_applied(&mut object, applied);
     }
     Ok(object)
 }
 
 /// The managed fields of the live object.
-fn standing(kind: Versioned<'_>, live: Option<&Value>, writer: &Writer<'_>) -> Result<Vec<Entry>, Status> {
+fn live_entries(kind: Versioned<'_>, live: Option<&Value>, writer: &Writer<'_>) -> Result<Vec<Entry>, Status> {
     let managed = live.and_then(|l| l.get("metadata")?.get("managedFields"));
-    // Only the schema of a custom kind changes.
-    let Some(Value::Array(entries)) = managed.filter(|_| !writer.builtin) else { return managed::decode(managed) };
+    // Only the schema of a custom resource can change.
+    let Some(Value::Array(entries)) = managed.filter(|_| !writer.builtin) else { return managed_fields::decode(managed) };
     let mut entries = entries.clone();
     reconcile(kind, &mut entries, writer);
-    managed::decode(Some(&Value::Array(entries)))
+    managed_fields::decode(Some(&Value::Array(entries)))
 }
 
-/// Writes down that the writer now applies `set`; answers what it applied last, and in which version.
-fn take_over(entries: &mut Vec<Entry>, set: &FieldSet, writer: &Writer<'_>) -> Option<(FieldSet, String)> {
-    match entries.iter_mut().find(|e| e.is_of(writer, true)) {
+/// Records `set` as the manager's applied fields. Returns the previous set and its API version.
+fn replace_applied_set(entries: &mut Vec<Entry>, set: &FieldSet, writer: &Writer<'_>) -> Option<(FieldSet, String)> {
+    match entries.iter_mut().find(|e| e.belongs_to(writer, true)) {
         Some(own) => {
             let api_version = std::mem::replace(&mut own.api_version, writer.api_version.to_owned());
             Some((std::mem::replace(&mut own.fields, set.clone()), api_version))
         }
         None => {
-            entries.push(entry(writer.name(), true, writer, None, set.clone()));
+            entries.push(new_entry(writer.name(), true, writer, None, set.clone()));
             None
         }
     }
 }
 
-fn changed(of: Type<'_>, old: &Value, new: &Value, writer: &Writer<'_>) -> Changes {
+fn owned_changes(of: Type<'_>, old: &Value, new: &Value, writer: &Writer<'_>) -> Comparison {
     let mut changes = compare(of, old, new);
     changes.ignore(writer);
     changes
 }
 
-fn entry(manager: &str, applied: bool, writer: &Writer<'_>, time: Option<String>, fields: FieldSet) -> Entry {
+fn new_entry(manager: &str, applied: bool, writer: &Writer<'_>, time: Option<String>, fields: FieldSet) -> Entry {
     Entry {
         manager: manager.to_owned(),
         applied,
@@ -134,8 +135,8 @@ fn entry(manager: &str, applied: bool, writer: &Writer<'_>, time: Option<String>
     }
 }
 
-/// Refuses configurations that cannot be applied at all.
-fn check(node: Node<'_>, applied: &Value, writer: &Writer<'_>) -> Result<(), Status> {
+/// Rejects a configuration with the wrong version, with managed fields, or with type errors.
+fn validate_configuration(node: Node<'_>, applied: &Value, writer: &Writer<'_>) -> Result<(), Status> {
     let gvk = GroupVersionKind::of(applied);
     if gvk.api_version() != writer.api_version {
         let message = format!(
@@ -159,8 +160,8 @@ fn check(node: Node<'_>, applied: &Value, writer: &Writer<'_>) -> Result<(), Sta
     Err(Status::custom(500, Reason::Unknown, format!("failed to create typed patch object ({what}): {errors}"), None))
 }
 
-/// The live object without managed fields; on create an empty one of the applied kind.
-fn bare(live: &Value, applied: &Value) -> Value {
+/// The live object without its managed fields, or on create an empty object of the applied kind.
+fn without_managed_fields(live: &Value, applied: &Value) -> Value {
     let Some(object) = live.as_object() else {
         return json!({"apiVersion": applied.get("apiVersion"), "kind": applied.get("kind")});
     };
@@ -179,43 +180,48 @@ fn bare(live: &Value, applied: &Value) -> Value {
     Value::Object(out)
 }
 
-/// Answers conflicts, or takes the changed and removed fields from all other managers.
-fn settle(
+/// Fails on conflicts unless `force` is set, then takes the changed and removed fields from all other managers.
+fn resolve_conflicts(
     node: Node<'_>,
     entries: &mut [Entry],
-    moves: &mut Moves<'_>,
+    changes_by_version: &mut OwnershipChanges<'_>,
     writer: &Writer<'_>,
     force: bool,
     live: Option<&Value>,
 ) -> Result<(), Status> {
     if !force {
         let allowed = live.filter(|_| writer.name() == KUBECTL).and_then(|live| applied_by_client(node, live, writer));
-        refuse_contested(entries, moves, &allowed.unwrap_or_default(), writer)?;
+        check_conflicts(entries, changes_by_version, &allowed.unwrap_or_default(), writer)?;
     }
-    for other in entries.iter_mut().filter(|e| !e.is_of(writer, true)) {
-        if let Some(moved) = moves.seen_in(&other.api_version) {
-            other.fields.subtract(&moved.taken);
+    for other in entries.iter_mut().filter(|e| !e.belongs_to(writer, true)) {
+        if let Some(moved) = changes_by_version.for_version(&other.api_version) {
+            other.fields.subtract(&moved.changed);
             other.fields.subtract(&moved.removed);
         }
     }
     Ok(())
 }
 
-/// The conflicts, if other managers own any of the fields that are taken and are not `allowed` to be.
-fn refuse_contested(entries: &[Entry], moves: &mut Moves<'_>, allowed: &FieldSet, writer: &Writer<'_>) -> Result<(), Status> {
-    let mut contested = Vec::new();
-    for owner in entries.iter().filter(|e| !e.is_of(writer, true)) {
-        let Some(moved) = moves.seen_in(&owner.api_version) else { continue };
-        let mut fields = owner.fields.intersection(&moved.taken);
+/// Fails if other managers own changed fields that are not in `allowed`.
+fn check_conflicts(
+    entries: &[Entry],
+    changes_by_version: &mut OwnershipChanges<'_>,
+    allowed: &FieldSet,
+    writer: &Writer<'_>,
+) -> Result<(), Status> {
+    let mut conflicting = Vec::new();
+    for owner in entries.iter().filter(|e| !e.belongs_to(writer, true)) {
+        let Some(moved) = changes_by_version.for_version(&owner.api_version) else { continue };
+        let mut fields = owner.fields.intersection(&moved.changed);
         fields.subtract(allowed);
         if !fields.is_empty() {
-            contested.push(Contested { owner, fields });
+            conflicting.push(ManagerConflict { owner, fields });
         }
     }
-    if contested.is_empty() { Ok(()) } else { Err(Conflicts::tell(&contested).to_status()) }
+    if conflicting.is_empty() { Ok(()) } else { Err(Conflicts::from_sets(&conflicting).to_status()) }
 }
 
-/// What client-side apply set and nobody has changed since: an apply by kubectl may take it over.
+/// The fields that client-side apply set and that are unchanged since. kubectl can take them over without conflicts.
 fn applied_by_client(node: Node<'_>, live: &Value, writer: &Writer<'_>) -> Option<FieldSet> {
     let annotation = live.get("metadata")?.get("annotations")?.get(LAST_APPLIED)?.as_str()?;
     let last = tricorn_meta::json::parse(annotation.as_bytes()).ok()?;
@@ -234,9 +240,10 @@ fn applied_by_client(node: Node<'_>, live: &Value, writer: &Writer<'_>) -> Optio
     Some(set)
 }
 
-/// Strips what is never owned from the writer's entry, and sets its time if it `has_written`: owning more or less of the object does not count.
-fn finish(entries: &mut Vec<Entry>, has_written: bool, writer: &Writer<'_>) {
-    if let Some(own) = entries.iter_mut().find(|e| e.is_of(writer, true)) {
+/// Strips fields that are never owned from the manager's entry, and updates its time if `has_written`. A change of ownership alone does not
+/// update the time.
+fn finalize_entries(entries: &mut Vec<Entry>, has_written: bool, writer: &Writer<'_>) {
+    if let Some(own) = entries.iter_mut().find(|e| e.belongs_to(writer, true)) {
         own.fields.subtract(&never_owned());
         if has_written {
             own.time = Some(writer.time.to_owned());
@@ -245,20 +252,9 @@ fn finish(entries: &mut Vec<Entry>, has_written: bool, writer: &Writer<'_>) {
     entries.retain(|e| !e.fields.is_empty());
 }
 
-/// What of the type and the metadata belongs to nobody.
-pub(crate) fn never_owned() -> FieldSet {
-    let mut set = FieldSet::default();
-    for name in ["apiVersion", "kind", "metadata"] {
-        set.insert_fields(&[name]);
-    }
-    for name in NEVER_OWNED {
-        set.insert_fields(&["metadata", name]);
-    }
-    set
-}
-
-/// Keeps the annotation of client-side apply in step, where there is one and it has room, so that the user can go back.
-fn renew_last_applied(object: &mut Value, applied: &Value) {
+/// Updates an existing last-applied annotation, so that the user can return to client-side apply. Drops it if it exceeds the size limit for
+/// annotations.
+fn update_last_applied(object: &mut Value, applied: &Value) {
     let annotations = object.get_mut("metadata").and_then(|m| m.get_mut("annotations")).and_then(Value::as_object_mut);
     let Some(annotations) = annotations.filter(|a| a.get(LAST_APPLIED).and_then(Value::as_str).is_some_and(|a| !a.is_empty())) else {
         return;
@@ -267,11 +263,11 @@ fn renew_last_applied(object: &mut Value, applied: &Value) {
     if let Some(own) = applied.get_mut("metadata").and_then(|m| m.get_mut("annotations")).and_then(Value::as_object_mut) {
         own.shift_remove(LAST_APPLIED);
     }
-    // As kubectl writes it, or its next apply would find a change.
+    // Use kubectl's formatting, or its next client-side apply would see a change.
     applied.sort_all_objects();
     annotations.insert(LAST_APPLIED.into(), Value::String(format!("{applied}\n")));
     let size = |(name, value): (&String, &Value)| name.len() + value.as_str().map_or(0, str::len);
-    if annotations.iter().map(size).sum::<usize>() > ANNOTATIONS_MAX {
+    if annotations.iter().map(size).sum::<usize>() > MAX_ANNOTATIONS_BYTES {
         annotations.shift_remove(LAST_APPLIED);
     }
 }

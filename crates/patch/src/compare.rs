@@ -1,55 +1,55 @@
-//! What changed between two objects, as field sets.
+//! Compares two objects and returns the differences as field sets.
 
 use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 use tricorn_meta::json::equal;
 
-use crate::fields::{FieldSet, field};
-use crate::managed::Writer;
-use crate::typed::{Shape, Type, steps};
+use crate::fieldpath::{FieldSet, field};
+use crate::managed_fields::Writer;
+use crate::typed::{MergeShape, Type, list_elements};
 
-/// The three ways in which a path can differ.
+/// The paths that differ between two objects.
 #[derive(Debug, Default)]
-pub(crate) struct Changes {
-    /// There now, not before.
+pub(crate) struct Comparison {
+    /// Only in the new object.
     pub(crate) added: FieldSet,
-    /// There before and now, with another value.
+    /// In both objects, with different values.
     pub(crate) modified: FieldSet,
-    /// There before, not now.
+    /// Only in the old object.
     pub(crate) removed: FieldSet,
 }
 
-impl Changes {
+impl Comparison {
     /// Whether nothing differs.
     pub(crate) fn is_empty(&self) -> bool {
         self.added.is_empty() && self.modified.is_empty() && self.removed.is_empty()
     }
 
-    /// Moves added and modified paths out, together.
-    pub(crate) fn taken(&mut self) -> FieldSet {
-        let mut taken = std::mem::take(&mut self.added);
-        taken.union(std::mem::take(&mut self.modified));
-        taken
+    /// Takes out the union of the added and modified paths.
+    pub(crate) fn take_changed(&mut self) -> FieldSet {
+        let mut changed = std::mem::take(&mut self.added);
+        changed.union(std::mem::take(&mut self.modified));
+        changed
     }
 
-    /// Forgets what the writer never owns.
+    /// Drops the paths that this write never owns.
     pub(crate) fn ignore(&mut self, writer: &Writer<'_>) {
-        [&mut self.added, &mut self.modified, &mut self.removed].into_iter().for_each(|set| writer.leave_out(set));
+        [&mut self.added, &mut self.modified, &mut self.removed].into_iter().for_each(|set| writer.remove_unowned(set));
     }
 
-    fn put(&mut self, step: impl FnOnce() -> String, own: Option<Difference>, below: Changes) {
-        if own.is_none() && below.is_empty() {
+    fn put(&mut self, path_element: impl FnOnce() -> String, own: Option<Difference>, children: Comparison) {
+        if own.is_none() && children.is_empty() {
             return;
         }
-        let step = step();
-        if own == Some(Difference::Modified) || !below.modified.is_empty() {
-            self.modified.put(step.clone(), own == Some(Difference::Modified), below.modified);
+        let path_element = path_element();
+        if own == Some(Difference::Modified) || !children.modified.is_empty() {
+            self.modified.put(path_element.clone(), own == Some(Difference::Modified), children.modified);
         }
-        if own == Some(Difference::Removed) || !below.removed.is_empty() {
-            self.removed.put(step.clone(), own == Some(Difference::Removed), below.removed);
+        if own == Some(Difference::Removed) || !children.removed.is_empty() {
+            self.removed.put(path_element.clone(), own == Some(Difference::Removed), children.removed);
         }
-        self.added.put(step, own == Some(Difference::Added), below.added);
+        self.added.put(path_element, own == Some(Difference::Added), children.added);
     }
 }
 
@@ -60,58 +60,70 @@ enum Difference {
     Removed,
 }
 
-/// Metadata that identifies an object or is kept by the server: nobody ever owns it.
+/// Metadata that identifies the object or is maintained by the server. No manager owns it.
 pub(crate) const NEVER_OWNED: [&str; 9] =
     ["name", "namespace", "creationTimestamp", "selfLink", "uid", "clusterName", "generation", "managedFields", "resourceVersion"];
 
-/// Compares two objects of one type, [`NEVER_OWNED`] left out.
-pub(crate) fn compare(of: Type<'_>, old: &Value, new: &Value) -> Changes {
-    let mut changes = Changes::default();
+/// The type and metadata fields that no manager owns.
+pub(crate) fn never_owned() -> FieldSet {
+    let mut set = FieldSet::default();
+    for name in ["apiVersion", "kind", "metadata"] {
+        set.insert_fields(&[name]);
+    }
+    for name in NEVER_OWNED {
+        set.insert_fields(&["metadata", name]);
+    }
+    set
+}
+
+/// Compares two objects of one type, ignoring [`NEVER_OWNED`].
+pub(crate) fn compare(of: Type<'_>, old: &Value, new: &Value) -> Comparison {
+    let mut changes = Comparison::default();
     let (Some(old), Some(new)) = (old.as_object(), new.as_object()) else { return changes };
-    fields(of, Some(old), Some(new), &mut changes, &|name| matches!(name, "apiVersion" | "kind" | "metadata"));
-    let mut metadata = Changes::default();
+    compare_fields(of, Some(old), Some(new), &mut changes, &|name| matches!(name, "apiVersion" | "kind" | "metadata"));
+    let mut metadata = Comparison::default();
     let of_metadata = of.field("metadata").0;
     match (old.get("metadata").and_then(Value::as_object), new.get("metadata").and_then(Value::as_object)) {
         (None, None) => {}
-        (old, new) => fields(of_metadata, old, new, &mut metadata, &|name| NEVER_OWNED.contains(&name)),
+        (old, new) => compare_fields(of_metadata, old, new, &mut metadata, &|name| NEVER_OWNED.contains(&name)),
     }
     changes.put(|| field("metadata"), None, metadata);
     changes
 }
 
-fn fields(
+fn compare_fields(
     of: Type<'_>,
     old: Option<&Map<String, Value>>,
     new: Option<&Map<String, Value>>,
-    out: &mut Changes,
+    out: &mut Comparison,
     skip: &dyn Fn(&str) -> bool,
 ) {
-    let mut abreast = new.into_iter().flatten();
+    let mut same_position = new.into_iter().flatten();
     for (name, value) in old.into_iter().flatten() {
-        let other = match abreast.next() {
+        let other = match same_position.next() {
             Some((other, value)) if other == name => Some(value),
             _ => new.and_then(|n| n.get(name)),
         };
-        // What is the same needs no schema; most of an object is.
+        // Most fields are equal, and need no schema lookup.
         if !other.is_some_and(|other| equal(value, other)) && !skip(name) {
-            one(|| field(name), of.field(name).0, Some(value), other, out);
+            compare_element(|| field(name), of.field(name).0, Some(value), other, out);
         }
     }
-    let mut abreast = old.into_iter().flat_map(Map::keys);
+    let mut same_position = old.into_iter().flat_map(Map::keys);
     for (name, value) in new.into_iter().flatten() {
-        if abreast.next() != Some(name) && !skip(name) && old.is_none_or(|o| !o.contains_key(name)) {
-            one(|| field(name), of.field(name).0, None, Some(value), out);
+        if same_position.next() != Some(name) && !skip(name) && old.is_none_or(|o| !o.contains_key(name)) {
+            compare_element(|| field(name), of.field(name).0, None, Some(value), out);
         }
     }
 }
 
-/// Compares what stands at one step on both sides; `None` is absent.
-fn one(step: impl FnOnce() -> String, of: Type<'_>, old: Option<&Value>, new: Option<&Value>, out: &mut Changes) {
-    let mut below = Changes::default();
+/// Compares the old and new value of one path element. `None` means absent.
+fn compare_element(path_element: impl FnOnce() -> String, of: Type<'_>, old: Option<&Value>, new: Option<&Value>, out: &mut Comparison) {
+    let mut children = Comparison::default();
     let leaf = match (old, new) {
-        (Some(old), Some(new)) => both(of, old, new, &mut below),
+        (Some(old), Some(new)) => compare_values(of, old, new, &mut children),
         (Some(value), None) | (None, Some(value)) => {
-            alone(of, value, old.is_some(), &mut below);
+            record_subtree(of, value, old.is_some(), &mut children);
             false
         }
         (None, None) => return,
@@ -122,13 +134,13 @@ fn one(step: impl FnOnce() -> String, of: Type<'_>, old: Option<&Value>, new: Op
         (Some(old), Some(new)) if leaf && old != new => Some(Difference::Modified),
         _ => None,
     };
-    out.put(step, own, below);
+    out.put(path_element, own, children);
 }
 
-/// Everything below a value that is there on one side only.
-fn alone(of: Type<'_>, value: &Value, was: bool, out: &mut Changes) {
+/// Records all paths below a value that exists on one side only.
+fn record_subtree(of: Type<'_>, value: &Value, was: bool, out: &mut Comparison) {
     let mut set = FieldSet::default();
-    everything(of, value, &mut set);
+    collect_all_paths(of, value, &mut set);
     if was {
         out.removed = set;
     } else {
@@ -137,112 +149,112 @@ fn alone(of: Type<'_>, value: &Value, was: bool, out: &mut Changes) {
 }
 
 /// Every path below `value`, inner nodes included.
-fn everything(of: Type<'_>, value: &Value, set: &mut FieldSet) {
+fn collect_all_paths(of: Type<'_>, value: &Value, set: &mut FieldSet) {
     match (of.shape(value), value) {
-        (Shape::Map, Value::Object(object)) => {
+        (MergeShape::Map, Value::Object(object)) => {
             for (name, value) in object {
-                let mut below = FieldSet::default();
-                everything(of.field(name).0, value, &mut below);
-                set.put(field(name), true, below);
+                let mut children = FieldSet::default();
+                collect_all_paths(of.field(name).0, value, &mut children);
+                set.put(field(name), true, children);
             }
         }
-        (shape @ (Shape::Set | Shape::Keyed(..)), Value::Array(list)) => {
-            for (step, element) in steps(&shape, list).unwrap_or_default().into_iter().zip(list) {
-                let mut below = FieldSet::default();
-                if matches!(shape, Shape::Keyed(..)) {
-                    everything(of.element(), element, &mut below);
+        (shape @ (MergeShape::Set | MergeShape::Keyed(..)), Value::Array(list)) => {
+            for (path_element, element) in list_elements(&shape, list).unwrap_or_default().into_iter().zip(list) {
+                let mut children = FieldSet::default();
+                if matches!(shape, MergeShape::Keyed(..)) {
+                    collect_all_paths(of.element(), element, &mut children);
                 }
-                set.put_element(step, below);
+                set.put_element(path_element, children);
             }
         }
         _ => {}
     }
 }
 
-/// Compares two values; answers whether the place is a leaf for which equality decides.
-fn both(of: Type<'_>, old: &Value, new: &Value, out: &mut Changes) -> bool {
+/// Compares two values. Returns true if they are leaves, which the caller compares for equality.
+fn compare_values(of: Type<'_>, old: &Value, new: &Value, out: &mut Comparison) -> bool {
     match (old, new) {
         (Value::Object(a), Value::Object(b)) => {
-            if matches!(of.shape(old), Shape::Leaf) || (a.is_empty() && b.is_empty()) {
+            if matches!(of.shape(old), MergeShape::Leaf) || (a.is_empty() && b.is_empty()) {
                 return true;
             }
-            fields(of, Some(a), Some(b), out, &|_| false);
+            compare_fields(of, Some(a), Some(b), out, &|_| false);
             false
         }
         (Value::Array(a), Value::Array(b)) => {
             let shape = of.shape(old);
-            if matches!(shape, Shape::Leaf) || (a.is_empty() && b.is_empty()) {
+            if matches!(shape, MergeShape::Leaf) || (a.is_empty() && b.is_empty()) {
                 return true;
             }
             if !equal(old, new) {
-                elements(of, &shape, a, b, out);
+                compare_lists(of, &shape, a, b, out);
             }
             false
         }
-        // Null on one side is an empty list or map of the other's kind.
+        // Null counts as an empty list or map if the other side is one.
         (Value::Null, filled) | (filled, Value::Null) if is_filled_container(of, filled) => {
-            alone(of, filled, new.is_null(), out);
+            record_subtree(of, filled, new.is_null(), out);
             false
         }
         _ => {
             if old != new {
-                let (mut gone, mut come) = (Changes::default(), Changes::default());
-                alone(of, old, true, &mut gone);
-                alone(of, new, false, &mut come);
-                out.removed = gone.removed;
-                out.added = come.added;
+                let (mut old_side, mut new_side) = (Comparison::default(), Comparison::default());
+                record_subtree(of, old, true, &mut old_side);
+                record_subtree(of, new, false, &mut new_side);
+                out.removed = old_side.removed;
+                out.added = new_side.added;
             }
             true
         }
     }
 }
 
-/// Whether `value` is a list or map that is merged part by part and has parts.
+/// Whether `value` is a non-empty list or map that is not atomic.
 pub(crate) fn is_filled_container(of: Type<'_>, value: &Value) -> bool {
     let filled = match value {
         Value::Object(o) => !o.is_empty(),
         Value::Array(l) => !l.is_empty(),
         _ => false,
     };
-    filled && !matches!(of.shape(value), Shape::Leaf)
+    filled && !matches!(of.shape(value), MergeShape::Leaf)
 }
 
-fn elements(of: Type<'_>, shape: &Shape<'_>, old: &[Value], new: &[Value], out: &mut Changes) {
-    let (Ok(old_steps), Ok(new_steps)) = (steps(shape, old), steps(shape, new)) else {
+fn compare_lists(of: Type<'_>, shape: &MergeShape<'_>, old: &[Value], new: &[Value], out: &mut Comparison) {
+    let (Ok(old_elements), Ok(new_elements)) = (list_elements(shape, old), list_elements(shape, new)) else {
         return;
     };
-    let kind = if matches!(shape, Shape::Set) { Type::Deduced } else { of.element() };
-    let (was, is) = (by_step(&old_steps, old), by_step(&new_steps, new));
-    for (step, before) in &was {
-        sharing(step, kind, before, is.get(step).map(Vec::as_slice).unwrap_or_default(), out);
+    let kind = if matches!(shape, MergeShape::Set) { Type::Deduced } else { of.element() };
+    let (was, is) = (group_by_element(&old_elements, old), group_by_element(&new_elements, new));
+    for (path_element, before) in &was {
+        compare_same_key(path_element, kind, before, is.get(path_element).map(Vec::as_slice).unwrap_or_default(), out);
     }
-    for (step, now) in is.iter().filter(|(step, _)| !was.contains_key(*step)) {
-        sharing(step, kind, &[], now, out);
+    for (path_element, now) in is.iter().filter(|(path_element, _)| !was.contains_key(*path_element)) {
+        compare_same_key(path_element, kind, &[], now, out);
     }
 }
 
-/// Compares the elements at one step. Several that share it are taken as one whole: their parts cannot be told apart.
-fn sharing(step: &str, of: Type<'_>, old: &[&Value], new: &[&Value], out: &mut Changes) {
-    let step = || step.to_owned();
+/// Compares the list items that have the same key. Duplicates cannot be told apart, so they are treated as one atomic value.
+fn compare_same_key(path_element: &str, of: Type<'_>, old: &[&Value], new: &[&Value], out: &mut Comparison) {
+    let path_element = || path_element.to_owned();
     match (old, new) {
-        ([] | [_], [] | [_]) => one(step, of, old.first().copied(), new.first().copied(), out),
+        ([] | [_], [] | [_]) => compare_element(path_element, of, old.first().copied(), new.first().copied(), out),
         ([_, _, ..], [_, _, ..]) if old == new => {}
-        ([_, _, ..], [_, _, ..]) => out.put(step, Some(Difference::Modified), Changes::default()),
+        ([_, _, ..], [_, _, ..]) => out.put(path_element, Some(Difference::Modified), Comparison::default()),
         ([_, _, ..], _) => {
-            one(step, of, None, new.first().copied(), out);
-            out.put(step, Some(Difference::Removed), Changes::default());
+            compare_element(path_element, of, None, new.first().copied(), out);
+            out.put(path_element, Some(Difference::Removed), Comparison::default());
         }
         _ => {
-            one(step, of, old.first().copied(), None, out);
-            out.put(step, Some(Difference::Added), Changes::default());
+            compare_element(path_element, of, old.first().copied(), None, out);
+            out.put(path_element, Some(Difference::Added), Comparison::default());
         }
     }
 }
 
-fn by_step<'v>(steps: &'v [String], list: &'v [Value]) -> HashMap<&'v str, Vec<&'v Value>> {
+fn group_by_element<'v>(path_elements: &'v [String], list: &'v [Value]) -> HashMap<&'v str, Vec<&'v Value>> {
     let mut found: HashMap<&str, Vec<&Value>> = HashMap::with_capacity(list.len());
-    for (step, value) in steps.iter().zip(list) {
-        found.entry(step).or_default().push(value);
+    for (path_element, value) in path_elements.iter().zip(list) {
+        found.entry(path_element).or_default().push(value);
     }
     found
 }

@@ -1,46 +1,46 @@
-//! Conflicts of server-side apply, and the words in which they are told.
+//! Server-side apply conflicts and their error messages.
 
 use std::collections::BTreeMap;
 
 use tricorn_meta::{Status, StatusCause};
 
-use crate::fields::{FieldSet, display};
-use crate::managed::Entry;
+use crate::fieldpath::{FieldSet, display};
+use crate::managed_fields::Entry;
 
-/// Past this many bytes no more is said of what is wrong: each of very many paths may be as long as an object is large.
-pub(crate) const MAX_TOLD_BYTES: usize = 1 << 20;
+/// Errors stop being reported after this many bytes. There can be very many paths, each as long as the object.
+pub(crate) const MAX_REPORT_BYTES: usize = 1 << 20;
 
 /// A field that the apply would change and that another manager owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
-    /// The owner, as it is told to people: `"kubectl" using apps/v1`.
+    /// The owning manager as messages show it: `"kubectl" using apps/v1`.
     pub owner: String,
     /// The field: `.spec.replicas`.
     pub path: String,
 }
 
-/// The conflicts of one apply, never empty; all of them unless they are very many.
+/// The conflicts of one apply. Never empty, and truncated if there are very many.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflicts(pub Vec<Conflict>);
 
-/// Conflicts still as sets, one for each other manager.
-pub(crate) struct Contested<'a> {
+/// The conflicting fields of one other manager.
+pub(crate) struct ManagerConflict<'a> {
     pub(crate) owner: &'a Entry,
     pub(crate) fields: FieldSet,
 }
 
 impl Conflicts {
-    pub(crate) fn tell(contested: &[Contested<'_>]) -> Conflicts {
+    pub(crate) fn from_sets(conflicting: &[ManagerConflict<'_>]) -> Conflicts {
         let mut conflicts = Vec::new();
-        let mut told = 0;
-        for one in contested {
+        let mut text = 0;
+        for one in conflicting {
             let owner = describe(one.owner);
-            for steps in one.fields.step_paths() {
-                if told > MAX_TOLD_BYTES {
+            for path_elements in one.fields.element_paths() {
+                if text > MAX_REPORT_BYTES {
                     return Conflicts(conflicts);
                 }
-                let path: String = steps.iter().map(|s| display(s)).collect();
-                told += owner.len() + path.len();
+                let path: String = path_elements.iter().map(|s| display(s)).collect();
+                text += owner.len() + path.len();
                 conflicts.push(Conflict { owner: owner.clone(), path });
             }
         }
@@ -79,12 +79,12 @@ impl Conflicts {
 }
 
 fn describe(owner: &Entry) -> String {
-    let mut told = format!("{:?}", owner.manager);
+    let mut text = format!("{:?}", owner.manager);
     if !owner.subresource.is_empty() {
-        told.push_str(&format!(" with subresource {:?}", owner.subresource));
+        text.push_str(&format!(" with subresource {:?}", owner.subresource));
     }
     if !owner.applied {
-        told.push_str(&format!(" using {}", owner.api_version));
+        text.push_str(&format!(" using {}", owner.api_version));
     }
-    told
+    text
 }

@@ -1,32 +1,31 @@
-//! The two patches that know nothing of kinds.
+//! JSON patch (RFC 6902) and JSON merge patch (RFC 7396), which need no schema.
 
 use serde_json::{Map, Value};
 use tricorn_meta::json::{MAX_DEPTH, nests_deeper};
 use tricorn_meta::{Reason, Status};
 
-/// Operations that one JSON patch may have; a longer one is refused with 413.
+/// The maximum number of operations in one JSON patch. A longer one is rejected with 413.
 pub const MAX_JSON_PATCH_OPERATIONS: usize = 10_000;
 
-/// What the copies of one JSON patch may come to, in bytes of JSON: each of them could double the object.
+/// The total size that the `copy` operations of one patch can add. Each copy could double the object.
 const MAX_COPIED_BYTES: usize = 3 << 20;
 
-/// Values that one JSON patch may move, or push aside in their lists and objects: each of its operations could do so with all there are.
+/// The number of values that one patch can move or shift within lists and objects. Each operation could shift all of them.
 const MAX_MOVED_VALUES: usize = 1 << 26;
 
-/// What the operations of a patch have taken so far.
+/// How much of the limits a patch has used so far.
 #[derive(Default)]
-struct Spent {
+struct Usage {
     copied_bytes: usize,
     moved_values: usize,
 }
 
-/// Applies a JSON patch (RFC 6902). On an error `target` is as it was.
+/// Applies a JSON patch (RFC 6902). On error, `target` is unchanged.
 ///
-/// Where upstream's library is not as the RFC has it, this goes with the library, since clients count on it: a member that is not there can be
-/// replaced and tests as null (kube-rs adds the first finalizer so), a value that is not given is null, and negative numbers count from a
-/// list's end.
+/// Where upstream's library deviates from the RFC, this follows the library, because clients rely on it: a missing member can be replaced
+/// and tests as null (kube-rs adds the first finalizer that way), a missing `value` is null, and negative indexes count from the end.
 ///
-/// A patch that is no list of operations is a 400; one that does not fit the object (a failed test, a missing path) a 422.
+/// A patch that is not a list of operations is a 400. One that does not apply (a failed test, a missing path) is a 422.
 pub fn json_patch(target: &mut Value, patch: &Value) -> Result<(), Status> {
     let operations = patch
         .as_array()
@@ -37,49 +36,48 @@ pub fn json_patch(target: &mut Value, patch: &Value) -> Result<(), Status> {
         return Err(Status::too_large(message));
     }
     let mut changed = target.clone();
-    let mut spent = Spent::default();
+    let mut usage = Usage::default();
     for (number, operation) in operations.iter().enumerate() {
-        operate(&mut changed, operation, &mut spent).map_err(|why| rejected(&format!("operation '/{number}' failed: {why}")))?;
+        apply_operation(&mut changed, operation, &mut usage).map_err(|why| rejected(&format!("operation '/{number}' failed: {why}")))?;
     }
     *target = changed;
     Ok(())
 }
 
-/// What the server says of a patch that is well-formed but does not fit; clients match on the text, the cause is ours.
+/// The error for a well-formed patch that does not apply. Clients match on the message, so the detail goes in a cause.
 fn rejected(why: &str) -> Status {
     let cause = tricorn_meta::StatusCause { reason: "UnexpectedServerResponse".into(), message: why.into(), field: String::new() };
     let details = tricorn_meta::StatusDetails { causes: vec![cause], ..Default::default() };
     Status::custom(422, Reason::Invalid, "the server rejected our request due to an error in our request", Some(details))
 }
 
-/// Carries out one operation.
-fn operate(document: &mut Value, operation: &Value, spent: &mut Spent) -> Result<(), String> {
-    if spent.moved_values > MAX_MOVED_VALUES {
+fn apply_operation(document: &mut Value, operation: &Value, usage: &mut Usage) -> Result<(), String> {
+    if usage.moved_values > MAX_MOVED_VALUES {
         return Err(format!("a patch may not move more than {MAX_MOVED_VALUES} values"));
     }
-    let text = |key: &str| operation.get(key).and_then(Value::as_str).ok_or_else(|| format!("it has no {key:?}"));
+    let text = |key: &str| operation.get(key).and_then(Value::as_str).ok_or_else(|| format!("missing field {key:?}"));
     let value = || operation.get("value").cloned().unwrap_or_default();
     let path = text("path")?;
     match text("op")? {
-        "add" => add(document, path, value(), spent),
-        "remove" => take(document, path, spent).map(drop),
+        "add" => add(document, path, value(), usage),
+        "remove" => remove(document, path, usage).map(drop),
         "replace" => replace(document, path, value()),
         "move" => {
-            let moved = take(document, text("from")?, spent)?;
-            spent.moved_values += values_in(&moved);
-            add(document, path, moved, spent)
+            let moved = remove(document, text("from")?, usage)?;
+            usage.moved_values += values_in(&moved);
+            add(document, path, moved, usage)
         }
         "copy" => {
             let value = find(document, text("from")?)?.clone();
-            spent.copied_bytes += value.to_string().len();
-            if spent.copied_bytes > MAX_COPIED_BYTES {
-                return Err(format!("the copies of a patch may not come to more than {MAX_COPIED_BYTES} bytes"));
+            usage.copied_bytes += value.to_string().len();
+            if usage.copied_bytes > MAX_COPIED_BYTES {
+                return Err(format!("the copies in a patch may not exceed {MAX_COPIED_BYTES} bytes in total"));
             }
-            add(document, path, value, spent)
+            add(document, path, value, usage)
         }
         "test" if *find(document, path)? == value() => Ok(()),
-        "test" => Err(format!("{path:?} has another value")),
-        other => Err(format!("there is no operation {other:?}")),
+        "test" => Err(format!("test failed: the value at {path:?} differs")),
+        other => Err(format!("unknown operation {other:?}")),
     }
 }
 
@@ -91,23 +89,23 @@ fn values_in(value: &Value) -> usize {
     }
 }
 
-fn nowhere(path: &str) -> String {
-    format!("{path:?} leads nowhere")
+fn path_not_found(path: &str) -> String {
+    format!("path {path:?} does not exist")
 }
 
-/// What holds the place that a path leads to, and the place's name in it.
-fn place<'v>(document: &'v mut Value, path: &str) -> Result<(&'v mut Value, String), String> {
-    let unescaped = |step: &str| step.replace("~1", "/").replace("~0", "~");
-    let (above, name) = path.rsplit_once('/').ok_or_else(|| nowhere(path))?;
-    let mut holder = document;
-    for step in above.split('/').skip(1) {
-        holder = member(holder, &unescaped(step)).ok_or_else(|| nowhere(path))?;
+/// Returns the parent of the value at a JSON pointer, and the unescaped last segment.
+fn resolve_parent<'v>(document: &'v mut Value, path: &str) -> Result<(&'v mut Value, String), String> {
+    let unescaped = |path_element: &str| path_element.replace("~1", "/").replace("~0", "~");
+    let (parent_path, name) = path.rsplit_once('/').ok_or_else(|| path_not_found(path))?;
+    let mut parent = document;
+    for path_element in parent_path.split('/').skip(1) {
+        parent = member(parent, &unescaped(path_element)).ok_or_else(|| path_not_found(path))?;
     }
-    Ok((holder, unescaped(name)))
+    Ok((parent, unescaped(name)))
 }
 
-fn member<'v>(holder: &'v mut Value, name: &str) -> Option<&'v mut Value> {
-    match holder {
+fn member<'v>(parent: &'v mut Value, name: &str) -> Option<&'v mut Value> {
+    match parent {
         Value::Object(object) => object.get_mut(name),
         Value::Array(list) => {
             let at = index(name, list.len())?;
@@ -117,45 +115,45 @@ fn member<'v>(holder: &'v mut Value, name: &str) -> Option<&'v mut Value> {
     }
 }
 
-/// The place in a list of this length that a step names.
+/// Parses an index into a list of this length. Negative indexes count from the end.
 fn index(name: &str, length: usize) -> Option<usize> {
     let at: isize = name.parse().ok()?;
     let at = if at < 0 { length.checked_add_signed(at)? } else { at.unsigned_abs() };
     (at < length).then_some(at)
 }
 
-/// The value at a path; null for a member that is not there.
+/// The value at a path; null for a missing object member.
 fn find<'v>(document: &'v mut Value, path: &str) -> Result<&'v Value, String> {
     if path.is_empty() {
         return Ok(document);
     }
-    let (holder, name) = place(document, path)?;
-    match holder {
+    let (parent, name) = resolve_parent(document, path)?;
+    match parent {
         Value::Object(object) => Ok(object.get(&name).unwrap_or(&Value::Null)),
-        other => member(other, &name).map(|found| &*found).ok_or_else(|| nowhere(path)),
+        other => member(other, &name).map(|found| &*found).ok_or_else(|| path_not_found(path)),
     }
 }
 
-/// Refuses a value that would nest too deeply at this path: step by step a patch could nest an object deeper than any stack is.
+/// Rejects a value that would nest too deeply at `path`. Otherwise a series of operations could build an object that overflows the stack.
 fn check_depth(path: &str, value: &Value) -> Result<(), String> {
     let left = MAX_DEPTH.saturating_sub(path.matches('/').count());
     if nests_deeper(value, left) { Err(format!("{path:?} would nest deeper than {MAX_DEPTH} levels")) } else { Ok(()) }
 }
 
-fn add(document: &mut Value, path: &str, value: Value, spent: &mut Spent) -> Result<(), String> {
+fn add(document: &mut Value, path: &str, value: Value, usage: &mut Usage) -> Result<(), String> {
     check_depth(path, &value)?;
-    let (holder, name) = place(document, path)?;
-    match holder {
+    let (parent, name) = resolve_parent(document, path)?;
+    match parent {
         Value::Object(object) => {
             object.insert(name, value);
         }
         Value::Array(list) if name == "-" => list.push(value),
         Value::Array(list) => {
-            let at = index(&name, list.len() + 1).ok_or_else(|| nowhere(path))?;
-            spent.moved_values += list.len() - at;
+            let at = index(&name, list.len() + 1).ok_or_else(|| path_not_found(path))?;
+            usage.moved_values += list.len() - at;
             list.insert(at, value);
         }
-        _ => return Err(nowhere(path)),
+        _ => return Err(path_not_found(path)),
     }
     Ok(())
 }
@@ -166,23 +164,23 @@ fn replace(document: &mut Value, path: &str, value: Value) -> Result<(), String>
         *document = value;
         return Ok(());
     }
-    let (holder, name) = place(document, path)?;
-    if let Value::Object(object) = holder {
+    let (parent, name) = resolve_parent(document, path)?;
+    if let Value::Object(object) = parent {
         object.insert(name, value);
     } else {
-        *member(holder, &name).ok_or_else(|| nowhere(path))? = value;
+        *member(parent, &name).ok_or_else(|| path_not_found(path))? = value;
     }
     Ok(())
 }
 
-fn take(document: &mut Value, path: &str, spent: &mut Spent) -> Result<Value, String> {
-    let (holder, name) = place(document, path)?;
-    let taken = match holder {
-        Value::Object(object) => object.shift_remove(&name).inspect(|_| spent.moved_values += object.len()),
-        Value::Array(list) => index(&name, list.len()).inspect(|at| spent.moved_values += list.len() - at).map(|at| list.remove(at)),
+fn remove(document: &mut Value, path: &str, usage: &mut Usage) -> Result<Value, String> {
+    let (parent, name) = resolve_parent(document, path)?;
+    let changed = match parent {
+        Value::Object(object) => object.shift_remove(&name).inspect(|_| usage.moved_values += object.len()),
+        Value::Array(list) => index(&name, list.len()).inspect(|at| usage.moved_values += list.len() - at).map(|at| list.remove(at)),
         _ => None,
     };
-    taken.ok_or_else(|| nowhere(path))
+    changed.ok_or_else(|| path_not_found(path))
 }
 
 /// Applies a JSON merge patch (RFC 7396) to an object.
@@ -199,7 +197,7 @@ fn merge_object(target: &mut Value, patch: &Map<String, Value>) {
     let Value::Object(object) = target else { return };
     for (name, value) in patch {
         match value {
-            Value::Object(below) => merge_object(object.entry(name.as_str()).or_insert(Value::Null), below),
+            Value::Object(children) => merge_object(object.entry(name.as_str()).or_insert(Value::Null), children),
             other => {
                 object.insert(name.clone(), without_nulls(other));
             }
@@ -208,12 +206,12 @@ fn merge_object(target: &mut Value, patch: &Map<String, Value>) {
     remove_nulled(object, patch);
 }
 
-/// Takes out the fields that a patch has made null, all at once: one by one, those behind them would move each time.
+/// Removes the fields that the patch set to null, in one pass, because each single removal would shift all later fields.
 pub(crate) fn remove_nulled(object: &mut Map<String, Value>, patch: &Map<String, Value>) {
     object.retain(|name, value| !value.is_null() || !patch.contains_key(name));
 }
 
-/// A value whose objects have no nulls; upstream's library takes them out of lists too. The elements of lists stay.
+/// Copies `value` without null object members. Like upstream's library, this also applies to objects inside lists. Null list items stay.
 fn without_nulls(value: &Value) -> Value {
     match value {
         Value::Object(object) => {
@@ -251,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn json_patch_refusals() {
+    fn json_patch_errors() {
         let original = json!({"a": 1});
         let cases = [
             (json!({"op": "add"}), 400),
@@ -280,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_are_as_upstreams_library_has_them() {
+    fn operations_match_the_upstream_library() {
         let cases = [
             ("a member that is not there is replaced", json!({"op": "replace", "path": "/b", "value": 2}), json!({"a": [1, 2, 3], "b": 2})),
             ("the last element", json!({"op": "remove", "path": "/a/-1"}), json!({"a": [1, 2]})),
@@ -306,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_tests_as_null() {
+    fn missing_member_tests_as_null() {
         let mut target = json!({"metadata": {}});
         let first = json!([{"op": "test", "path": "/metadata/finalizers", "value": null}, {"op": "add", "path": "/metadata/finalizers", "value": ["f"]}]);
         json_patch(&mut target, &first).unwrap();
@@ -317,13 +315,13 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_cannot_blow_an_object_up() {
+    fn patch_size_and_depth_are_limited() {
         let copy = json!({"op": "copy", "from": "/a", "path": "/a/-"});
         let mut target = json!({"a": ["x"]});
         assert!(rejected_with(&mut target, &Value::Array(vec![copy.clone(); 64])).contains("copies"));
         json_patch(&mut target, &Value::Array(vec![copy; 4])).unwrap();
 
-        // Each pair of operations puts all that there is one level deeper, by short paths.
+        // Each round of operations nests the whole object one level deeper, using only short paths.
         let wrap = [
             json!({"op": "add", "path": "/b", "value": {}}),
             json!({"op": "move", "from": "/a", "path": "/b/a"}),
@@ -358,7 +356,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_merge_patch_changes_nothing_the_second_time(mut target in any_json(), patch in any_json()) {
+        fn merge_patch_is_idempotent(mut target in any_json(), patch in any_json()) {
             if merge_patch(&mut target, &patch).is_ok() {
                 let once = target.clone();
                 merge_patch(&mut target, &patch).unwrap();

@@ -1,20 +1,19 @@
-//! How one JSON object becomes another: JSON patch, merge patch, strategic merge patch and server-side apply,
-//! and who owns which field of the result (`metadata.managedFields`).
+//! JSON patch, merge patch, strategic merge patch, server-side apply and field ownership (`metadata.managedFields`).
 //!
-//! This crate must never know where objects are stored, who is asking, or what time it is: the time of a write
-//! is an argument. It knows kinds only through [`tricorn_schema::Node`], so built-in and custom resources take the same road.
+//! This crate is pure. It must not depend on storage, authentication or a clock: the time of a write is an argument. It sees kinds only
+//! through their schema, so built-in and custom resources share one code path.
 //!
-//! - [`json_patch`], [`merge_patch`], [`strategic_merge`]: the three patches that carry no ownership.
-//! - [`apply`]: server-side apply; answers the merged object with its managed fields, or the conflicts.
-//! - [`to_scale`] and [`from_scale`]: the same for the Scale of an object, which shares the object's ownership.
-//! - [`track_update`]: called on every other write, before admission, to move changed fields to the writer.
+//! - [`json_patch`], [`merge_patch`], [`strategic_merge`]: the three patch types that do not track ownership themselves.
+//! - [`apply`]: server-side apply. Returns the merged object with its managed fields, or the conflicts.
+//! - [`to_scale`] and [`from_scale`]: map managed fields between an object and its Scale subresource.
+//! - [`track_update`]: runs before admission on every other write, and assigns the changed fields to its manager.
 
 mod apply;
 mod compare;
 mod conflict;
-mod fields;
+mod fieldpath;
 mod json;
-mod managed;
+mod managed_fields;
 mod merge;
 mod prune;
 mod reconcile;
@@ -28,9 +27,9 @@ mod versions;
 
 pub use apply::apply;
 pub use conflict::{Conflict, Conflicts};
-pub use fields::FieldSet;
+pub use fieldpath::FieldSet;
 pub use json::{MAX_JSON_PATCH_OPERATIONS, json_patch, merge_patch};
-pub use managed::{MAX_UPDATE_MANAGERS, Writer};
+pub use managed_fields::{MAX_UPDATE_MANAGERS, Writer};
 pub use reset::{reset_custom_fields, reset_fields};
 pub use scale::{from_scale, to_scale};
 pub use strategic::strategic_merge;

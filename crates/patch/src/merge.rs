@@ -1,27 +1,29 @@
-//! The typed merge of server-side apply: what the applied configuration sets replaces what is live, granular parts by part.
+//! The typed merge of server-side apply. Applied values replace live ones, and granular lists and maps merge item by item.
 
 use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
 use crate::compare::is_filled_container;
-use crate::typed::{Shape, Type, steps};
+use crate::typed::{MergeShape, Type, list_elements};
 
 /// Merges `applied` over `live`.
 pub(crate) fn merge(of: Type<'_>, live: &Value, applied: &Value) -> Value {
     match (live, applied) {
-        (Value::Object(l), Value::Object(a)) if matches!(of.shape(applied), Shape::Map) => Value::Object(merge_fields(of, l, a)),
+        (Value::Object(l), Value::Object(a)) if matches!(of.shape(applied), MergeShape::Map) => Value::Object(merge_fields(of, l, a)),
         (Value::Array(l), Value::Array(a)) => {
             let shape = of.shape(applied);
-            if matches!(shape, Shape::Leaf) || (l.is_empty() && a.is_empty()) {
+            if matches!(shape, MergeShape::Leaf) || (l.is_empty() && a.is_empty()) {
                 return applied.clone();
             }
-            match (steps(&shape, l), steps(&shape, a)) {
-                (Ok(l_steps), Ok(a_steps)) => Value::Array(merge_elements(of.element(), (l, &l_steps), (a, &a_steps))),
+            match (list_elements(&shape, l), list_elements(&shape, a)) {
+                (Ok(live_elements), Ok(applied_elements)) => {
+                    Value::Array(merge_elements(of.element(), (l, &live_elements), (a, &applied_elements)))
+                }
                 _ => applied.clone(),
             }
         }
-        // A null stands for an empty list or map, and merging nothing into something changes nothing.
+        // Null counts as an empty list or map, and merging that changes nothing.
         (live, Value::Null) if is_filled_container(of, live) => live.clone(),
         _ => applied.clone(),
     }
@@ -44,42 +46,46 @@ fn merge_fields(of: Type<'_>, live: &Map<String, Value>, applied: &Map<String, V
     out
 }
 
-/// Elements that both have come in the applied order; those that only the live list has keep their place among them.
-fn merge_elements(of: Type<'_>, (live, live_steps): (&[Value], &[String]), (applied, applied_steps): (&[Value], &[String])) -> Vec<Value> {
+/// Merges two lists. Items in both take the applied order, and live-only items keep their position among them.
+fn merge_elements(
+    of: Type<'_>,
+    (live, live_elements): (&[Value], &[String]),
+    (applied, applied_elements): (&[Value], &[String]),
+) -> Vec<Value> {
     let mut out = Vec::with_capacity(live.len().max(applied.len()));
-    let in_live = first_places(live_steps);
-    let in_applied = first_places(applied_steps);
-    // Of the configuration's elements those that are live too, in the configuration's order.
-    let mut shared = (0..applied.len()).filter(|i| in_live.contains_key(applied_steps[*i].as_str())).peekable();
-    let mut taken = 0;
-    let take_to = |end: usize, taken: &mut usize, out: &mut Vec<Value>| {
-        for at in *taken..end {
-            out.push(match in_live.get(applied_steps[at].as_str()) {
+    let in_live = first_indexes(live_elements);
+    let in_applied = first_indexes(applied_elements);
+    // The applied items that are also live, in applied order.
+    let mut shared = (0..applied.len()).filter(|i| in_live.contains_key(applied_elements[*i].as_str())).peekable();
+    let mut emitted = 0;
+    let take_to = |end: usize, emitted: &mut usize, out: &mut Vec<Value>| {
+        for at in *emitted..end {
+            out.push(match in_live.get(applied_elements[at].as_str()) {
                 Some((i, true)) => merge(of, &live[*i], &applied[at]),
                 _ => applied[at].clone(),
             });
         }
-        *taken = end.max(*taken);
+        *emitted = end.max(*emitted);
     };
-    for (l, step) in live_steps.iter().enumerate() {
-        let Some((wanted, _)) = in_applied.get(step.as_str()) else {
+    for (l, path_element) in live_elements.iter().enumerate() {
+        let Some((wanted, _)) = in_applied.get(path_element.as_str()) else {
             out.push(live[l].clone());
             continue;
         };
-        // One that the configuration has later is met again when its turn comes.
+        // An item that comes later in the applied order is emitted when that position is reached.
         if shared.next_if_eq(wanted).is_some() {
-            take_to(wanted + 1, &mut taken, &mut out);
+            take_to(wanted + 1, &mut emitted, &mut out);
         }
     }
-    take_to(applied.len(), &mut taken, &mut out);
+    take_to(applied.len(), &mut emitted, &mut out);
     out
 }
 
-/// The first place of each step, and whether it is the only one. Elements that share a step are not merged into, but replaced together.
-fn first_places(steps: &[String]) -> HashMap<&str, (usize, bool)> {
-    let mut places = HashMap::with_capacity(steps.len());
-    for (i, step) in steps.iter().enumerate() {
-        places.entry(step.as_str()).and_modify(|(_, only)| *only = false).or_insert((i, true));
+/// The first index of each path element, and whether it is unique. Items with duplicate keys are replaced together instead of merged.
+fn first_indexes(path_elements: &[String]) -> HashMap<&str, (usize, bool)> {
+    let mut indexes = HashMap::with_capacity(path_elements.len());
+    for (i, path_element) in path_elements.iter().enumerate() {
+        indexes.entry(path_element.as_str()).and_modify(|(_, only)| *only = false).or_insert((i, true));
     }
-    places
+    indexes
 }

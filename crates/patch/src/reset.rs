@@ -1,19 +1,18 @@
-//! Which fields a write never owns because the server puts them back: the status in a write of the object, the rest in a
-//! write of the status.
+//! Reset fields: those that a write cannot change and therefore never owns, such as the status in a write to the main resource.
 
-use crate::fields::FieldSet;
+use crate::fieldpath::FieldSet;
 
 /// The fields that a write of `subresource` of a built-in `resource` resets. `has_status` says whether the resource has a status subresource.
 pub fn reset_fields(resource: &str, subresource: &str, has_status: bool) -> FieldSet {
     set_of(match (resource, subresource) {
-        // What is asked for is settled when the request is made.
+        // The spec of a CertificateSigningRequest is immutable.
         ("certificatesigningrequests", "") => &[&["spec"], &["status"]],
         ("certificatesigningrequests", "status") => &[&["spec"], &["status", "conditions"]],
         ("certificatesigningrequests", "approval") => &[&["spec"], &["status", "certificate"]],
         (_, "") if has_status => &[&["status"]],
         ("pods", "status") => &[&["spec"], &["metadata", "deletionTimestamp"], &["metadata", "ownerReferences"]],
         ("deployments", "status") => &[&["spec"], &["metadata", "labels"]],
-        // Kinds from the time since which a status is nothing but a status.
+        // In these newer kinds, a status write cannot change metadata.
         (
             "apiservices"
             | "flowschemas"
@@ -30,7 +29,7 @@ pub fn reset_fields(resource: &str, subresource: &str, has_status: bool) -> Fiel
     })
 }
 
-/// The same for custom kinds.
+/// Like [`reset_fields`], for custom resources.
 pub fn reset_custom_fields(subresource: &str, has_status: bool) -> FieldSet {
     set_of(match subresource {
         "" if has_status => &[&["status"]],
@@ -45,8 +44,8 @@ fn set_of(paths: &[&[&str]]) -> FieldSet {
     set
 }
 
-/// The paths of which a write through a subresource owns something, where these are few; `*` is any element. None: it is not confined.
-pub(crate) fn confined(subresource: &str) -> &'static [&'static [&'static str]] {
+/// The only paths that a write to `subresource` can own, with `*` for any element. Empty means unrestricted.
+pub(crate) fn writable_paths(subresource: &str) -> &'static [&'static [&'static str]] {
     match subresource {
         "ephemeralcontainers" => &[&["spec", "ephemeralContainers"]],
         "resize" => &[
@@ -82,7 +81,7 @@ mod tests {
             assert_eq!(reset_fields(resource, subresource, true).paths(), want, "{resource}/{subresource}");
         }
         assert!(reset_fields("configmaps", "", false).is_empty());
-        // A custom kind may be called like a built-in one.
+        // A custom resource can have the same name as a built-in one.
         assert_eq!(reset_custom_fields("status", true).paths(), [".metadata", ".spec"]);
         assert_eq!((reset_custom_fields("", true).paths(), reset_custom_fields("", false).paths()), (vec![".status".to_owned()], vec![]));
     }

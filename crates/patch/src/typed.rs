@@ -1,23 +1,23 @@
-//! A schema node seen as structured merge sees it: what is a leaf, what is merged key by key, how list elements are named.
+//! The schema as structured merge sees it: which values are atomic, which merge by key, and how list items are identified.
 
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 use tricorn_schema::{Kind, ListType, MapType, Node, Written};
 
-use crate::fields::{FieldSet, field, index_of_keys, value};
+use crate::fieldpath::{FieldSet, field, key_element, value};
 
-/// What is known of the type of a value.
+/// The type of a value, if the schema describes it.
 #[derive(Clone, Copy)]
 pub(crate) enum Type<'a> {
-    /// The schema says.
+    /// The type from the schema.
     Known(Node<'a>),
-    /// Nothing is known (fields that are preserved without a schema): objects merge by key, lists are atomic.
+    /// No schema (preserved unknown fields): objects merge by key and lists are atomic.
     Deduced,
 }
 
-/// How a value of some type takes part in a merge.
-pub(crate) enum Shape<'a> {
+/// How a value is merged.
+pub(crate) enum MergeShape<'a> {
     /// Owned and replaced as a whole: scalars, atomic lists and maps.
     Leaf,
     /// Merged by field.
@@ -30,24 +30,24 @@ pub(crate) enum Shape<'a> {
 
 impl<'a> Type<'a> {
     /// How `value` of this type is merged. A value that does not fit its type is a leaf.
-    pub(crate) fn shape(self, value: &Value) -> Shape<'a> {
+    pub(crate) fn shape(self, value: &Value) -> MergeShape<'a> {
         match (self, value) {
-            (Type::Deduced, Value::Object(_)) => Shape::Map,
+            (Type::Deduced, Value::Object(_)) => MergeShape::Map,
             (Type::Known(node), Value::Object(_)) => match node.kind() {
-                Kind::Any if node.preserve_unknown() => Shape::Map,
-                Kind::Object if node.map_type() == MapType::Granular => Shape::Map,
-                _ => Shape::Leaf,
+                Kind::Any if node.preserve_unknown() => MergeShape::Map,
+                Kind::Object if node.map_type() == MapType::Granular => MergeShape::Map,
+                _ => MergeShape::Leaf,
             },
             (Type::Known(node), Value::Array(_)) if node.kind() == Kind::Array => match node.list_type() {
-                ListType::Atomic => Shape::Leaf,
-                ListType::Set => Shape::Set,
-                ListType::Map(keys) => Shape::Keyed(keys, self.element()),
+                ListType::Atomic => MergeShape::Leaf,
+                ListType::Set => MergeShape::Set,
+                ListType::Map(keys) => MergeShape::Keyed(keys, self.element()),
             },
-            _ => Shape::Leaf,
+            _ => MergeShape::Leaf,
         }
     }
 
-    /// The type of a field, and whether the schema names that field (a map's keys are not named).
+    /// The type of a field, and whether it is a declared property rather than a map key.
     pub(crate) fn field(self, name: &str) -> (Type<'a>, bool) {
         let Type::Known(node) = self else { return (Type::Deduced, false) };
         match node.field(name) {
@@ -56,13 +56,13 @@ impl<'a> Type<'a> {
         }
     }
 
-    /// The type of what a path step leads to.
-    pub(crate) fn below(self, step: &str) -> Type<'a> {
-        step.strip_prefix("f:").map_or_else(|| self.element(), |name| self.field(name).0)
+    /// The type of the child at a path element.
+    pub(crate) fn children(self, path_element: &str) -> Type<'a> {
+        path_element.strip_prefix("f:").map_or_else(|| self.element(), |name| self.field(name).0)
     }
 
-    /// Whether the schema says that every value of this type is owned as a whole, though it has parts.
-    pub(crate) fn is_whole(self) -> bool {
+    /// Whether this is an atomic list or map.
+    pub(crate) fn is_atomic(self) -> bool {
         let Type::Known(node) = self else { return false };
         match node.kind() {
             Kind::Object => node.map_type() == MapType::Atomic,
@@ -80,8 +80,8 @@ impl<'a> Type<'a> {
     }
 }
 
-/// The path step to a list element, or why there is none.
-pub(crate) fn element_step(keys: &[String], of: Type<'_>, element: &Value) -> Result<String, String> {
+/// The path element for an item of an associative list.
+pub(crate) fn keyed_element(keys: &[String], of: Type<'_>, element: &Value) -> Result<String, String> {
     let Some(object) = element.as_object() else {
         let what = if element.is_null() { "a null element" } else { "non-map elements" };
         return Err(format!("associative list with keys may not have {what}"));
@@ -99,55 +99,56 @@ pub(crate) fn element_step(keys: &[String], of: Type<'_>, element: &Value) -> Re
             keys.join(" ")
         ));
     }
-    Ok(index_of_keys(&mut found))
+    Ok(key_element(&mut found))
 }
 
-/// What a key is that is not given. One that is always written is zero then, and it is for the rules of the kind to say that it is required.
+/// The value of an omitted key field: its default, or zero if the field is always serialized. Validation reports a missing required key
+/// later.
 fn key_default<'a>(of: Type<'a>, key: &str) -> Option<&'a Value> {
-    static NO_TEXT: Value = Value::String(String::new());
-    static NO_NUMBER: LazyLock<Value> = LazyLock::new(|| 0.into());
+    static EMPTY_STRING: Value = Value::String(String::new());
+    static ZERO: LazyLock<Value> = LazyLock::new(|| 0.into());
     let Type::Known(node) = of else { return None };
     let field = node.field(key)?;
     field.default_value().or_else(|| match (field.written(), field.kind()) {
-        (Written::Always, Kind::String) => Some(&NO_TEXT),
-        (Written::Always, Kind::Integer) => Some(&NO_NUMBER),
+        (Written::Always, Kind::String) => Some(&EMPTY_STRING),
+        (Written::Always, Kind::Integer) => Some(&ZERO),
         _ => None,
     })
 }
 
-/// The steps to all elements of a set or keyed list. Errors name the element.
-pub(crate) fn steps(shape: &Shape<'_>, list: &[Value]) -> Result<Vec<String>, String> {
+/// The path elements for all items of a set or associative list. Errors name the item.
+pub(crate) fn list_elements(shape: &MergeShape<'_>, list: &[Value]) -> Result<Vec<String>, String> {
     list.iter()
         .enumerate()
         .map(|(i, element)| match shape {
-            Shape::Keyed(keys, of) => element_step(keys, *of, element).map_err(|e| format!("element {i}: {e}")),
+            MergeShape::Keyed(keys, of) => keyed_element(keys, *of, element).map_err(|e| format!("element {i}: {e}")),
             _ => Ok(value(element)),
         })
         .collect()
 }
 
-/// Every path that `object` sets: what an apply of it comes to own.
+/// The set of all paths in `object`, which is what applying it owns.
 pub(crate) fn to_set(of: Type<'_>, object: &Value) -> FieldSet {
     let mut set = FieldSet::default();
     collect(of, object, &mut set);
     set
 }
 
-/// Collects what lies below `value` into `set`; answers whether the value is itself a leaf.
+/// Adds the paths below `value` to `set`. Returns whether the value is itself a leaf.
 fn collect(of: Type<'_>, value: &Value, set: &mut FieldSet) -> bool {
     match (of.shape(value), value) {
-        (Shape::Map, Value::Object(object)) => {
+        (MergeShape::Map, Value::Object(object)) => {
             collect_fields(of, object, set);
             false
         }
-        (shape @ (Shape::Set | Shape::Keyed(..)), Value::Array(list)) => {
-            let Ok(steps) = steps(&shape, list) else { return false };
-            for (step, element) in steps.into_iter().zip(list) {
-                let mut below = FieldSet::default();
-                if matches!(shape, Shape::Keyed(..)) {
-                    collect(of.element(), element, &mut below);
+        (shape @ (MergeShape::Set | MergeShape::Keyed(..)), Value::Array(list)) => {
+            let Ok(path_elements) = list_elements(&shape, list) else { return false };
+            for (path_element, element) in path_elements.into_iter().zip(list) {
+                let mut children = FieldSet::default();
+                if matches!(shape, MergeShape::Keyed(..)) {
+                    collect(of.element(), element, &mut children);
                 }
-                set.put_element(step, below);
+                set.put_element(path_element, children);
             }
             false
         }
@@ -158,28 +159,28 @@ fn collect(of: Type<'_>, value: &Value, set: &mut FieldSet) -> bool {
 fn collect_fields(of: Type<'_>, object: &Map<String, Value>, set: &mut FieldSet) {
     for (name, value) in object {
         let (kind, named) = of.field(name);
-        let mut below = FieldSet::default();
-        let leaf = collect(kind, value, &mut below);
+        let mut children = FieldSet::default();
+        let leaf = collect(kind, value, &mut children);
         let empty = value.as_object().is_some_and(Map::is_empty);
-        set.put(field(name), leaf || empty || !named, below);
+        set.put(field(name), leaf || empty || !named, children);
     }
 }
 
-/// Makes every struct field that has something below it part of the set.
+/// Adds every declared struct field that has descendants in the set.
 pub(crate) fn with_named_parents(of: Type<'_>, mut set: FieldSet) -> FieldSet {
     mark(of, &mut set);
     set
 }
 
 fn mark(of: Type<'_>, set: &mut FieldSet) {
-    set.mark_parents(&mut |step, below| match step.strip_prefix("f:") {
+    set.mark_parents(&mut |path_element, children| match path_element.strip_prefix("f:") {
         Some(name) => {
             let (kind, named) = of.field(name);
-            mark(kind, below);
+            mark(kind, children);
             named
         }
         None => {
-            mark(of.element(), below);
+            mark(of.element(), children);
             false
         }
     });

@@ -1,99 +1,101 @@
-//! Whether a configuration can be applied: every field is declared, values have their kinds, list keys are there and single.
+//! Type-checks an apply configuration: fields must be declared, values must have their types, and list keys must be present and unique.
 
 use std::collections::HashSet;
 
 use serde_json::Value;
 use tricorn_schema::{Kind, Node};
 
-use crate::conflict::MAX_TOLD_BYTES;
-use crate::fields::display;
-use crate::typed::{Shape, Type, steps};
+use crate::conflict::MAX_REPORT_BYTES;
+use crate::fieldpath::display;
+use crate::typed::{MergeShape, Type, list_elements};
 
-/// The faults of `value`, each with its path; all of them unless they are very many.
+/// The type errors in `value` with their paths, truncated if there are very many.
 pub(crate) fn validate(of: Type<'_>, value: &Value) -> Vec<String> {
-    let mut faults = Faults::default();
-    faults.look(of, value);
-    faults.found
+    let mut checker = TypeChecker::default();
+    checker.check(of, value);
+    checker.errors
 }
 
 #[derive(Default)]
-struct Faults {
-    /// Where we are.
+struct TypeChecker {
+    /// The path being checked.
     path: String,
-    found: Vec<String>,
-    /// How long the texts of those found are together.
-    told: usize,
+    errors: Vec<String>,
+    /// The total length of `errors`.
+    reported_bytes: usize,
 }
 
-impl Faults {
+impl TypeChecker {
     fn add(&mut self, what: &str) {
-        if self.told > MAX_TOLD_BYTES {
+        if self.reported_bytes > MAX_REPORT_BYTES {
             return;
         }
-        let fault = if self.path.is_empty() { what.to_owned() } else { format!("{}: {what}", self.path) };
-        self.told += fault.len();
-        self.found.push(fault);
+        let error = if self.path.is_empty() { what.to_owned() } else { format!("{}: {what}", self.path) };
+        self.reported_bytes += error.len();
+        self.errors.push(error);
     }
 
-    /// Looks at what is one step further on; without a type it should not be there.
-    fn look_below(&mut self, step: &[&str], of: Option<Type<'_>>, value: &Value) {
+    /// Checks a child value. A child without a type is an undeclared field.
+    fn check_child(&mut self, path_element: &[&str], of: Option<Type<'_>>, value: &Value) {
         let length = self.path.len();
-        step.iter().for_each(|part| self.path.push_str(part));
+        path_element.iter().for_each(|part| self.path.push_str(part));
         match of {
-            Some(of) => self.look(of, value),
+            Some(of) => self.check(of, value),
             None => self.add("field not declared in schema"),
         }
         self.path.truncate(length);
     }
 
-    fn look(&mut self, of: Type<'_>, value: &Value) {
+    fn check(&mut self, of: Type<'_>, value: &Value) {
         let Type::Known(node) = of else { return };
-        if let Some(what) = wrong_kind(node, value) {
+        if let Some(what) = type_error(node, value) {
             self.add(&what);
             return;
         }
         match value {
             Value::Object(object) => {
                 for (name, value) in object {
-                    let declared =
-                        node.kind() != Kind::Object || node.field(name).is_some() || node.additional().is_some() || is_open(node);
-                    self.look_below(&[".", name], declared.then(|| of.field(name).0), value);
+                    let declared = node.kind() != Kind::Object
+                        || node.field(name).is_some()
+                        || node.additional().is_some()
+                        || allows_unknown_fields(node);
+                    self.check_child(&[".", name], declared.then(|| of.field(name).0), value);
                 }
             }
-            Value::Array(list) => self.look_at_list(of, list, &of.shape(value)),
+            Value::Array(list) => self.check_list(of, list, &of.shape(value)),
             _ => {}
         }
     }
 
-    fn look_at_list(&mut self, of: Type<'_>, list: &[Value], shape: &Shape<'_>) {
+    fn check_list(&mut self, of: Type<'_>, list: &[Value], shape: &MergeShape<'_>) {
         let element = Some(of.element());
-        if matches!(shape, Shape::Leaf) {
+        if matches!(shape, MergeShape::Leaf) {
             for (i, value) in list.iter().enumerate() {
-                self.look_below(&["[", &i.to_string(), "]"], element, value);
+                self.check_child(&["[", &i.to_string(), "]"], element, value);
             }
             return;
         }
-        let steps = match steps(shape, list) {
-            Ok(steps) => steps,
+        let path_elements = match list_elements(shape, list) {
+            Ok(path_elements) => path_elements,
             Err(why) => return self.add(&why),
         };
-        let mut seen = HashSet::with_capacity(steps.len());
-        for (step, value) in steps.iter().zip(list) {
-            if seen.insert(step) {
-                self.look_below(&[&display(step)], element, value);
+        let mut seen = HashSet::with_capacity(path_elements.len());
+        for (path_element, value) in path_elements.iter().zip(list) {
+            if seen.insert(path_element) {
+                self.check_child(&[&display(path_element)], element, value);
             } else {
-                self.add(&format!("duplicate entries for key {}", display(step)));
+                self.add(&format!("duplicate entries for key {}", display(path_element)));
             }
         }
     }
 }
 
-/// Whether fields that are not declared are kept: no properties at all, or said so.
-fn is_open(node: Node<'_>) -> bool {
+/// Whether undeclared fields are allowed: the schema preserves them, or declares no properties.
+fn allows_unknown_fields(node: Node<'_>) -> bool {
     node.preserve_unknown() || !node.has_fields()
 }
 
-fn wrong_kind(node: Node<'_>, value: &Value) -> Option<String> {
+fn type_error(node: Node<'_>, value: &Value) -> Option<String> {
     let fits = match (node.kind(), value) {
         (_, Value::Null) | (Kind::Any, _) => true,
         (Kind::Object, v) => v.is_object(),

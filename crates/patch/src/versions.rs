@@ -1,4 +1,4 @@
-//! Entries of managed fields name a version, and speak of the object as that version shows it.
+//! Managed fields across API versions. Each entry's paths refer to the object in that entry's version.
 
 use std::collections::HashMap;
 
@@ -6,33 +6,35 @@ use serde_json::Value;
 use tricorn_meta::json::equal;
 use tricorn_schema::Node;
 
-use crate::apply::never_owned;
-use crate::compare::{Changes, compare};
-use crate::fields::FieldSet;
-use crate::managed::Writer;
-use crate::prune::keep;
+use crate::compare::{Comparison, compare, never_owned};
+use crate::fieldpath::FieldSet;
+use crate::managed_fields::Writer;
+use crate::prune::retain_only;
 use crate::typed::{Type, to_set};
 
-/// The versions in which a kind is served.
+/// Provides the schemas of a kind's served versions, and converts between them.
+// RENAME: VersionConverter
 pub trait Versions {
-    /// The type of the kind's objects in a version; `None` if it is not served in it.
+    /// The schema for a version; `None` if the version is not served.
     fn node(&self, api_version: &str) -> Option<Node<'_>>;
 
-    /// An object in another version that is served, with nothing filled in.
+    /// Converts an object to another served version, without defaulting.
     fn convert(&self, object: &Value, api_version: &str) -> Value;
 }
 
-/// A kind in the version that a write is in, with those that others may have written in. A [`Node`] alone is a kind of one version.
+/// The schema of a kind in the version being written, with access to its other versions. A bare schema converts into a kind with a single
+/// version.
 #[derive(Clone, Copy)]
+// RENAME: VersionedSchema
 pub struct Versioned<'a> {
     pub(crate) node: Node<'a>,
     versions: &'a dyn Versions,
 }
 
-/// No other version.
-struct Alone;
+/// The converter for a kind with only one version.
+struct SingleVersion;
 
-impl Versions for Alone {
+impl Versions for SingleVersion {
     fn node(&self, _api_version: &str) -> Option<Node<'_>> {
         None
     }
@@ -44,84 +46,84 @@ impl Versions for Alone {
 
 impl<'a> From<Node<'a>> for Versioned<'a> {
     fn from(node: Node<'a>) -> Self {
-        Self { node, versions: &Alone }
+        Self { node, versions: &SingleVersion }
     }
 }
 
 impl<'a> Versioned<'a> {
-    /// The kind with this type in the version that the write is in.
+    /// `node` is the schema of the version being written.
     pub fn new(node: Node<'a>, versions: &'a dyn Versions) -> Self {
         Self { node, versions }
     }
 
-    /// The type that the objects have for an owner who wrote in `api_version`; `None` if the kind is no longer served in it.
-    pub(crate) fn seen_in(self, api_version: &str, writer: &Writer<'_>) -> Option<Type<'a>> {
+    /// The type of the object in `api_version`; `None` if that version is no longer served.
+    pub(crate) fn for_version(self, api_version: &str, writer: &Writer<'_>) -> Option<Type<'a>> {
         let node = if api_version == writer.api_version { Some(self.node) } else { self.versions.node(api_version) };
         node.map(Type::Known)
     }
 
-    /// What differs between two objects of the writer's version for an owner who wrote in another one.
-    pub(crate) fn compared(self, api_version: &str, old: &Value, new: &Value) -> Option<Changes> {
+    /// Converts two objects from the writer's version to `api_version`, and compares them there.
+    pub(crate) fn compare_in_version(self, api_version: &str, old: &Value, new: &Value) -> Option<Comparison> {
         let node = self.versions.node(api_version)?;
         let [old, new] = [old, new].map(|object| self.versions.convert(object, api_version));
         Some(compare(Type::Known(node), &old, &new))
     }
 
-    /// The paths that lead, in the writer's version, to what `set` has of the object in `api_version`.
-    pub(crate) fn translated(self, set: FieldSet, api_version: &str, object: &Value, writer: &Writer<'_>) -> FieldSet {
+    /// Translates `set` from `api_version` to the writer's version.
+    pub(crate) fn translate_set(self, set: FieldSet, api_version: &str, object: &Value, writer: &Writer<'_>) -> FieldSet {
         if api_version == writer.api_version {
             return set;
         }
         let Some(node) = self.versions.node(api_version) else { return FieldSet::default() };
         let mut part = self.versions.convert(object, api_version);
-        if is_renamed(object, &part) {
+        if differs_only_in_api_version(object, &part) {
             return set;
         }
-        keep(Type::Known(node), &mut part, set);
+        retain_only(Type::Known(node), &mut part, set);
         let mut set = to_set(Type::Known(self.node), &self.versions.convert(&part, writer.api_version));
         set.subtract(&never_owned());
         set
     }
 }
 
-/// Whether an object looks the same in both versions: they differ in nothing but their names.
-fn is_renamed(object: &Value, other: &Value) -> bool {
+/// Whether the two objects are equal except for `apiVersion`.
+fn differs_only_in_api_version(object: &Value, other: &Value) -> bool {
     let (Some(object), Some(other)) = (object.as_object(), other.as_object()) else { return false };
     let is_there = |name: &str, value: &Value| name == "apiVersion" || other.get(name).is_some_and(|other| equal(value, other));
     object.len() == other.len() && object.iter().all(|(name, value)| is_there(name, value))
 }
 
-/// What a write takes from its other owners.
-pub(crate) struct Moved {
-    /// What is there now and was not, or was another.
-    pub(crate) taken: FieldSet,
-    /// What is there no longer.
+/// The fields that a write takes from other managers.
+pub(crate) struct OwnershipChange {
+    /// Added or modified fields.
+    pub(crate) changed: FieldSet,
+    /// Removed fields.
     pub(crate) removed: FieldSet,
 }
 
-impl From<Changes> for Moved {
-    fn from(mut changes: Changes) -> Self {
-        Self { taken: changes.taken(), removed: changes.removed }
+impl From<Comparison> for OwnershipChange {
+    fn from(mut changes: Comparison) -> Self {
+        Self { changed: changes.take_changed(), removed: changes.removed }
     }
 }
 
-/// What a write takes, as each version shows it.
-pub(crate) struct Moves<'a> {
-    /// The writer's version, in which most owners wrote, and what is taken there.
+/// The ownership change of a write in each API version, computed on demand.
+pub(crate) struct OwnershipChanges<'a> {
+    /// The writer's version, which most entries have. `own` is the change in this version.
     api_version: &'a str,
-    own: Moved,
-    others: &'a dyn Fn(&str) -> Option<Moved>,
-    known: HashMap<String, Option<Moved>>,
+    own: OwnershipChange,
+    others: &'a dyn Fn(&str) -> Option<OwnershipChange>,
+    known: HashMap<String, Option<OwnershipChange>>,
 }
 
-impl<'a> Moves<'a> {
-    /// `own` is in the writer's version; `others` is asked once for each other one.
-    pub(crate) fn new(writer: &Writer<'a>, own: Moved, others: &'a dyn Fn(&str) -> Option<Moved>) -> Self {
+impl<'a> OwnershipChanges<'a> {
+    /// `own` is the change in the writer's version. `others` is called at most once for each other version.
+    pub(crate) fn new(writer: &Writer<'a>, own: OwnershipChange, others: &'a dyn Fn(&str) -> Option<OwnershipChange>) -> Self {
         Self { api_version: writer.api_version, own, others, known: HashMap::new() }
     }
 
     /// `None` if the kind is no longer served in the version.
-    pub(crate) fn seen_in(&mut self, api_version: &str) -> Option<&Moved> {
+    pub(crate) fn for_version(&mut self, api_version: &str) -> Option<&OwnershipChange> {
         if api_version == self.api_version {
             return Some(&self.own);
         }

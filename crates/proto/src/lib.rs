@@ -1,9 +1,8 @@
-//! Wire types: what travels between Tricorn's parts and to the outside, generated from the `.proto` files in
-//! the workspace's `proto/` folder. It knows tags and field names, and must never know what they mean: no
-//! behaviour, no sockets of its own, no state.
+//! Protobuf messages and gRPC services, generated from the `.proto` files in the workspace's `proto/` folder. This crate must not contain
+//! behaviour or state.
 //!
-//! Adding a file under `proto/` is enough for it to be compiled; a module below makes its package visible.
-//! All `bytes` fields are [`bytes::Bytes`], so that a value is shared and not copied on its way through.
+//! Every file under `proto/` is compiled, and a `package!` below exports its package. All `bytes` fields are [`bytes::Bytes`], so values
+//! are shared instead of copied.
 
 /// Declares a module that holds the generated code of one protobuf package.
 macro_rules! package {
@@ -16,8 +15,7 @@ macro_rules! package {
     };
 }
 
-/// What describes etcd's messages and services to a program that handles them without knowing them: an encoded
-/// `FileDescriptorSet`.
+/// An encoded `FileDescriptorSet` of etcd's messages and services, for code that handles them by reflection.
 pub const ETCD_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/etcd.descriptors"));
 
 package!(
@@ -36,7 +34,7 @@ package!(
     "etcdserverpb"
 );
 package!(
-    /// The quota of the database, as clients see it.
+    /// The client API for the database quota.
     tricornpb,
     "tricornpb"
 );
@@ -51,12 +49,12 @@ package!(
     "v3electionpb"
 );
 package!(
-    /// What the members of one store say to each other, and what they keep in their logs.
+    /// The peer protocol between store members, and the entries of their Raft logs.
     peer,
     "peer"
 );
 package!(
-    /// The files of an etcd, and what members say to each other while they take those over.
+    /// etcd's on-disk formats, and the peer messages for taking over an etcd cluster's data.
     takeover,
     "takeover"
 );
@@ -66,7 +64,7 @@ package!(
     "runtime.v1"
 );
 package!(
-    /// Plug-ins of key management services, and what is encrypted with their help.
+    /// The KMS v2 plugin API, and the format of the objects that it encrypts.
     kms,
     "v2"
 );

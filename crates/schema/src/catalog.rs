@@ -1,4 +1,4 @@
-//! The built-in resources, and the types that their objects have.
+//! The catalog of built-in resources and their schemas.
 
 use std::sync::LazyLock;
 
@@ -6,15 +6,15 @@ use crate::node::{Definitions, Node, Written};
 use ahash::HashMap;
 use tricorn_meta::{GroupVersionKind, gvk};
 
-/// All verbs, as `*` in the table stands for.
+/// The verbs that `*` stands for in the table.
 const ALL_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
-/// Something below an object that has verbs of its own: `pods/log`, `deployments/scale`.
+/// A subresource, such as `pods/log` or `deployments/scale`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subresource {
     /// Its name, such as `status`.
     pub name: String,
-    /// The kind that it takes and gives.
+    /// The kind of its requests and responses.
     pub kind: GroupVersionKind,
     /// Its verbs.
     pub verbs: Vec<String>,
@@ -27,9 +27,9 @@ pub struct Resource {
     pub group: String,
     /// Version, such as `v1`.
     pub version: String,
-    /// Its name in paths, such as `pods`.
+    /// The plural name used in URL paths, such as `pods`.
     pub plural: String,
-    /// Its name for one object, such as `pod`.
+    /// The singular name, such as `pod`.
     pub singular: String,
     /// The kind of its objects, such as `Pod`.
     pub kind: String,
@@ -41,7 +41,7 @@ pub struct Resource {
     pub short_names: Vec<String>,
     /// The categories it is listed under, such as `all`.
     pub categories: Vec<String>,
-    /// What is below its objects.
+    /// Its subresources.
     pub subresources: Vec<Subresource>,
     /// The version in which its objects are stored.
     pub storage_version: String,
@@ -60,7 +60,7 @@ impl Resource {
         GroupVersionKind::new(&*self.group, &*self.version, &*self.kind)
     }
 
-    /// What is below its objects under this name.
+    /// Looks up a subresource by name.
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
         self.subresources.iter().find(|s| s.name == name)
     }
@@ -70,12 +70,12 @@ impl Resource {
         self.verbs.iter().any(|v| v == verb)
     }
 
-    /// Whether its version is a beta. Built-in ones are served only on request.
+    /// Whether this is a beta version. Built-in beta resources are served only if enabled.
     pub fn is_beta(&self) -> bool {
         self.version.contains("beta")
     }
 
-    /// Whether a deletion answers what was deleted, and not only that it was.
+    /// Whether a delete returns the deleted object instead of a `Status`.
     pub fn returns_deleted(&self) -> bool {
         self.schema().is_some()
             && match self.group.as_str() {
@@ -94,7 +94,7 @@ impl Resource {
             }
     }
 
-    /// The type of its objects, when it is built in.
+    /// The schema of its objects, if it is built in.
     pub fn schema(&self) -> Option<Node<'static>> {
         definitions().node(&self.definition)
     }
@@ -109,7 +109,7 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// The resource that a path names.
+    /// Looks up a resource by group, version and plural name.
     pub fn resource(&self, group: &str, version: &str, plural: &str) -> Option<&Resource> {
         let key = (group.to_owned(), version.to_owned(), plural.to_owned());
         self.by_path.get(&key).map(|at| &self.resources[*at])
@@ -120,7 +120,7 @@ impl Catalog {
         self.by_kind.get(kind).map(|at| &self.resources[*at])
     }
 
-    /// All resources, groups and versions together and in the order of the table.
+    /// All resources, in table order, which groups them by group and version.
     pub fn resources(&self) -> std::slice::Iter<'_, Resource> {
         self.resources.iter()
     }
@@ -179,7 +179,7 @@ impl Catalog {
     }
 }
 
-/// Objects of a group with several versions are stored in one of them.
+/// The storage version. Only `autoscaling` serves more than one version.
 fn storage_version<'a>(group: &str, version: &'a str) -> &'a str {
     if group == "autoscaling" { "v2" } else { version }
 }
@@ -208,40 +208,40 @@ pub fn catalog() -> &'static Catalog {
     &CATALOG
 }
 
-/// Tables of what the types do not say themselves; each explains its lines.
-pub(crate) const MERGE: &str = include_str!("../tables/merge");
-pub(crate) const FIELDS: &str = include_str!("../tables/fields");
+/// Tables with the facts that the generated schemas lack. Each has a header that explains its format.
+pub(crate) const MERGE_TABLE: &str = include_str!("../tables/merge");
+pub(crate) const FIELDS_TABLE: &str = include_str!("../tables/fields");
 
-/// The lines of such a table: a type, a word, and the rest.
-pub(crate) fn facts(table: &str) -> impl Iterator<Item = (&str, &str, &str)> {
+/// Splits each table row into its type name, second column and remainder.
+pub(crate) fn table_rows(table: &str) -> impl Iterator<Item = (&str, &str, &str)> {
     table.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
         let mut parts = line.splitn(3, ' ');
         Some((parts.next()?, parts.next()?, parts.next()?))
     })
 }
 
-/// The types of the built-in kinds and all that they are made of.
+/// The schemas of the built-in kinds and all the types that they refer to.
 pub fn definitions() -> &'static Definitions {
     static DEFINITIONS: LazyLock<Definitions> = LazyLock::new(|| {
         let stripped = include_bytes!(concat!(env!("OUT_DIR"), "/definitions.json"));
-        // The build wrote it; what cannot be read is an empty set, which the tests below would not pass.
+        // The build script wrote this JSON. A parse failure would give an empty set and fail the tests below.
         let document = serde_json::from_slice(stripped).unwrap_or_default();
         let mut definitions = Definitions::from_openapi(&document);
-        for (type_name, field, words) in facts(MERGE) {
+        for (type_name, field, words) in table_rows(MERGE_TABLE) {
             definitions.set_merging(type_name, field, &words.split(' ').collect::<Vec<_>>());
         }
-        // It is what it is to its writer, and nobody else's in part.
+        // A RawExtension is opaque, so one manager owns all of it.
         definitions.set_merging("io.k8s.apimachinery.pkg.runtime.RawExtension", ".", &["map=atomic"]);
-        // Charts leave the names of pull secrets empty, and these are keys.
+        // Helm charts leave the names of image pull secrets empty, and the name is the list key.
         definitions.set_merging("io.k8s.api.core.v1.LocalObjectReference", "name", &["default="]);
-        for (type_name, when, fields) in facts(FIELDS) {
+        for (type_name, when, fields) in table_rows(FIELDS_TABLE) {
             let written = match when {
                 "always" => Written::Always,
                 "nonzero" => Written::Nonzero,
-                "null" => Written::OrNull,
+                "null" => Written::NullIfEmpty,
                 _ => continue,
             };
-            fields.split(' ').for_each(|field| definitions.set_written(type_name, field, written));
+            fields.split(' ').for_each(|field| definitions.set_presence(type_name, field, written));
         }
         definitions
     });

@@ -1,4 +1,4 @@
-//! Discovery: what the API serves, in the old form (`/api`, `/apis`, `/apis/GROUP/VERSION`) and in the aggregated one.
+//! Discovery documents, in the legacy form (`/api`, `/apis`, `/apis/GROUP/VERSION`) and the aggregated form.
 
 use serde_json::{Value, json};
 
@@ -32,7 +32,7 @@ pub fn api_resource_list<'a>(group: &str, version: &str, resources: impl Iterato
     }
     let mut list = json!({"kind": "APIResourceList", "groupVersion": gvk::join_api_version(group, version), "resources": listed});
     if !group.is_empty() {
-        // The core group's list is older than the field.
+        // Upstream omits `apiVersion` for the core group, for compatibility.
         list["apiVersion"] = json!("v1");
     }
     list
@@ -48,7 +48,7 @@ fn resource_entry(resource: &Resource) -> Value {
     if !resource.categories.is_empty() {
         entry["categories"] = json!(resource.categories);
     }
-    // What cannot be watched is not stored.
+    // Resources that cannot be watched are not stored.
     if resource.has_verb("watch") {
         entry["storageVersionHash"] = json!(storage_version_hash(resource));
     }
@@ -67,10 +67,10 @@ fn subresource_entry(resource: &Resource, sub: &Subresource) -> Value {
     entry
 }
 
-/// A short text that changes when the stored form of a resource does: the same that upstream has for the same form.
+/// A hash that changes with the storage version of a resource, computed like upstream's.
 fn storage_version_hash(resource: &Resource) -> String {
     use base64::Engine;
-    // Events are stored as the core group's, whatever group they came through.
+    // Events of both groups are stored as core Events.
     let group = if resource.group == "events.k8s.io" { "" } else { &resource.group };
     let hash = Sha256::digest(format!("{group}/{}/{}", resource.storage_version, resource.kind));
     base64::engine::general_purpose::STANDARD.encode(&hash[..8])
@@ -99,7 +99,7 @@ pub fn aggregated<'a>(groups: &[(&str, Vec<&str>)], resources: impl Iterator<Ite
 }
 
 fn aggregated_resource(resource: &Resource) -> Value {
-    // Built-in resources leave out their own group and version, custom ones say them.
+    // Built-in resources omit their own group and version, and custom resources include them.
     let builtin = catalog().kind(&resource.gvk()).is_some();
     let response = |kind: &GroupVersionKind| {
         let own = builtin && (&kind.group, &kind.version) == (&resource.group, &resource.version);
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_two_forms_say_the_same() {
+    fn legacy_and_aggregated_discovery_agree() {
         let groups = catalog().groups();
         let all = aggregated(&groups, catalog().resources());
         let counted: usize = all["items"]
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn stored_forms_have_the_hashes_of_upstream() {
+    fn storage_version_hashes_match_upstream() {
         let hash = |group: &str, version: &str, name: &str| {
             let list = api_resource_list(group, version, catalog().resources());
             let found = list["resources"].as_array().into_iter().flatten().find(|resource| resource["name"] == name);

@@ -1,17 +1,18 @@
-//! Field selectors: which fields of a kind can be selected by, and what they hold.
+//! The fields of each kind that field selectors support, and their values.
 
 use serde_json::Value;
 
 const META: [&str; 2] = ["metadata.name", "metadata.namespace"];
 
-/// The fields a kind can be selected by. Kinds that say so themselves leave out the namespace where they have none.
+/// The selectable fields of a kind. Cluster-scoped kinds with their own list omit the namespace.
+// RENAME: selectable_fields
 pub fn supported(group: &str, kind: &str) -> &'static [&'static str] {
     match (group, kind) {
         ("", "Pod") => &[
             "metadata.name",
             "metadata.namespace",
             "spec.nodeName",
-            // What old clients call the node's name.
+            // A legacy alias of `spec.nodeName`.
             "spec.host",
             "spec.restartPolicy",
             "spec.schedulerName",
@@ -63,7 +64,8 @@ pub fn supported(group: &str, kind: &str) -> &'static [&'static str] {
     }
 }
 
-/// Why a kind cannot be selected by a field: in the words of the kind, if it has any.
+/// Upstream's error message for an unsupported field, which varies by kind.
+// RENAME: unsupported_field_message
 pub fn refusal(group: &str, kind: &str, field: &str) -> String {
     match kind {
         "Job" => format!("field label {field:?} not supported for Job"),
@@ -75,8 +77,8 @@ pub fn refusal(group: &str, kind: &str, field: &str) -> String {
     }
 }
 
-/// What a field holds as field selectors compare it: empty where it is not set. `None` when the kind cannot be selected by it.
-/// `at` says what the object has at a dotted path: null for nothing.
+/// The value of a field for selector matching: empty if it is unset, and `None` if it is not selectable. `at` returns the object's value at
+/// a dotted path, or null.
 pub fn value(group: &str, kind: &str, path: &str, at: impl Fn(&str) -> Value) -> Option<String> {
     if !supported(group, kind).contains(&path) {
         return None;
@@ -85,7 +87,7 @@ pub fn value(group: &str, kind: &str, path: &str, at: impl Fn(&str) -> Value) ->
     Some(match (kind, path) {
         ("Node", "spec.unschedulable") | ("Pod", "spec.hostNetwork") => (at(path) == true).to_string(),
         ("Pod", "spec.host") => compared(at("spec.nodeName")),
-        // Upstream takes this field, and has nothing in it.
+        // Upstream accepts this field but never populates it.
         ("Pod", "status.podIPs") => String::new(),
         ("ReplicationController", "status.replicas") => number(path),
         ("Job", "status.successful") => number("status.succeeded"),
@@ -97,7 +99,8 @@ pub fn value(group: &str, kind: &str, path: &str, at: impl Fn(&str) -> Value) ->
     })
 }
 
-/// Any value as field selectors compare it.
+/// Converts a JSON value to the string that field selectors compare.
+// RENAME: to_selector_value
 pub fn compared(value: Value) -> String {
     match value {
         Value::String(text) => text,
@@ -127,8 +130,8 @@ mod tests {
     }
 
     #[test]
-    fn every_field_is_where_its_kind_has_it() {
-        // These are no paths; the test above has them.
+    fn every_selectable_field_exists_in_the_schema() {
+        // These are computed, and covered by the test above.
         let computed = ["spec.host", "status.podIPs", "status.successful", "source"];
         for resource in crate::catalog().resources().filter(|resource| resource.has_verb("list")) {
             for path in supported(&resource.group, &resource.kind).iter().filter(|path| !computed.contains(path)) {
@@ -146,13 +149,13 @@ mod tests {
     }
 
     #[test]
-    fn kinds_refuse_fields_in_their_own_words() {
+    fn unsupported_field_messages_match_upstream() {
         let only_meta = |field: &str| format!("{field:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\"");
         let cases = [
             ("", "Node", "metadata.namespace", "field label not supported: metadata.namespace".to_owned()),
             ("", "Namespace", "name", "field label not supported: name".to_owned()),
             ("", "PersistentVolumeClaim", "name", only_meta("name")),
-            // The documentation says otherwise; no release has it.
+            // Upstream documents this field, but no release supports it.
             ("apps", "ReplicaSet", "status.replicas", only_meta("status.replicas")),
             ("batch", "Job", "status.succeeded", "field label \"status.succeeded\" not supported for Job".to_owned()),
             ("certificates.k8s.io", "CertificateSigningRequest", "spec.username", "field label not supported: spec.username".to_owned()),

@@ -1,100 +1,110 @@
-//! Whether values are of the types that their fields have, in the words of the decoder that clients know.
+//! Type-checks objects against their schema, with the error messages of Go's JSON decoder.
 
 use std::ops::ControlFlow;
 
 use serde_json::Value;
 use tricorn_meta::Timestamp;
 
+use crate::lazy_path::LazyPath;
 use crate::node::{Kind, Node};
-use crate::normal::{bytes_of, quantity_of};
-use crate::trail::Trail;
+use crate::normalization::{decode_base64, parse_quantity};
 
-/// How deep objects may nest.
-pub const DEPTH_MAX: usize = 100;
+/// The maximum nesting depth of an object.
+pub const MAX_DEPTH: usize = 100;
 
-/// The last moment that clients in Rust can read. Scheduler, controllers and kubelet are such, and one object that they cannot read spoils its whole list.
-const LAST_SECOND: i64 = 253_402_207_200;
-/// The first one that protobuf carries.
-const FIRST_SECOND: i64 = -62_135_596_800;
+/// The latest time that Rust clients can decode. The scheduler, controllers and kubelet are such clients, and one undecodable object would
+/// break their whole list.
+const MAX_UNIX_SECONDS: i64 = 253_402_207_200;
+/// The earliest time that protobuf can encode.
+const MIN_UNIX_SECONDS: i64 = -62_135_596_800;
 
-/// The type of a schema in a definition. Those whose names go on from there are a schema or something else.
+/// The type of a CRD schema. Types with this prefix are unions of a schema and something else.
 const SCHEMA: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
 
-/// A value that cannot be read.
+/// A value that does not have the type of its field.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME: TypeMismatch
 pub struct Mismatch {
-    /// Where, such as `spec.containers[0].image`.
+    /// The field path, such as `spec.containers[0].image`.
     pub path: String,
-    /// Why, such as `json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32`.
+    /// The JSON decoder's message, such as `json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32`.
     pub reason: String,
-    /// Why, in the words of the converter that strategic patches go through, such as `unrecognized type: int32`.
+    /// The message of the unstructured converter, which strategic merge patches use, such as `unrecognized type: int32`.
     pub conversion: String,
 }
 
-/// The first value that is of the wrong type, nulls aside, or nests too deep.
+/// Finds the first non-null value that has the wrong type or nests too deeply.
+// RENAME: find_type_mismatch
 pub fn mismatch(node: Node<'_>, value: &Value) -> Option<Mismatch> {
-    walk(node, value, &Trail::Root, true, 0).break_value()
+    walk(node, value, &LazyPath::Root, true, 0).break_value()
 }
 
-/// The same for an object of a custom kind, in which only metadata have types that are read.
+/// The same check for a custom resource, in which only the metadata is decoded into Go types.
+// RENAME: find_custom_type_mismatch
 pub fn mismatch_of_custom(node: Node<'_>, value: &Value) -> Option<Mismatch> {
-    walk(node, value, &Trail::Root, false, 0).break_value()
+    walk(node, value, &LazyPath::Root, false, 0).break_value()
 }
 
-/// Looks at a value and all that is in it. What is not read may have any type, but not any depth.
-fn walk(node: Node<'_>, value: &Value, trail: &Trail<'_>, is_read: bool, depth: usize) -> ControlFlow<Mismatch> {
-    let node = if node.kind() == Kind::Any { meant(node, value).unwrap_or(node) } else { node };
-    let too_deep = depth > DEPTH_MAX;
-    let why = if too_deep { Some("json: exceeded max depth".to_owned()) } else { is_read.then(|| wrong(node, value, trail)).flatten() };
+/// Checks a value recursively. Without `check_types`, only the depth is checked.
+fn walk(node: Node<'_>, value: &Value, location: &LazyPath<'_>, check_types: bool, depth: usize) -> ControlFlow<Mismatch> {
+    let node = if node.kind() == Kind::Any { resolve_schema_union(node, value).unwrap_or(node) } else { node };
+    let too_deep = depth > MAX_DEPTH;
+    let why = if too_deep {
+        Some("json: exceeded max depth".to_owned())
+    } else {
+        check_types.then(|| decode_error(node, value, location)).flatten()
+    };
     if let Some(reason) = why {
-        let conversion = conversion(node, value).unwrap_or_else(|| reason.clone());
-        return ControlFlow::Break(Mismatch { path: trail.path(), reason, conversion });
+        let conversion = conversion_error(node, value).unwrap_or_else(|| reason.clone());
+        return ControlFlow::Break(Mismatch { path: location.path(), reason, conversion });
     }
     match (value, node.items()) {
-        (Value::Object(map), _) => map.iter().try_for_each(|(key, value)| match trail.enter(node, key) {
-            Some((inner, of)) => walk(of, value, &inner, is_read || (depth == 0 && key == "metadata"), depth + 1),
+        (Value::Object(map), _) => map.iter().try_for_each(|(key, value)| match location.enter(node, key) {
+            Some((inner, of)) => walk(of, value, &inner, check_types || (depth == 0 && key == "metadata"), depth + 1),
             None => ControlFlow::Continue(()),
         }),
         (Value::Array(items), Some(of)) => {
-            items.iter().enumerate().try_for_each(|(index, item)| walk(of, item, &Trail::Index(trail, index), is_read, depth + 1))
+            items.iter().enumerate().try_for_each(|(index, item)| walk(of, item, &LazyPath::Index(location, index), check_types, depth + 1))
         }
         _ => ControlFlow::Continue(()),
     }
 }
 
-/// A place as Go's decoder names it: the innermost structure, and the fields that led there.
-fn place(trail: &Trail<'_>) -> String {
-    let fields = trail.steps().filter_map(|step| if let Trail::Field(_, name, of) = step { Some((name, of)) } else { None });
+/// Names a field like Go's decoder: the innermost struct, then the field names from the root.
+fn go_field_name(location: &LazyPath<'_>) -> String {
+    let fields = location.segments().filter_map(|segment| if let LazyPath::Field(_, name, of) = segment { Some((name, of)) } else { None });
     let (names, structures): (Vec<_>, Vec<_>) = fields.unzip();
     match structures.last() {
-        Some(innermost) => format!("Go struct field {}.{}", short(innermost.type_name().unwrap_or_default()), names.join(".")),
+        Some(innermost) => format!("Go struct field {}.{}", short_name(innermost.type_name().unwrap_or_default()), names.join(".")),
         None => "Go value".to_owned(),
     }
 }
 
-/// Why a value cannot be read.
-fn wrong(node: Node<'_>, value: &Value, trail: &Trail<'_>) -> Option<String> {
-    let unfit = |wanted: String, found: String| Some(format!("json: cannot unmarshal {found} into {} of type {wanted}", place(trail)));
+/// The decoder's error for this value, if any.
+fn decode_error(node: Node<'_>, value: &Value, location: &LazyPath<'_>) -> Option<String> {
+    let cannot_unmarshal =
+        |wanted: String, found: String| Some(format!("json: cannot unmarshal {found} into {} of type {wanted}", go_field_name(location)));
     match (node.kind(), value) {
         (_, Value::Null) | (Kind::Any, _) => None,
         (Kind::Object, Value::Object(_)) | (Kind::Array, Value::Array(_)) | (Kind::Boolean, Value::Bool(_)) => None,
         (Kind::Number, Value::Number(_)) => None,
-        (Kind::String, Value::String(text)) => not_of_format(node.format().unwrap_or_default(), text),
+        (Kind::String, Value::String(text)) => format_error(node.format().unwrap_or_default(), text),
         (Kind::Integer, Value::Number(number)) => {
             let wide = node.format() != Some("int32");
             let fits = number.as_i64().is_some_and(|n| wide || i32::try_from(n).is_ok());
-            if fits { None } else { unfit(type_of(node), format!("number {number}")) }
+            if fits { None } else { cannot_unmarshal(go_type(node), format!("number {number}")) }
         }
         (Kind::IntOrString, Value::String(_)) => None,
         (Kind::IntOrString, Value::Number(number)) if number.as_i64().is_some_and(|n| i32::try_from(n).is_ok()) => None,
-        (Kind::IntOrString, Value::Number(number)) => unfit("int32".to_owned(), format!("number {number}")),
-        (Kind::Quantity, value) => not_a_quantity(value),
-        (_, value) => unfit(type_of(node), json_type(value).to_owned()),
+        (Kind::IntOrString, Value::Number(number)) => cannot_unmarshal("int32".to_owned(), format!("number {number}")),
+        (Kind::Quantity, value) => quantity_error(value),
+        (_, value) => cannot_unmarshal(go_type(node), json_type(value).to_owned()),
     }
 }
 
-/// Which of its types a value has that may be a schema or something else; `None`: it is a boolean where it may be, or no such value at all.
-fn meant(node: Node<'_>, value: &Value) -> Option<Node<'static>> {
+/// For a union such as `JSONSchemaPropsOrBool`, the alternative that `value` has. `None` for a permitted boolean, or if `node` is no such
+/// union.
+fn resolve_schema_union(node: Node<'_>, value: &Value) -> Option<Node<'static>> {
     let other = node.type_name()?.strip_prefix(SCHEMA)?;
     let schema = crate::definitions().node(SCHEMA)?;
     match (other, value) {
@@ -106,22 +116,22 @@ fn meant(node: Node<'_>, value: &Value) -> Option<Node<'static>> {
 }
 
 /// The last part of a type's name.
-fn short(name: &str) -> &str {
+fn short_name(name: &str) -> &str {
     name.rsplit('.').next().unwrap_or_default()
 }
 
-/// A type as Go writes it.
-fn type_of(node: Node<'_>) -> String {
+/// The Go name of a type.
+fn go_type(node: Node<'_>) -> String {
     match node.kind() {
         Kind::Object => match (node.type_name(), node.additional()) {
             (Some(name), _) => {
                 let package = name.rsplit('.').nth(1).unwrap_or_default();
-                format!("{package}.{}", short(name))
+                format!("{package}.{}", short_name(name))
             }
-            (None, Some(of)) => format!("map[string]{}", type_of(of)),
+            (None, Some(of)) => format!("map[string]{}", go_type(of)),
             (None, None) => "map[string]interface {}".to_owned(),
         },
-        Kind::Array => format!("[]{}", node.items().map_or_else(|| "interface {}".to_owned(), type_of)),
+        Kind::Array => format!("[]{}", node.items().map_or_else(|| "interface {}".to_owned(), go_type)),
         Kind::String if node.format() == Some("byte") => "[]uint8".to_owned(),
         Kind::String => "string".to_owned(),
         Kind::Boolean => "bool".to_owned(),
@@ -134,8 +144,8 @@ fn type_of(node: Node<'_>) -> String {
     }
 }
 
-/// Why a value cannot be made a field by way of Go's reflection; `None`: its type reads itself, and says what the decoder says.
-fn conversion(node: Node<'_>, value: &Value) -> Option<String> {
+/// The unstructured converter's error for this value. `None` if the type decodes itself, in which case the decoder's message applies.
+fn conversion_error(node: Node<'_>, value: &Value) -> Option<String> {
     let found = match value {
         Value::Null => return None,
         Value::Bool(_) => "bool",
@@ -145,18 +155,18 @@ fn conversion(node: Node<'_>, value: &Value) -> Option<String> {
         Value::Array(_) => "slice",
         Value::Object(_) => "map",
     };
-    let wanted = type_of(node);
+    let wanted = go_type(node);
     Some(match (node.kind(), found) {
         (Kind::Any | Kind::IntOrString | Kind::Quantity, _) | (Kind::Integer, "int64") => return None,
         (Kind::String, "string") if node.format() == Some("byte") => {
-            format!("error decoding from json: {}", not_of_format("byte", value.as_str().unwrap_or_default())?)
+            format!("error decoding from json: {}", format_error("byte", value.as_str().unwrap_or_default())?)
         }
         (Kind::String, _) if node.format() == Some("date-time") => return None,
         (Kind::String, _) if node.format() == Some("byte") => format!("cannot restore slice from {found}"),
         (Kind::Array, _) => format!("cannot restore slice from {found}"),
         (Kind::Object, _) if node.additional().is_some() => format!("cannot restore map from {found}"),
         (Kind::Object, _) => format!("cannot restore struct from: {found}"),
-        // Go turns numbers into letters, and fractions into whole numbers, where it is let.
+        // Go's reflection could convert these, so upstream rejects them explicitly.
         (Kind::String, "int64") | (Kind::Integer, "float64") => format!("cannot convert {found} to {wanted}"),
         _ => format!("unrecognized type: {wanted}"),
     })
@@ -174,18 +184,18 @@ fn json_type(value: &Value) -> &'static str {
     }
 }
 
-/// Why a text is not what its format says.
-fn not_of_format(format: &str, text: &str) -> Option<String> {
+/// The error for a string that does not have its format.
+fn format_error(format: &str, text: &str) -> Option<String> {
     match format {
         "byte" => {
             let plain = |b: u8| b.is_ascii_alphanumeric() || b"+/=".contains(&b);
             let at = text.bytes().position(|b| !plain(b) && !b"\n\r".contains(&b)).unwrap_or(text.len());
-            bytes_of(text).is_none().then(|| format!("illegal base64 data at input byte {at}"))
+            decode_base64(text).is_none().then(|| format!("illegal base64 data at input byte {at}"))
         }
         "date-time" => match Timestamp::parse(text) {
-            None => Some(not_a_time(text)),
-            Some(time) if time.seconds() > LAST_SECOND => Some(format!("parsing time {text:?}: later than 9999-12-30T22:00:00Z")),
-            Some(time) if time.seconds() < FIRST_SECOND => Some(format!("parsing time {text:?}: earlier than 0001-01-01T00:00:00Z")),
+            None => Some(time_error(text)),
+            Some(time) if time.seconds() > MAX_UNIX_SECONDS => Some(format!("parsing time {text:?}: later than 9999-12-30T22:00:00Z")),
+            Some(time) if time.seconds() < MIN_UNIX_SECONDS => Some(format!("parsing time {text:?}: earlier than 0001-01-01T00:00:00Z")),
             Some(_) => {
                 let fraction = text.split_once('.').map_or(0, |(_, rest)| rest.bytes().take_while(u8::is_ascii_digit).count());
                 (fraction > 9).then(|| format!("parsing time {text:?}: finer than nanoseconds"))
@@ -195,8 +205,8 @@ fn not_of_format(format: &str, text: &str) -> Option<String> {
     }
 }
 
-/// Why a text is no moment.
-fn not_a_time(text: &str) -> String {
+/// The error of Go's `time.Parse` for an invalid timestamp.
+fn time_error(text: &str) -> String {
     const LAYOUT: &str = "2006-01-02T15:04:05Z07:00";
     let whole = format!("parsing time {text:?} as {LAYOUT:?}");
     let mut rest = text;
@@ -216,10 +226,10 @@ fn not_a_time(text: &str) -> String {
     }
 }
 
-/// Why a value is no amount.
-fn not_a_quantity(value: &Value) -> Option<String> {
+/// The error for an invalid quantity, if any.
+fn quantity_error(value: &Value) -> Option<String> {
     const FORM: &str = "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
-    if quantity_of(value).is_some() {
+    if parse_quantity(value).is_some() {
         return None;
     }
     let text = value.as_str().unwrap_or_default();
@@ -234,13 +244,13 @@ mod tests {
     use crate::catalog::catalog;
     use serde_json::json;
 
-    fn said(group: &str, plural: &str, value: Value) -> String {
+    fn reason_for(group: &str, plural: &str, value: Value) -> String {
         let Some(node) = catalog().resource(group, "v1", plural).and_then(|r| r.schema()) else { panic!("{plural}") };
         mismatch(node, &value).map(|one| one.reason).unwrap_or_default()
     }
 
     #[test]
-    fn wrong_types_read_as_clients_know_them() {
+    fn messages_match_the_go_decoder() {
         let field = |found: &str, place: &str, wanted: &str| {
             format!("json: cannot unmarshal {found} into Go struct field {place} of type {wanted}")
         };
@@ -280,19 +290,19 @@ mod tests {
                 "parsing time \"0001-01-01T00:00:00+01:00\": earlier than 0001-01-01T00:00:00Z".to_owned(),
             ),
         ] {
-            assert_eq!(said("apps", "deployments", value.clone()), expected, "{value}");
+            assert_eq!(reason_for("apps", "deployments", value.clone()), expected, "{value}");
         }
         for (data, expected) in [
             (json!({"a": "YQ==", "b": "", "c": "YWJj\nYWJj\n", "d": null}), ""),
             (json!({"a": "%"}), "illegal base64 data at input byte 0"),
             (json!({"a": "YQ=="}), ""),
         ] {
-            assert_eq!(said("", "secrets", json!({"data": data})), expected);
+            assert_eq!(reason_for("", "secrets", json!({"data": data})), expected);
         }
     }
 
     #[test]
-    fn strategic_patches_are_refused_in_other_words() {
+    fn conversion_messages_match_the_unstructured_converter() {
         let Some(node) = catalog().resource("apps", "v1", "deployments").and_then(|r| r.schema()) else { panic!("deployments") };
         for (value, expected) in [
             (json!({"spec": {"replicas": "three"}}), "unrecognized type: int32"),
@@ -309,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_a_schema_or_something_else_has_types_too() {
+    fn schema_unions_are_type_checked() {
         let Some(node) = crate::definitions().node(SCHEMA) else { panic!("{SCHEMA}") };
         for (schema, path) in [
             (json!({"items": {"maxLength": 5}, "additionalProperties": true, "dependencies": {"a": ["b"]}}), None),
@@ -325,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mismatch_says_where_it_is() {
+    fn mismatch_has_the_field_path() {
         let Some(node) = catalog().resource("", "v1", "pods").and_then(|r| r.schema()) else { panic!("pods") };
         for (spec, path) in [
             (json!({"containers": [{"args": [1]}], "nodeSelector": {"a": 1}}), "spec.containers[0].args[0]"),

@@ -5,38 +5,42 @@ use serde_json::{Map, Value};
 
 /// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: ValueType
 pub enum Kind {
-    /// A JSON object: a structure with named fields, a map, or both.
+    /// A JSON object: a struct with named fields, a map, or both.
     Object,
     /// A list.
     Array,
     /// A string.
     String,
-    /// A whole number.
+    /// An integer.
     Integer,
     /// A number.
     Number,
     /// True or false.
     Boolean,
-    /// A whole number or a string.
+    /// An integer or a string.
     IntOrString,
-    /// An amount of a resource: a string or a number.
+    /// A resource quantity: a string or a number.
     Quantity,
     /// Anything.
     Any,
 }
 
-/// When a field of a built-in type is written. Upstream's objects are structures of Go's, many of whose fields cannot tell zero from nothing.
+/// When a field of a built-in type is serialized. Upstream's objects are Go structs, many of whose fields cannot distinguish zero from
+/// unset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: Presence
 pub enum Written {
-    /// When it is set, be that to zero. So are all fields of custom kinds.
+    /// Whenever it is set, even to zero, like a Go pointer. All fields of custom resources behave this way.
     Set,
-    /// Unless it is 0, false or empty.
+    /// Unless it is 0, false or empty (`omitempty`).
+    // RENAME: OmitEmpty
     Nonzero,
-    /// Always: one that is not given is zero.
+    /// Always. An unset field is zero.
     Always,
-    /// Unless it is nothing, or has nothing in it. Upstream writes null then.
-    OrNull,
+    /// Unless it is unset or empty, in which case upstream writes null.
+    NullIfEmpty,
 }
 
 /// How a list merges on server-side apply.
@@ -44,7 +48,7 @@ pub enum Written {
 pub enum ListType<'a> {
     /// As a whole.
     Atomic,
-    /// By its values, each of which is there once.
+    /// By value. Values are unique.
     Set,
     /// By these fields of its items.
     Map(&'a [String]),
@@ -66,49 +70,49 @@ pub struct PatchStrategies {
     pub merge: bool,
     /// The field is replaced as a whole.
     pub replace: bool,
-    /// Fields of the object that the patch does not retain go.
+    /// The patch can drop unlisted fields with `$retainKeys`.
     pub retain_keys: bool,
 }
 
-/// How one place of the graph merges; what is `None` is left to the type it refers to.
+/// How one node merges. `None` defers to the type that the node refers to.
 #[derive(Clone, Debug, Default)]
-struct Merging {
-    list: Option<List>,
+struct MergeSettings {
+    list: Option<OwnedListType>,
     map: Option<MapType>,
     merge_key: Option<String>,
     strategies: PatchStrategies,
 }
 
 #[derive(Clone, Debug)]
-enum List {
+enum OwnedListType {
     Atomic,
     Set,
     Map(Vec<String>),
 }
 
-/// One place of the graph.
+/// One node of the schema graph.
 #[derive(Clone, Debug)]
-struct Place {
-    /// The definition that it refers to; then all but `written`, `merging`, `default` and `nullable` are that one's.
+struct NodeData {
+    /// The referenced definition, which then supplies everything but the presence, merge settings, default and nullability.
     target: Option<usize>,
     kind: Kind,
     format: Option<Box<str>>,
     fields: HashMap<Box<str>, usize>,
     required: Vec<Box<str>>,
     written: Written,
-    /// The fields that are always written.
+    /// The fields that are always serialized.
     always: Vec<(Box<str>, usize)>,
     additional: Option<usize>,
     items: Option<usize>,
     preserve_unknown: bool,
     nullable: bool,
-    merging: Merging,
+    merging: MergeSettings,
     default: Option<Value>,
-    /// The definition's name, where this is one.
+    /// The name, if this node is a definition.
     name: Option<Box<str>>,
 }
 
-impl Place {
+impl NodeData {
     fn of(kind: Kind) -> Self {
         Self {
             target: None,
@@ -122,7 +126,7 @@ impl Place {
             items: None,
             preserve_unknown: false,
             nullable: false,
-            merging: Merging::default(),
+            merging: MergeSettings::default(),
             default: None,
             name: None,
         }
@@ -132,7 +136,7 @@ impl Place {
 /// A set of types that refer to each other by name.
 #[derive(Clone, Debug, Default)]
 pub struct Definitions {
-    places: Vec<Place>,
+    nodes: Vec<NodeData>,
     names: HashMap<String, usize>,
 }
 
@@ -148,14 +152,14 @@ impl Definitions {
         let Some(schemas) = schemas.as_object() else { return definitions };
         // Names first, so that types may refer to each other whatever their order.
         for name in schemas.keys() {
-            let id = definitions.push(Place::of(Kind::Any));
+            let id = definitions.push(NodeData::of(Kind::Any));
             definitions.names.insert(name.clone(), id);
         }
         for (name, schema) in schemas {
-            let mut place = definitions.read(schema, name);
-            place.name = Some(name.as_str().into());
+            let mut data = definitions.read(schema, name);
+            data.name = Some(name.as_str().into());
             if let Some(id) = definitions.names.get(name) {
-                definitions.places[*id] = place;
+                definitions.nodes[*id] = data;
             }
         }
         definitions
@@ -166,11 +170,12 @@ impl Definitions {
         Self::default().with(name, schema).definitions
     }
 
-    /// Reads one more schema, called `name`, which may refer to these.
+    /// Adds a root schema called `name`, which can refer to these definitions.
+    // RENAME: with_root
     pub fn with(mut self, name: &str, schema: &Value) -> Rooted {
-        let mut place = self.read(schema, name);
-        place.name = Some(name.into());
-        let root = self.push(place);
+        let mut data = self.read(schema, name);
+        data.name = Some(name.into());
+        let root = self.push(data);
         self.names.insert(name.to_owned(), root);
         Rooted { definitions: self, root }
     }
@@ -185,90 +190,90 @@ impl Definitions {
         self.names.keys().map(String::as_str)
     }
 
-    /// Sets how a field (or with `.`, the type itself) merges, from words such as `list=map:name patch=merge key=name`.
-    /// Types and fields that are not there are passed over.
+    /// Sets how a field (or with `.`, the type itself) merges, from settings such as `list=map:name patch=merge key=name`. Unknown types
+    /// and fields are ignored.
     pub(crate) fn set_merging(&mut self, type_name: &str, field: &str, words: &[&str]) {
         let Some(mut id) = self.names.get(type_name).copied() else { return };
         if field != "." {
-            let Some(at) = self.places[id].fields.get(field) else { return };
+            let Some(at) = self.nodes[id].fields.get(field) else { return };
             id = *at;
         }
-        let place = &mut self.places[id];
+        let data = &mut self.nodes[id];
         for word in words {
             let (key, value) = word.split_once('=').unwrap_or((word, ""));
             match key {
-                "list" => place.merging.list = read_list(value),
-                "map" => place.merging.map = Some(read_map_type(value)),
-                "key" => place.merging.merge_key = Some(value.to_owned()),
-                "patch" => place.merging.strategies = read_strategies(value),
-                "default" => place.default = Some(Value::from(value)),
+                "list" => data.merging.list = read_list(value),
+                "map" => data.merging.map = Some(read_map_type(value)),
+                "key" => data.merging.merge_key = Some(value.to_owned()),
+                "patch" => data.merging.strategies = read_strategies(value),
+                "default" => data.default = Some(Value::from(value)),
                 _ => {}
             }
         }
     }
 
-    /// Sets when a field is written. Types and fields that are not there are passed over.
-    pub fn set_written(&mut self, type_name: &str, field: &str, written: Written) {
+    /// Sets when a field is serialized. Unknown types and fields are ignored.
+    pub fn set_presence(&mut self, type_name: &str, field: &str, written: Written) {
         let Some(owner) = self.names.get(type_name).copied() else { return };
-        let Some(id) = self.places[owner].fields.get(field).copied() else { return };
-        self.places[id].written = written;
+        let Some(id) = self.nodes[owner].fields.get(field).copied() else { return };
+        self.nodes[id].written = written;
         if written == Written::Always {
-            self.places[owner].always.push((field.into(), id));
+            self.nodes[owner].always.push((field.into(), id));
         }
     }
 
-    fn push(&mut self, place: Place) -> usize {
-        self.places.push(place);
-        self.places.len() - 1
+    fn push(&mut self, data: NodeData) -> usize {
+        self.nodes.push(data);
+        self.nodes.len() - 1
     }
 
-    /// Reads one schema; what it contains is added to the graph. `name` tells the few types apart that JSON Schema does not.
-    fn read(&mut self, schema: &Value, name: &str) -> Place {
-        let mut place = Place::of(read_kind(schema, name));
-        place.merging = read_merging(schema);
-        place.default = schema.get("default").cloned();
+    /// Parses one schema and adds its children to the graph. `name` identifies the few types that JSON Schema cannot express.
+    fn read(&mut self, schema: &Value, name: &str) -> NodeData {
+        let mut data = NodeData::of(read_kind(schema, name));
+        data.merging = read_merging(schema);
+        data.default = schema.get("default").cloned();
         let flag = |key: &str| schema.get(key).and_then(Value::as_bool).unwrap_or(false);
-        place.nullable = flag("nullable");
+        data.nullable = flag("nullable");
         if let Some(target) = reference(schema) {
-            place.target = self.names.get(target).copied();
-            return place;
+            data.target = self.names.get(target).copied();
+            return data;
         }
-        place.format = schema.get("format").and_then(Value::as_str).map(Into::into);
-        place.preserve_unknown = flag("x-kubernetes-preserve-unknown-fields");
+        data.format = schema.get("format").and_then(Value::as_str).map(Into::into);
+        data.preserve_unknown = flag("x-kubernetes-preserve-unknown-fields");
         if let Some(properties) = schema.get("properties").and_then(Value::as_object) {
-            place.fields = self.read_fields(properties);
+            data.fields = self.read_fields(properties);
         }
         if let Some(required) = schema.get("required").and_then(Value::as_array) {
-            place.required = required.iter().filter_map(Value::as_str).map(Into::into).collect();
+            data.required = required.iter().filter_map(Value::as_str).map(Into::into).collect();
         }
         match schema.get("additionalProperties") {
-            Some(Value::Bool(true)) => place.preserve_unknown = true,
+            Some(Value::Bool(true)) => data.preserve_unknown = true,
             Some(inner @ Value::Object(_)) => {
                 let inner = self.read(inner, "");
-                place.additional = Some(self.push(inner));
+                data.additional = Some(self.push(inner));
             }
             _ => {}
         }
         if let Some(items) = schema.get("items").filter(|items| items.is_object()) {
             let items = self.read(items, "");
-            place.items = Some(self.push(items));
+            data.items = Some(self.push(items));
         }
-        // An object of which nothing is said takes anything: RawExtension and the like.
+        // An object without properties, such as RawExtension, accepts any fields.
         let closed = schema.get("additionalProperties") == Some(&Value::Bool(false));
-        if place.kind == Kind::Object && place.fields.is_empty() && place.additional.is_none() && !closed {
-            place.preserve_unknown = true;
+        if data.kind == Kind::Object && data.fields.is_empty() && data.additional.is_none() && !closed {
+            data.preserve_unknown = true;
         }
-        if place.kind == Kind::Any {
-            place.preserve_unknown = true;
+        if data.kind == Kind::Any {
+            data.preserve_unknown = true;
         }
-        place
+        data
     }
 
     fn read_fields(&mut self, properties: &Map<String, Value>) -> HashMap<Box<str>, usize> {
         let mut fields = HashMap::with_capacity(properties.len());
         for (name, schema) in properties {
-            let place = self.read(schema, "");
-            let id = self.push(place);
+            let data = self.read(schema, "");
+            let id = self.push(data);
             fields.insert(name.as_str().into(), id);
         }
         fields
@@ -304,14 +309,14 @@ fn read_kind(schema: &Value, name: &str) -> Kind {
     }
 }
 
-fn read_merging(schema: &Value) -> Merging {
+fn read_merging(schema: &Value) -> MergeSettings {
     let text = |key: &str| schema.get(key).and_then(Value::as_str);
     let keys = || schema.get("x-kubernetes-list-map-keys").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
     let list = text("x-kubernetes-list-type").and_then(|list| match list {
-        "map" => Some(List::Map(keys().map(str::to_owned).collect())),
+        "map" => Some(OwnedListType::Map(keys().map(str::to_owned).collect())),
         other => read_list(other),
     });
-    Merging {
+    MergeSettings {
         list,
         map: text("x-kubernetes-map-type").map(read_map_type),
         merge_key: text("x-kubernetes-patch-merge-key").map(str::to_owned),
@@ -319,11 +324,11 @@ fn read_merging(schema: &Value) -> Merging {
     }
 }
 
-fn read_list(text: &str) -> Option<List> {
+fn read_list(text: &str) -> Option<OwnedListType> {
     match text.split_once(':').unwrap_or((text, "")) {
-        ("atomic", _) => Some(List::Atomic),
-        ("set", _) => Some(List::Set),
-        ("map", keys) => Some(List::Map(keys.split(',').filter(|k| !k.is_empty()).map(str::to_owned).collect())),
+        ("atomic", _) => Some(OwnedListType::Atomic),
+        ("set", _) => Some(OwnedListType::Set),
+        ("map", keys) => Some(OwnedListType::Map(keys.split(',').filter(|k| !k.is_empty()).map(str::to_owned).collect())),
         _ => None,
     }
 }
@@ -345,22 +350,24 @@ fn read_strategies(text: &str) -> PatchStrategies {
     strategies
 }
 
-/// One type, with those that it refers to.
+/// A root schema together with the definitions that it refers to.
 #[derive(Debug)]
+// RENAME: RootSchema
 pub struct Rooted {
     definitions: Definitions,
     root: usize,
 }
 
 impl Rooted {
-    /// Its root.
+    /// The root node.
     pub fn node(&self) -> Node<'_> {
         Node { definitions: &self.definitions, id: self.root }
     }
 }
 
-/// A place in the schema graph. Cheap to copy.
+/// A handle to a node of the schema graph. Cheap to copy.
 #[derive(Clone, Copy, Debug)]
+// RENAME: SchemaNode
 pub struct Node<'a> {
     definitions: &'a Definitions,
     id: usize,
@@ -371,116 +378,119 @@ impl<'a> Node<'a> {
         Self { definitions: self.definitions, id }
     }
 
-    /// The place itself: how a field merges is said here.
-    fn place(self) -> &'a Place {
-        &self.definitions.places[self.id]
+    /// The node itself, which holds the field's merge settings.
+    fn data(self) -> &'a NodeData {
+        &self.definitions.nodes[self.id]
     }
 
-    /// The place, or the definition that it refers to: what a value looks like is said here.
-    fn content(self) -> &'a Place {
-        let mut place = self.place();
-        // Definitions do not refer to each other in a ring; the bound is for documents from outside.
+    /// The node with references resolved, which describes the value.
+    fn resolved(self) -> &'a NodeData {
+        let mut data = self.data();
+        // References should not form a cycle. The bound protects against documents in which they do.
         for _ in 0..8 {
-            match place.target {
-                Some(target) => place = &self.definitions.places[target],
+            match data.target {
+                Some(target) => data = &self.definitions.nodes[target],
                 None => break,
             }
         }
-        place
+        data
     }
 
     /// The name of the definition that describes the value, such as `io.k8s.api.core.v1.PodSpec`.
     pub fn type_name(self) -> Option<&'a str> {
-        self.content().name.as_deref()
+        self.resolved().name.as_deref()
     }
 
     /// The type of the value.
     pub fn kind(self) -> Kind {
-        self.content().kind
+        self.resolved().kind
     }
 
     /// The `format` of a string or number: `int32`, `int64`, `date-time`, `byte`.
     pub fn format(self) -> Option<&'a str> {
-        self.content().format.as_deref()
+        self.resolved().format.as_deref()
     }
 
     /// A named field of an object.
     pub fn field(self, name: &str) -> Option<Self> {
-        self.content().fields.get(name).map(|id| self.at(*id))
+        self.resolved().fields.get(name).map(|id| self.at(*id))
     }
 
     /// The names of the fields of an object, in no order.
     pub fn field_names(self) -> impl Iterator<Item = &'a str> {
-        self.content().fields.keys().map(|name| &**name)
+        self.resolved().fields.keys().map(|name| &**name)
     }
 
     /// Whether an object has named fields at all.
     pub fn has_fields(self) -> bool {
-        !self.content().fields.is_empty()
+        !self.resolved().fields.is_empty()
     }
 
-    /// The fields of an object that must be there.
+    /// The required fields of an object.
     pub fn required(self) -> &'a [Box<str>] {
-        &self.content().required
+        &self.resolved().required
     }
 
-    /// When the field is written.
+    /// When the field is serialized.
+    // RENAME: presence
     pub fn written(self) -> Written {
-        self.place().written
+        self.data().written
     }
 
-    /// The fields of an object that are always written.
+    /// The fields of an object that are always serialized.
+    // RENAME: always_present_fields
     pub fn always(self) -> impl Iterator<Item = (&'a str, Self)> {
-        self.content().always.iter().map(move |(name, id)| (&**name, self.at(*id)))
+        self.resolved().always.iter().map(move |(name, id)| (&**name, self.at(*id)))
     }
 
     /// The type of the values of a map.
+    // RENAME: additional_properties
     pub fn additional(self) -> Option<Self> {
-        self.content().additional.map(|id| self.at(id))
+        self.resolved().additional.map(|id| self.at(id))
     }
 
     /// The type of the items of a list.
     pub fn items(self) -> Option<Self> {
-        self.content().items.map(|id| self.at(id))
+        self.resolved().items.map(|id| self.at(id))
     }
 
     /// Whether fields that are not declared are kept.
     pub fn preserve_unknown(self) -> bool {
-        self.content().preserve_unknown
+        self.resolved().preserve_unknown
     }
 
     /// Whether null is a value here.
     pub fn nullable(self) -> bool {
-        self.place().nullable || self.content().nullable
+        self.data().nullable || self.resolved().nullable
     }
 
-    /// The value of a field that is not given.
+    /// The default value of the field.
     pub fn default_value(self) -> Option<&'a Value> {
-        self.place().default.as_ref().or(self.content().default.as_ref())
+        self.data().default.as_ref().or(self.resolved().default.as_ref())
     }
 
     /// How a list merges on server-side apply.
     pub fn list_type(self) -> ListType<'a> {
-        match self.place().merging.list.as_ref().or(self.content().merging.list.as_ref()) {
-            Some(List::Set) => ListType::Set,
-            Some(List::Map(keys)) => ListType::Map(keys),
-            Some(List::Atomic) | None => ListType::Atomic,
+        match self.data().merging.list.as_ref().or(self.resolved().merging.list.as_ref()) {
+            Some(OwnedListType::Set) => ListType::Set,
+            Some(OwnedListType::Map(keys)) => ListType::Map(keys),
+            Some(OwnedListType::Atomic) | None => ListType::Atomic,
         }
     }
 
     /// How an object merges on server-side apply.
     pub fn map_type(self) -> MapType {
-        self.place().merging.map.or(self.content().merging.map).unwrap_or(MapType::Granular)
+        self.data().merging.map.or(self.resolved().merging.map).unwrap_or(MapType::Granular)
     }
 
-    /// The field by which items of a list are the same on a strategic merge patch.
+    /// The field that identifies list items in a strategic merge patch.
     pub fn patch_merge_key(self) -> Option<&'a str> {
-        self.place().merging.merge_key.as_deref()
+        self.data().merging.merge_key.as_deref()
     }
 
     /// How the field merges on a strategic merge patch.
     pub fn patch_strategies(self) -> PatchStrategies {
-        self.place().merging.strategies
+        self.data().merging.strategies
     }
 }
 

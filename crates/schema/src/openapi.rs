@@ -1,14 +1,14 @@
-//! OpenAPI documents: v2 as one, v3 one for each group and version, with the texts that `kubectl explain` prints.
+//! OpenAPI documents: one for v2, and one per group version for v3, with the descriptions that `kubectl explain` prints.
 //!
-//! The types come from the build, texts included, and are unpacked only when somebody asks. Paths say for each verb which kind it
-//! takes, and that `fieldValidation` and `dryRun` are understood: that is what kubectl looks for.
+//! The schemas are compressed at build time and decompressed on demand. Paths name the kind of each operation and list the
+//! `fieldValidation` and `dryRun` parameters, which kubectl looks for.
 
 mod custom;
-mod pages;
+mod non_resource_paths;
 mod paths;
 
 pub use custom::Custom;
-pub use pages::KEY_SET;
+pub use non_resource_paths::KEY_SET;
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -17,54 +17,55 @@ use flate2::read::DeflateDecoder;
 use serde_json::{Map, Value, json};
 use tricorn_meta::{GroupVersionKind, gvk};
 
-use crate::catalog::{FIELDS, MERGE, Resource, catalog, facts};
+use crate::catalog::{FIELDS_TABLE, MERGE_TABLE, Resource, catalog, table_rows};
 use crate::{Kind, Node, Written};
-use pages::pages;
-use paths::{Dialect, add_paths};
+use non_resource_paths::non_resource_paths;
+use paths::{OpenApiVersion, add_paths};
 
-/// The largest set of definitions that is unpacked, in bytes; the build makes a fraction of it.
+/// The limit for the decompressed definitions, which are a fraction of it.
 const UNPACKED_LIMIT_BYTES: u64 = 64 << 20;
 
-/// What the documents say beyond the types; it explains its lines.
-const TOLD: &str = include_str!("../tables/openapi");
+/// Hand-written additions to the generated schemas. Its header explains the format.
+const EXTRAS_TABLE: &str = include_str!("../tables/openapi");
 
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity";
 
-/// All built-in types with their texts, by name. Unpacked anew at each call: keep the result while it is needed.
+/// All built-in schemas with their descriptions, by name. Each call decompresses them, so reuse the result.
+// RENAME: definitions_with_descriptions
 pub fn described_definitions() -> Map<String, Value> {
     let packed: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/described.json.deflate"));
     let mut text = Vec::new();
-    // The build packed it; a failure would leave an empty document, which the tests below would not pass.
+    // The build script wrote this data. A failure would give an empty document and fail the tests below.
     let _ = DeflateDecoder::new(packed).take(UNPACKED_LIMIT_BYTES).read_to_end(&mut text);
     let mut definitions: Map<String, Value> = serde_json::from_slice(&text).unwrap_or_default();
     add_merging(&mut definitions);
-    add_values(&mut definitions);
-    add_machinery(&mut definitions);
+    add_enums(&mut definitions);
+    add_meta_types(&mut definitions);
     for resource in catalog().resources() {
         add_kind(&mut definitions, resource);
     }
     for (name, definition) in &mut definitions {
-        add_told(name, definition, |key| key != "default");
+        add_extras(name, definition, |key| key != "default");
     }
     definitions
 }
 
-/// Adds what paths take and give beside objects.
-fn add_machinery(definitions: &mut Map<String, Value>) {
+/// Adds the meta types that operations use, such as Patch and WatchEvent.
+fn add_meta_types(definitions: &mut Map<String, Value>) {
     definitions.insert(
         paths::PATCH.into(),
-        json!({"description": "A change of an object, of the sort that its media type names.", "type": "object"}),
+        json!({"description": "A patch for an object. The media type selects the patch format.", "type": "object"}),
     );
     let event = json!({
-        "description": "One thing that a watch tells.",
+        "description": "A single event of a watch.",
         "type": "object",
         "required": ["type", "object"],
         "properties": {"object": {"$ref": "#/$defs/io.k8s.apimachinery.pkg.runtime.RawExtension"}, "type": {"type": "string"}},
     });
     definitions.insert(paths::WATCH_EVENT.into(), event);
-    definitions.insert(pages::RELEASE.into(), pages::release());
-    // These two are kinds of every group.
+    definitions.insert(non_resource_paths::VERSION_INFO.into(), non_resource_paths::version_info());
+    // These two kinds are registered in every group version.
     let versions: BTreeSet<_> = catalog().resources().map(|resource| (&resource.group, &resource.version)).collect();
     for name in [paths::DELETE_OPTIONS, paths::WATCH_EVENT] {
         let kind = name.rsplit('.').next();
@@ -73,51 +74,51 @@ fn add_machinery(definitions: &mut Map<String, Value>) {
             definition["x-kubernetes-group-version-kind"] = kinds.collect();
         }
     }
-    for name in [pages::GROUP, pages::GROUPS, pages::VERSIONS, paths::RESOURCES, paths::STATUS] {
+    for name in [non_resource_paths::GROUP, non_resource_paths::GROUPS, non_resource_paths::VERSIONS, paths::RESOURCES, paths::STATUS] {
         if let Some(definition) = definitions.get_mut(name) {
             definition["x-kubernetes-group-version-kind"] = json!([{"group": "", "kind": name.rsplit('.').next(), "version": "v1"}]);
         }
     }
 }
 
-/// Adds how lists and maps merge, which the types do not say themselves.
+/// Adds the `x-kubernetes-*` merge extensions, which the generated schemas lack.
 fn add_merging(definitions: &mut Map<String, Value>) {
-    for (type_name, field, words) in facts(MERGE) {
+    for (type_name, field, words) in table_rows(MERGE_TABLE) {
         let Some(definition) = definitions.get_mut(type_name) else { continue };
-        let place = if field == "." { Some(definition) } else { definition.get_mut("properties").and_then(|p| p.get_mut(field)) };
-        let Some(place) = place.and_then(Value::as_object_mut) else { continue };
+        let schema = if field == "." { Some(definition) } else { definition.get_mut("properties").and_then(|p| p.get_mut(field)) };
+        let Some(schema) = schema.and_then(Value::as_object_mut) else { continue };
         for (key, value) in words.split(' ').filter_map(|word| word.split_once('=')) {
             match (key, value.split_once(':')) {
                 ("list", Some((list, keys))) => {
-                    place.insert("x-kubernetes-list-type".into(), json!(list));
-                    place.insert("x-kubernetes-list-map-keys".into(), json!(keys.split(',').collect::<Vec<_>>()));
+                    schema.insert("x-kubernetes-list-type".into(), json!(list));
+                    schema.insert("x-kubernetes-list-map-keys".into(), json!(keys.split(',').collect::<Vec<_>>()));
                 }
-                ("list", None) => drop(place.insert("x-kubernetes-list-type".into(), json!(value))),
-                ("map", _) => drop(place.insert("x-kubernetes-map-type".into(), json!(value))),
-                ("key", _) => drop(place.insert("x-kubernetes-patch-merge-key".into(), json!(value))),
-                ("patch", _) => drop(place.insert("x-kubernetes-patch-strategy".into(), json!(value))),
+                ("list", None) => drop(schema.insert("x-kubernetes-list-type".into(), json!(value))),
+                ("map", _) => drop(schema.insert("x-kubernetes-map-type".into(), json!(value))),
+                ("key", _) => drop(schema.insert("x-kubernetes-patch-merge-key".into(), json!(value))),
+                ("patch", _) => drop(schema.insert("x-kubernetes-patch-strategy".into(), json!(value))),
                 _ => {}
             }
         }
     }
 }
 
-/// Adds what texts may be, and takes back what only the Rust types require.
-fn add_values(definitions: &mut Map<String, Value>) {
-    for (type_name, _, rest) in facts(FIELDS).filter(|(_, word, _)| *word == "enum") {
+/// Adds enums, and removes constraints that only the Rust types have.
+fn add_enums(definitions: &mut Map<String, Value>) {
+    for (type_name, _, rest) in table_rows(FIELDS_TABLE).filter(|(_, word, _)| *word == "enum") {
         let Some((field, words)) = rest.split_once(' ') else { continue };
-        let Some(place) = definitions.get_mut(type_name).and_then(|one| one.get_mut("properties")?.get_mut(field)) else { continue };
-        let place = match ["items", "additionalProperties"].into_iter().find(|inner| place.get(inner).is_some()) {
-            Some(inner) => &mut place[inner],
-            None => place,
+        let Some(schema) = definitions.get_mut(type_name).and_then(|one| one.get_mut("properties")?.get_mut(field)) else { continue };
+        let schema = match ["items", "additionalProperties"].into_iter().find(|inner| schema.get(inner).is_some()) {
+            Some(inner) => &mut schema[inner],
+            None => schema,
         };
-        place["enum"] = words.split(',').collect();
+        schema["enum"] = words.split(',').collect();
     }
     if let Some(amount) = definitions.get_mut(QUANTITY) {
         *amount = json!({"description": amount["description"], "type": "string"});
     }
     for (name, definition) in definitions.iter_mut().filter_map(|(name, definition)| Some((name, definition.as_object_mut()?))) {
-        // Version 2 has no such word: what may have several shapes may have any.
+        // OpenAPI v2 has no `oneOf`, so such types become untyped.
         definition.shift_remove("oneOf");
         let name_is_optional =
             name.starts_with("io.k8s.api.core.") && field_of(name, "name").is_some_and(|of| of.written() == Written::Nonzero);
@@ -129,12 +130,12 @@ fn add_values(definitions: &mut Map<String, Value>) {
     }
 }
 
-/// Adds to a type what [`TOLD`] has for it under the keys that are wanted.
-fn add_told(name: &str, definition: &mut Value, is_wanted: fn(&str) -> bool) {
-    for (_, field, rest) in facts(TOLD).filter(|(of, ..)| *of == name) {
+/// Adds the rows of [`EXTRAS_TABLE`] for this type whose key `is_wanted`.
+fn add_extras(name: &str, definition: &mut Value, is_wanted: fn(&str) -> bool) {
+    for (_, field, rest) in table_rows(EXTRAS_TABLE).filter(|(of, ..)| *of == name) {
         let Some((key, text)) = rest.split_once(' ').filter(|(key, _)| is_wanted(key)) else { continue };
-        let place = if field == "." { &mut *definition } else { &mut definition["properties"][field] };
-        place[key] = serde_json::from_str(text).unwrap_or_default();
+        let schema = if field == "." { &mut *definition } else { &mut definition["properties"][field] };
+        schema[key] = serde_json::from_str(text).unwrap_or_default();
     }
 }
 
@@ -142,52 +143,52 @@ fn field_of(type_name: &str, field: &str) -> Option<Node<'static>> {
     crate::definitions().node(type_name)?.field(field)
 }
 
-/// Adds what the fields of a built-in type are when they are not given: clients that merge by the document need it for the keys of lists.
+/// Adds field defaults to a built-in type. Clients that merge by the document need them for list keys.
 fn with_defaults(name: &str, mut definition: Value) -> Value {
     let is_list = name.strip_suffix("List").is_some_and(|item| catalog().resources().any(|resource| resource.definition == item));
-    for (field, place) in definition.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
+    for (field, schema) in definition.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
         match (field_of(name, field), field.as_str()) {
             (Some(of), _) => {
-                add_part_defaults(of, place);
+                add_element_defaults(of, schema);
                 if let Some(default) = of.default_value().cloned().or_else(|| field_zero(of)) {
-                    place["default"] = default;
+                    schema["default"] = default;
                 }
             }
-            (None, "items") if is_list => place["items"]["default"] = json!({}),
-            (None, "metadata") if is_list => place["default"] = json!({}),
+            (None, "items") if is_list => schema["items"]["default"] = json!({}),
+            (None, "metadata") if is_list => schema["default"] = json!({}),
             (None, _) => {}
         }
     }
-    add_told(name, &mut definition, |key| key == "default");
+    add_extras(name, &mut definition, |key| key == "default");
     definition
 }
 
-/// What a field is that is always written, where nothing is said of it.
+/// The implicit default of a field that is always serialized.
 fn field_zero(of: Node<'_>) -> Option<Value> {
     match (of.written(), of.kind()) {
         (Written::Always, Kind::Object) => Some(json!({})),
-        (Written::Always, Kind::String | Kind::Integer | Kind::Boolean) => Some(crate::normal::zero(of)),
+        (Written::Always, Kind::String | Kind::Integer | Kind::Boolean) => Some(crate::normalization::zero(of)),
         _ => None,
     }
 }
 
-/// Adds the same for the items of a list, or the values of a map. Types that are written in a way of their own, such as amounts and bytes, have none.
-fn add_part_defaults(of: Node<'_>, place: &mut Value) {
+/// Adds the implicit default of list items and map values. Types with custom serialization, such as quantities and bytes, have none.
+fn add_element_defaults(of: Node<'_>, schema: &mut Value) {
     for (key, part) in [("items", of.items()), ("additionalProperties", of.additional())] {
-        let (Some(part), Some(place)) = (part, place.get_mut(key)) else { continue };
+        let (Some(part), Some(schema)) = (part, schema.get_mut(key)) else { continue };
         match part.kind() {
-            Kind::Object if part.has_fields() => place["default"] = json!({}),
-            Kind::String if part.format().is_none() => place["default"] = "".into(),
-            Kind::Integer => place["default"] = 0.into(),
-            _ => add_part_defaults(part, place),
+            Kind::Object if part.has_fields() => schema["default"] = json!({}),
+            Kind::String if part.format().is_none() => schema["default"] = "".into(),
+            Kind::Integer => schema["default"] = 0.into(),
+            _ => add_element_defaults(part, schema),
         }
     }
 }
 
-/// Says of a kind's type which kind it is, and adds the type of its lists.
+/// Adds `x-kubernetes-group-version-kind` to a resource's types, and adds its list type.
 fn add_kind(definitions: &mut Map<String, Value>, resource: &Resource) {
     if let Some(definition) = definitions.get_mut(&resource.definition).and_then(Value::as_object_mut) {
-        definition.insert("x-kubernetes-group-version-kind".into(), named_kind(resource, &resource.kind));
+        definition.insert("x-kubernetes-group-version-kind".into(), gvk_extension(resource, &resource.kind));
     }
     for GroupVersionKind { group, version, kind } in resource.subresources.iter().map(|below| &below.kind) {
         if let Some(definition) = definitions.get_mut(&crate::definition_name(group, version, kind)) {
@@ -199,11 +200,11 @@ fn add_kind(definitions: &mut Map<String, Value>, resource: &Resource) {
     }
 }
 
-fn named_kind(resource: &Resource, kind: &str) -> Value {
+fn gvk_extension(resource: &Resource, kind: &str) -> Value {
     json!([{"group": resource.group, "kind": kind, "version": resource.version}])
 }
 
-/// The type of a resource's lists, which are of this `kind`.
+/// The schema of a resource's list type, which has this `kind`.
 fn list_of(resource: &Resource, kind: &str) -> Value {
     json!({
         "description": format!("{kind} is a list of {}.", resource.plural),
@@ -214,7 +215,7 @@ fn list_of(resource: &Resource, kind: &str) -> Value {
             "items": {"type": "array", "items": {"$ref": format!("#/$defs/{}", resource.definition)}},
             "metadata": {"$ref": format!("#/$defs/{LIST_META}")},
         },
-        "x-kubernetes-group-version-kind": named_kind(resource, kind),
+        "x-kubernetes-group-version-kind": gvk_extension(resource, kind),
     })
 }
 
@@ -223,20 +224,21 @@ fn group_version_path(group: &str, version: &str) -> String {
     if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") }
 }
 
-/// The v3 documents that there are of these resources, each by the path that it describes: `apis/apps/v1`, `apis/apps`, `version`.
+/// The paths of the v3 documents for these resources, such as `apis/apps/v1`, `apis/apps` and `version`.
 pub fn v3_roots<'a>(resources: impl Iterator<Item = &'a Resource>) -> BTreeSet<String> {
     let resources = Vec::from_iter(resources);
     let versions = resources.iter().map(|one| group_version_path(&one.group, &one.version));
-    pages(&resources).into_iter().map(|page| page.path).chain(versions).collect()
+    non_resource_paths(&resources).into_iter().map(|page| page.path).chain(versions).collect()
 }
 
 /// Whether a resource is described in the v3 document of `root`.
+// RENAME: is_in_document
 pub fn is_under(root: &str, resource: &Resource) -> bool {
     let api_version = root.strip_prefix(if resource.group.is_empty() { "api/" } else { "apis/" });
     api_version.map(gvk::split_api_version) == Some((&resource.group, &resource.version))
 }
 
-/// The v3 document of one of [`v3_roots`], under which `customs` are the custom kinds.
+/// The v3 document for one of [`v3_roots`]. `customs` are the custom resources under that root.
 pub fn v3<'a>(
     root: &str,
     definitions: &Map<String, Value>,
@@ -245,9 +247,9 @@ pub fn v3<'a>(
 ) -> Value {
     let (mut paths, resources) = (Map::new(), Vec::from_iter(resources));
     let mut wanted = BTreeSet::new();
-    pages(&resources).iter().filter(|page| page.path == root).for_each(|page| page.add(&mut paths, Dialect::V3));
+    non_resource_paths(&resources).iter().filter(|page| page.path == root).for_each(|page| page.add(&mut paths, OpenApiVersion::V3));
     for resource in resources.iter().filter(|one| is_under(root, one)) {
-        add_paths(&mut paths, resource, Dialect::V3);
+        add_paths(&mut paths, resource, OpenApiVersion::V3);
     }
     paths.values().for_each(|path| collect_references(path, &mut |name| wanted.extend([name.to_owned()])));
     if !customs.is_empty() {
@@ -256,34 +258,34 @@ pub fn v3<'a>(
     let mut schemas = Map::new();
     for name in with_references(definitions, wanted) {
         if let Some(definition) = definitions.get(&name) {
-            schemas.insert(name.clone(), rewrite(&with_defaults(&name, definition.clone()), Dialect::V3));
+            schemas.insert(name.clone(), rewrite(&with_defaults(&name, definition.clone()), OpenApiVersion::V3));
         }
     }
-    // Who checks manifests by this must let `cpu: 0.5` pass.
+    // Manifest validators must accept `cpu: 0.5`.
     if let Some(amount) = schemas.get_mut(QUANTITY) {
         *amount = json!({"description": amount["description"], "oneOf": [{"type": "string"}, {"type": "number"}]});
     }
-    customs.iter().for_each(|custom| custom.add(&mut schemas, Dialect::V3));
-    json!({"openapi": "3.0.0", "info": info(), "paths": paths, "components": {"schemas": schemas, "securitySchemes": schemes()}})
+    customs.iter().for_each(|custom| custom.add(&mut schemas, OpenApiVersion::V3));
+    json!({"openapi": "3.0.0", "info": info(), "paths": paths, "components": {"schemas": schemas, "securitySchemes": security_schemes()}})
 }
 
 /// The v2 document of the whole API.
 pub fn v2<'a>(definitions: &Map<String, Value>, resources: impl Iterator<Item = &'a Resource>, customs: &[Custom<'_>]) -> Value {
     let (mut paths, resources) = (Map::new(), Vec::from_iter(resources));
-    pages(&resources).iter().for_each(|page| page.add(&mut paths, Dialect::V2));
+    non_resource_paths(&resources).iter().for_each(|page| page.add(&mut paths, OpenApiVersion::V2));
     for resource in resources {
-        add_paths(&mut paths, resource, Dialect::V2);
+        add_paths(&mut paths, resource, OpenApiVersion::V2);
     }
-    let mut definitions = definitions.iter().map(|(name, one)| (name.clone(), rewrite(one, Dialect::V2))).collect();
-    customs.iter().for_each(|custom| custom.add(&mut definitions, Dialect::V2));
+    let mut definitions = definitions.iter().map(|(name, one)| (name.clone(), rewrite(one, OpenApiVersion::V2))).collect();
+    customs.iter().for_each(|custom| custom.add(&mut definitions, OpenApiVersion::V2));
     json!({
         "swagger": "2.0", "info": info(), "paths": paths, "definitions": definitions,
-        "securityDefinitions": schemes(), "security": [{"BearerToken": []}],
+        "securityDefinitions": security_schemes(), "security": [{"BearerToken": []}],
     })
 }
 
-/// How clients say who they are. Generated ones send no token without this.
-fn schemes() -> Value {
+/// The security schemes. Without them, generated clients send no token.
+fn security_schemes() -> Value {
     json!({"BearerToken": {"type": "apiKey", "description": "Bearer Token authentication", "name": "authorization", "in": "header"}})
 }
 
@@ -291,7 +293,7 @@ fn info() -> Value {
     json!({"title": "Kubernetes", "version": "v1.36.2"})
 }
 
-/// The names given, and all that they refer to.
+/// The given names and all that they refer to, transitively.
 fn with_references(definitions: &Map<String, Value>, mut wanted: BTreeSet<String>) -> BTreeSet<String> {
     let mut open: Vec<String> = wanted.iter().cloned().collect();
     while let Some(name) = open.pop() {
@@ -320,9 +322,10 @@ fn collect_references(value: &Value, found: &mut impl FnMut(&str)) {
     }
 }
 
-/// A built-in type as a document has it. In v3, references with anything beside them are wrapped, since what is beside would not be read.
-fn rewrite(value: &Value, dialect: Dialect) -> Value {
-    let (prefix, wrap) = (dialect.prefix(), dialect == Dialect::V3);
+/// Converts a built-in schema to an OpenAPI version. In v3, a `$ref` with siblings is wrapped in `allOf`, because siblings of `$ref` are
+/// ignored.
+fn rewrite(value: &Value, openapi: OpenApiVersion) -> Value {
+    let (prefix, wrap) = (openapi.prefix(), openapi == OpenApiVersion::V3);
     match value {
         Value::Object(map) => {
             let mut out: Map<String, Value> = Map::with_capacity(map.len());
@@ -344,12 +347,12 @@ fn rewrite(value: &Value, dialect: Dialect) -> Value {
                         }
                         out.insert("format".into(), json!("int-or-string"));
                     }
-                    _ => drop(out.insert(key.clone(), rewrite(value, dialect))),
+                    _ => drop(out.insert(key.clone(), rewrite(value, openapi))),
                 }
             }
             Value::Object(out)
         }
-        Value::Array(items) => Value::Array(items.iter().map(|item| rewrite(item, dialect)).collect()),
+        Value::Array(items) => Value::Array(items.iter().map(|item| rewrite(item, openapi)).collect()),
         other => other.clone(),
     }
 }
@@ -359,7 +362,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reference_leads_somewhere() {
+    fn every_reference_resolves() {
         let definitions = described_definitions();
         for root in v3_roots(catalog().resources()) {
             let document = v3(&root, &definitions, catalog().resources(), &[]);
@@ -373,17 +376,17 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_told_has_a_place() {
+    fn every_row_of_the_extras_table_names_a_field() {
         let definitions = described_definitions();
-        for (name, field, rest) in facts(TOLD) {
-            let place = if field == "." { &definitions[name] } else { &definitions[name]["properties"][field] };
-            assert!(place.get("type").or(place.get("$ref")).is_some(), "{name} {field}");
+        for (name, field, rest) in table_rows(EXTRAS_TABLE) {
+            let schema = if field == "." { &definitions[name] } else { &definitions[name]["properties"][field] };
+            assert!(schema.get("type").or(schema.get("$ref")).is_some(), "{name} {field}");
             assert!(rest.split_once(' ').is_some_and(|(_, text)| serde_json::from_str::<Value>(text).is_ok()), "{name} {field}");
         }
     }
 
     #[test]
-    fn kubectl_finds_what_it_looks_for() {
+    fn documents_have_what_kubectl_needs() {
         let definitions = described_definitions();
         let apps = v3("apis/apps/v1", &definitions, catalog().resources(), &[]);
         let patch = &apps["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
@@ -398,9 +401,9 @@ mod tests {
         assert!(whole["definitions"]["io.k8s.api.core.v1.PodList"].is_object());
     }
 
-    /// `kubectl apply` sends a strategic patch wherever one is offered, and custom kinds take none.
+    /// `kubectl apply` sends a strategic merge patch if one is offered, and custom resources do not support it.
     #[test]
-    fn a_strategic_patch_is_offered_for_what_is_built_in_only() {
+    fn strategic_merge_patch_is_offered_only_for_builtin_kinds() {
         let Some(deployments) = catalog().resources().find(|resource| resource.plural == "deployments") else { panic!("no deployments") };
         let custom = Resource { definition: "com.example.v1.Widget".to_owned(), ..deployments.clone() };
         for (resource, patches) in [(deployments, 4), (&custom, 3)] {

@@ -1,5 +1,6 @@
-//! OpenAPI documents in protobuf. Written by hand from the JSON form, since nothing here needs to read them back. This is v2
-//! (`application/com.github.proto-openapi.spec.v2.v1.0+protobuf`), which clients before kubectl 1.27 ask for, and take nothing else.
+//! Encodes OpenAPI documents as protobuf, directly from their JSON form, since the server never decodes them.
+//!
+//! This file has v2 (`application/com.github.proto-openapi.spec.v2.v1.0+protobuf`), the only format that kubectl before 1.27 accepts.
 
 mod v3;
 
@@ -19,8 +20,8 @@ pub fn encode(document: &Value) -> Vec<u8> {
     }
     out.message(8, |paths| paths.named(2, document.get("paths"), path_item));
     out.message(9, |definitions| definitions.named(1, document.get("definitions"), schema));
-    for demand in items(document.get("security")) {
-        out.message(12, |m| m.named(1, Some(demand), |m, scopes| m.texts(1, Some(scopes))));
+    for requirement in items(document.get("security")) {
+        out.message(12, |m| m.named(1, Some(requirement), |m, scopes| m.texts(1, Some(scopes))));
     }
     if let schemes @ Some(_) = document.get("securityDefinitions") {
         let key = |either: &mut Message, of: &Value| either.message(2, |m| m.record(&["type", "name", "in", "description"], of));
@@ -76,7 +77,7 @@ impl Message {
         items(list).filter_map(Value::as_str).for_each(|text| self.raw(field, text.as_bytes()));
     }
 
-    /// The texts that these keys have, as the fields from 1 on.
+    /// Writes the strings at `keys` as fields 1, 2, and so on.
     fn record(&mut self, keys: &[&str], of: &Value) {
         (1..).zip(keys).for_each(|(field, key)| self.text(field, of.get(key)));
     }
@@ -87,7 +88,7 @@ impl Message {
         }
     }
 
-    /// A flag that is one of several things that may stand in its place: it is written even if it is false.
+    /// Writes a boolean member of a `oneof`, which must be present even if false.
     fn choice(&mut self, field: u32, flag: bool) {
         self.tag(field, 0);
         self.varint(u64::from(flag));
@@ -113,7 +114,7 @@ impl Message {
         self.raw(field, &inner.bytes);
     }
 
-    /// A map, as entries that have a name and a value.
+    /// Writes a map as repeated name and value entries.
     fn named(&mut self, field: u32, map: Option<&Value>, write: impl Fn(&mut Message, &Value)) {
         for (name, value) in entries(map) {
             self.message(field, |entry| {
@@ -123,7 +124,7 @@ impl Message {
         }
     }
 
-    /// Any value, as YAML: JSON is YAML.
+    /// Writes a gnostic `Any`, which holds YAML. JSON is valid YAML.
     fn any(&mut self, field: u32, value: Option<&Value>) {
         if let Some(value) = value {
             self.message(field, |m| m.string(2, &value.to_string()));
@@ -175,14 +176,14 @@ fn parameters(out: &mut Message, field: u32, of: &Value) {
     }
 }
 
-/// A parameter, whose type depends on where it stands.
+/// Writes a parameter, whose message type depends on its location.
 fn parameter(out: &mut Message, of: &Value) {
-    let place = of.get("in").and_then(Value::as_str).unwrap_or_default();
-    if place == "body" {
+    let location = of.get("in").and_then(Value::as_str).unwrap_or_default();
+    if location == "body" {
         out.message(1, |m| {
             m.text(1, of.get("description"));
             m.text(2, of.get("name"));
-            m.string(3, place);
+            m.string(3, location);
             m.flag(4, of.get("required"));
             if let Some(value) = of.get("schema") {
                 m.message(5, |m| schema(m, value));
@@ -190,11 +191,11 @@ fn parameter(out: &mut Message, of: &Value) {
         });
         return;
     }
-    let (field, kind, unique) = if place == "path" { (4, 5, 19) } else { (3, 6, 20) };
+    let (field, kind, unique) = if location == "path" { (4, 5, 19) } else { (3, 6, 20) };
     out.message(2, |other| {
         other.message(field, |m| {
             m.flag(1, of.get("required"));
-            m.string(2, place);
+            m.string(2, location);
             m.text(3, of.get("description"));
             m.text(4, of.get("name"));
             m.text(kind, of.get("type"));
@@ -246,7 +247,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_small_document_has_the_bytes_it_should() {
+    fn small_document_has_the_expected_bytes() {
         let bytes = encode(&json!({"swagger": "2.0", "definitions": {"A": {"type": "object", "x-b": 1}}}));
         let schema =
             [0xb2, 0x01, 8, 0x0a, 6, b'o', b'b', b'j', b'e', b'c', b't', 0xfa, 0x01, 10, 0x0a, 3, b'x', b'-', b'b', 0x12, 3, 0x12, 1, b'1'];

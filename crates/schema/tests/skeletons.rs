@@ -1,11 +1,11 @@
-//! Every built-in kind goes through the whole of a write, with an object that has all of its structures and nothing in them.
+//! Runs every built-in kind through defaulting, validation and printing, using objects generated from its schema.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::{Map, Value, json};
 use tricorn_meta::Timestamp;
 use tricorn_schema::{Kind, Node, Resource, catalog, columns, defaults, fields, kinds, mismatch, prune};
 
-/// An object with every structure of its type, so many levels deep, and no values.
+/// An object with every nested struct of its type up to `depth`, and no scalar values.
 fn skeleton(node: Node<'_>, depth: usize) -> Value {
     match node.kind() {
         Kind::Object if depth > 0 => {
@@ -35,7 +35,7 @@ fn whole(resource: &Resource) -> Option<Value> {
 }
 
 #[test]
-fn defaults_fit_the_type_and_settle() {
+fn defaults_match_the_schema_and_are_idempotent() {
     let mut seen = 0;
     for resource in catalog().resources() {
         let (Some(mut object), Some(node)) = (whole(resource), resource.schema()) else { continue };
@@ -52,7 +52,7 @@ fn defaults_fit_the_type_and_settle() {
 }
 
 #[test]
-fn every_kind_can_be_prepared_judged_and_printed() {
+fn every_kind_can_be_prepared_validated_and_printed() {
     for resource in catalog().resources() {
         let Some(mut object) = whole(resource) else { continue };
         let (group, kind) = (resource.group.as_str(), resource.kind.as_str());
@@ -79,7 +79,7 @@ fn every_kind_can_be_prepared_judged_and_printed() {
     }
 }
 
-/// An object with every field of its type, so many levels deep, and the same value wherever there is one.
+/// An object with every field of its type up to `depth`, and `value` in every leaf.
 fn filled(node: Node<'_>, depth: usize, value: &Value) -> Value {
     match node.kind() {
         Kind::Object if depth > 0 => {
@@ -104,7 +104,7 @@ fn filled(node: Node<'_>, depth: usize, value: &Value) -> Value {
 }
 
 #[test]
-fn no_value_is_too_odd_to_be_judged() {
+fn validation_never_panics_on_odd_values() {
     const PARTS: [Option<&str>; 7] =
         [None, Some("status"), Some("scale"), Some("approval"), Some("finalize"), Some("resize"), Some("ephemeralcontainers")];
     let odd = [
@@ -130,7 +130,7 @@ fn no_value_is_too_odd_to_be_judged() {
         let Some(node) = resource.schema() else { continue };
         let (group, kind) = (resource.group.as_str(), resource.kind.as_str());
         for value in &odd {
-            // Schemas hold schemas, so they are not gone into as deep.
+            // CRD schemas are recursive, so use a smaller depth.
             let object = filled(node, if kind == "CustomResourceDefinition" { 6 } else { 9 }, value);
             kinds::validate_create(group, kind, resource.namespaced, &object);
             let mut named = object.clone();

@@ -1,22 +1,22 @@
-//! Which node reaches which object: counted references from nodes over their pods, and from claims to volumes.
+//! The graph of the Node authorizer: reference-counted edges from nodes to the objects that their pods use, and from claims to volumes.
 
 use std::collections::HashMap;
 
 use serde_json::Value;
 use tricorn_meta::json::{get, text};
 
-use super::references::{Key, What, of_pod, of_volume};
+use super::references::{NamespacedName, ObjectKind, pod_references, volume_references};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Graph {
-    /// For each node, what its pods refer to, and how many do.
-    pub(super) nodes: HashMap<String, HashMap<(What, Key), usize>>,
-    /// For each pod its node and what it refers to.
-    pods: HashMap<Key, (String, Vec<(What, Key)>)>,
-    /// For each volume the claim it is bound to and its secrets.
-    volumes: HashMap<String, (Key, Vec<Key>)>,
-    /// For each secret of a volume the claims that need it.
-    volume_secrets: HashMap<Key, Vec<Key>>,
+    /// For each node, the objects that its pods reference, with reference counts.
+    pub(super) nodes: HashMap<String, HashMap<(ObjectKind, NamespacedName), usize>>,
+    /// For each pod, its node and the objects that it references.
+    pods: HashMap<NamespacedName, (String, Vec<(ObjectKind, NamespacedName)>)>,
+    /// For each volume, its bound claim and its secrets.
+    volumes: HashMap<String, (NamespacedName, Vec<NamespacedName>)>,
+    /// For each secret that volumes use, the claims bound to those volumes.
+    volume_secrets: HashMap<NamespacedName, Vec<NamespacedName>>,
     /// Volume attachments and resource slices belong to one node each.
     attachments: HashMap<String, String>,
     slices: HashMap<String, String>,
@@ -52,21 +52,21 @@ impl Graph {
         }
     }
 
-    pub(super) fn reaches(&self, node: &str, what: What, namespace: &str, name: &str) -> bool {
-        match what {
-            What::Attachment => return self.attachments.get(name).is_some_and(|n| n == node),
-            What::Slice => return self.slices.get(name).is_some_and(|n| n == node),
+    pub(super) fn has_path(&self, node: &str, kind: ObjectKind, namespace: &str, name: &str) -> bool {
+        match kind {
+            ObjectKind::Attachment => return self.attachments.get(name).is_some_and(|n| n == node),
+            ObjectKind::Slice => return self.slices.get(name).is_some_and(|n| n == node),
             _ => {}
         }
         let Some(reached) = self.nodes.get(node) else { return false };
         let key = (namespace.to_owned(), name.to_owned());
-        let claim = |claim: &Key| reached.contains_key(&(What::Claim, claim.clone()));
-        match what {
-            What::Volume => self.volumes.get(name).is_some_and(|(of, _)| claim(of)),
-            What::Secret => {
-                self.volume_secrets.get(&key).is_some_and(|claims| claims.iter().any(claim)) || reached.contains_key(&(what, key))
+        let claim = |claim: &NamespacedName| reached.contains_key(&(ObjectKind::Claim, claim.clone()));
+        match kind {
+            ObjectKind::Volume => self.volumes.get(name).is_some_and(|(of, _)| claim(of)),
+            ObjectKind::Secret => {
+                self.volume_secrets.get(&key).is_some_and(|claims| claims.iter().any(claim)) || reached.contains_key(&(kind, key))
             }
-            _ => reached.contains_key(&(what, key)),
+            _ => reached.contains_key(&(kind, key)),
         }
     }
 
@@ -78,8 +78,9 @@ impl Graph {
             self.remove_pod(&key);
             return;
         }
-        let mut references: Vec<(What, Key)> = of_pod(pod).into_iter().map(|(what, name)| (what, (namespace.to_owned(), name))).collect();
-        references.push((What::Pod, key.clone()));
+        let mut references: Vec<(ObjectKind, NamespacedName)> =
+            pod_references(pod).into_iter().map(|(kind, name)| (kind, (namespace.to_owned(), name))).collect();
+        references.push((ObjectKind::Pod, key.clone()));
         if self.pods.get(&key).is_some_and(|(old_node, old)| old_node == node && *old == references) {
             return;
         }
@@ -91,7 +92,7 @@ impl Graph {
         self.pods.insert(key, (node.to_owned(), references));
     }
 
-    fn remove_pod(&mut self, key: &Key) {
+    fn remove_pod(&mut self, key: &NamespacedName) {
         let Some((node, references)) = self.pods.remove(key) else { return };
         let Some(reached) = self.nodes.get_mut(&node) else { return };
         for reference in references {
@@ -109,7 +110,7 @@ impl Graph {
 
     fn apply_volume(&mut self, name: &str, volume: &Value) {
         self.remove_volume(name);
-        let Some((claim, secrets)) = of_volume(volume) else { return };
+        let Some((claim, secrets)) = volume_references(volume) else { return };
         for secret in &secrets {
             self.volume_secrets.entry(secret.clone()).or_default().push(claim.clone());
         }

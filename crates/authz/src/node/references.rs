@@ -1,11 +1,11 @@
-//! What a pod or a volume refers to.
+//! Finds the objects that a pod or a PersistentVolume references.
 
 use serde_json::Value;
 use tricorn_meta::json::{get, list};
 
 /// Kinds of objects that a node may reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) enum What {
+pub(super) enum ObjectKind {
     Secret,
     ConfigMap,
     Claim,
@@ -17,15 +17,15 @@ pub(super) enum What {
     Slice,
 }
 
-/// One object that is referred to, in the namespace of the one that refers to it.
-pub(super) type Reference = (What, String);
+/// A referenced object, in the namespace of the referrer.
+pub(super) type Reference = (ObjectKind, String);
 
 fn text<'a>(value: &'a Value, path: &str) -> Option<&'a str> {
     get(value, path).and_then(Value::as_str).filter(|t| !t.is_empty())
 }
 
-/// All that is read of a pod, here and by the graph.
-pub(crate) const OF_POD: &[&str] = &[
+/// The pod fields that this module and the graph read.
+pub(crate) const POD_PATHS: &[&str] = &[
     "metadata.annotations",
     "metadata.deletionTimestamp",
     "metadata.name",
@@ -44,46 +44,46 @@ pub(crate) const OF_POD: &[&str] = &[
     "status.resourceClaimStatuses",
 ];
 
-/// Everything that a pod refers to. A mirror pod stands for a static one, which may refer to nothing.
-pub(super) fn of_pod(pod: &Value) -> Vec<Reference> {
+/// The objects that a pod references. A mirror pod has none, because static pods cannot reference API objects.
+pub(super) fn pod_references(pod: &Value) -> Vec<Reference> {
     let mut out = Vec::new();
     if get(pod, "metadata.annotations").and_then(|a| a.get("kubernetes.io/config.mirror")).is_some() {
         return out;
     }
-    let mut add = |what: What, name: Option<&str>| out.extend(name.map(|n| (what, n.to_owned())));
-    add(What::ServiceAccount, text(pod, "spec.serviceAccountName"));
+    let mut add = |kind: ObjectKind, name: Option<&str>| out.extend(name.map(|n| (kind, n.to_owned())));
+    add(ObjectKind::ServiceAccount, text(pod, "spec.serviceAccountName"));
     for secret in list(pod, "spec.imagePullSecrets") {
-        add(What::Secret, text(secret, "name"));
+        add(ObjectKind::Secret, text(secret, "name"));
     }
     for claim in list(pod, "spec.resourceClaims").iter().chain(list(pod, "status.resourceClaimStatuses")) {
-        add(What::ResourceClaim, text(claim, "resourceClaimName"));
+        add(ObjectKind::ResourceClaim, text(claim, "resourceClaimName"));
     }
     for containers in ["spec.initContainers", "spec.containers", "spec.ephemeralContainers"] {
         for container in list(pod, containers) {
             for env in list(container, "env") {
-                add(What::Secret, text(env, "valueFrom.secretKeyRef.name"));
-                add(What::ConfigMap, text(env, "valueFrom.configMapKeyRef.name"));
+                add(ObjectKind::Secret, text(env, "valueFrom.secretKeyRef.name"));
+                add(ObjectKind::ConfigMap, text(env, "valueFrom.configMapKeyRef.name"));
             }
             for from in list(container, "envFrom") {
-                add(What::Secret, text(from, "secretRef.name"));
-                add(What::ConfigMap, text(from, "configMapRef.name"));
+                add(ObjectKind::Secret, text(from, "secretRef.name"));
+                add(ObjectKind::ConfigMap, text(from, "configMapRef.name"));
             }
         }
     }
     let pod_name = text(pod, "metadata.name").unwrap_or_default();
     for volume in list(pod, "spec.volumes") {
-        add(What::ConfigMap, text(volume, "configMap.name"));
-        add(What::Claim, text(volume, "persistentVolumeClaim.claimName"));
+        add(ObjectKind::ConfigMap, text(volume, "configMap.name"));
+        add(ObjectKind::Claim, text(volume, "persistentVolumeClaim.claimName"));
         if volume.get("ephemeral").is_some() {
             let claim = format!("{pod_name}-{}", text(volume, "name").unwrap_or_default());
-            add(What::Claim, Some(&claim));
+            add(ObjectKind::Claim, Some(&claim));
         }
         for source in list(volume, "projected.sources") {
-            add(What::Secret, text(source, "secret.name"));
-            add(What::ConfigMap, text(source, "configMap.name"));
+            add(ObjectKind::Secret, text(source, "secret.name"));
+            add(ObjectKind::ConfigMap, text(source, "configMap.name"));
         }
         for secret in secrets_of_source(volume) {
-            add(What::Secret, Some(secret));
+            add(ObjectKind::Secret, Some(secret));
         }
     }
     out
@@ -98,10 +98,10 @@ fn secrets_of_source(volume: &Value) -> impl Iterator<Item = &str> {
 }
 
 /// Namespace and name.
-pub(super) type Key = (String, String);
+pub(super) type NamespacedName = (String, String);
 
 /// The claim a persistent volume is bound to, and the secrets that a kubelet needs to mount it.
-pub(super) fn of_volume(volume: &Value) -> Option<(Key, Vec<Key>)> {
+pub(super) fn volume_references(volume: &Value) -> Option<(NamespacedName, Vec<NamespacedName>)> {
     let spec = volume.get("spec")?;
     let claim = (text(spec, "claimRef.namespace")?.to_owned(), text(spec, "claimRef.name")?.to_owned());
     let mut secrets = Vec::new();

@@ -19,12 +19,13 @@ fn volume() -> Value {
 }
 
 #[test]
-fn a_node_reads_what_its_pods_use() {
+fn node_can_read_what_its_pods_use() {
     let mut authorizer = NodeAuthorizer::new();
     authorizer.apply("Pod", &pod());
     authorizer.apply("PersistentVolume", &volume());
     let (one, two) = (node("n1"), node("n2"));
-    let asks = |user, verb, resource, namespace, name| Attributes { namespace, name, ..Attributes::resource(user, verb, "", resource) };
+    let request_for =
+        |user, verb, resource, namespace, name| Attributes { namespace, name, ..Attributes::resource(user, verb, "", resource) };
     for (resource, namespace, name) in [
         ("secrets", "a", "pull"),
         ("secrets", "a", "s-env"),
@@ -38,23 +39,23 @@ fn a_node_reads_what_its_pods_use() {
         ("pods", "a", "p"),
         ("serviceaccounts", "a", "sa"),
     ] {
-        assert!(authorizer.authorize(&asks(&one, "get", resource, namespace, name)).allowed(), "{resource} {name}");
-        let refused = authorizer.authorize(&asks(&two, "get", resource, namespace, name));
-        assert_eq!(refused, no("no relationship found between node 'n2' and this object"), "{resource} {name}");
-        assert!(!authorizer.authorize(&asks(&one, "get", resource, "other", "other")).allowed(), "{resource}");
+        assert!(authorizer.authorize(&request_for(&one, "get", resource, namespace, name)).allowed(), "{resource} {name}");
+        let refused = authorizer.authorize(&request_for(&two, "get", resource, namespace, name));
+        assert_eq!(refused, no_opinion("no relationship found between node 'n2' and this object"), "{resource} {name}");
+        assert!(!authorizer.authorize(&request_for(&one, "get", resource, "other", "other")).allowed(), "{resource}");
     }
-    let token = Attributes { subresource: "token", ..asks(&one, "create", "serviceaccounts", "a", "sa") };
+    let token = Attributes { subresource: "token", ..request_for(&one, "create", "serviceaccounts", "a", "sa") };
     assert!(authorizer.authorize(&token).allowed());
     assert!(!authorizer.authorize(&Attributes { name: "default", ..token }).allowed());
 
     authorizer.remove("Pod", "a", "p");
-    assert!(!authorizer.authorize(&asks(&one, "get", "secrets", "a", "s-vol")).allowed());
-    assert!(!authorizer.authorize(&asks(&one, "get", "secrets", "s", "stage")).allowed());
+    assert!(!authorizer.authorize(&request_for(&one, "get", "secrets", "a", "s-vol")).allowed());
+    assert!(!authorizer.authorize(&request_for(&one, "get", "secrets", "s", "stage")).allowed());
     assert!(authorizer.graph.nodes.is_empty());
 }
 
 #[test]
-fn what_is_read_of_a_pod_says_all_that_the_pod_does() {
+fn pod_paths_cover_every_reference() {
     let containers = |name: &str| {
         let named = |what: &str| json!({"name": format!("{name}-{what}")});
         json!([{"env": [{"valueFrom": {"secretKeyRef": named("a")}}, {"valueFrom": {"configMapKeyRef": named("b")}}],
@@ -70,7 +71,7 @@ fn what_is_read_of_a_pod_says_all_that_the_pod_does() {
     mirror["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": ""});
     ended["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     for (pod, count) in [(full, 21), (mirror, 1), (ended, 0)] {
-        let read = tricorn_meta::excerpt::excerpt(pod.to_string().as_bytes(), OF_POD).unwrap_or_default();
+        let read = tricorn_meta::excerpt::excerpt(pod.to_string().as_bytes(), POD_PATHS).unwrap_or_default();
         let [whole, read] = [pod, read].map(|pod| {
             let mut authorizer = NodeAuthorizer::new();
             authorizer.apply("Pod", &pod);
@@ -97,7 +98,7 @@ fn references_are_counted() {
 }
 
 #[test]
-fn own_things_and_nothing_else() {
+fn node_can_access_only_its_own_objects() {
     let authorizer = NodeAuthorizer::new();
     let user = node("n1");
     let other = UserInfo::new("system:node:n1", ["system:authenticated"]);

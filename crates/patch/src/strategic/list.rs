@@ -1,18 +1,18 @@
-//! Lists that are merged: by value, or by merge key.
+//! Merges lists in a strategic merge patch, by value or by merge key.
 
 use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
-use super::order::{arrange, follows, identity, places};
-use super::{PATCH, Rules, merge_map, without_directives};
+use super::order::{arrange, first_indexes, identity, is_consistent_order};
+use super::{MergeRules, PATCH, merge_map, without_directives};
 
-/// How often a patch may speak of one element. Each time all that the element has is gone through.
-const MOST_MENTIONS: usize = 64;
+/// The maximum number of patch items with the same merge key. Each one traverses the whole target item.
+const MAX_ELEMENTS_PER_KEY: usize = 64;
 
-/// Merges `items` of the patch into `existing`. `order` is the list's directive; without it, `items` have the order.
+/// Merges the patch's `items` into `existing`. `order` is the `$setElementOrder` directive, and defaults to the order of `items`.
 pub(crate) fn merge_list(
-    rules: Rules<'_>,
+    rules: MergeRules<'_>,
     name: &str,
     existing: Vec<Value>,
     items: &[Value],
@@ -20,16 +20,16 @@ pub(crate) fn merge_list(
 ) -> Result<Vec<Value>, String> {
     let of_objects = items.iter().chain(&existing).chain(order.unwrap_or_default()).any(Value::is_object);
     let key = rules.merge_key.filter(|_| of_objects);
-    if order.is_some_and(|order| !follows(items, order, key)) {
+    if order.is_some_and(|order| !is_consistent_order(items, order, key)) {
         return Err(format!("The order in patch list {name} doesn't match setElementOrder list"));
     }
-    let (before, is_new) = (places(&existing, key), existing.is_empty() && order.is_none());
+    let (before, is_new) = (first_indexes(&existing, key), existing.is_empty() && order.is_none());
     let merged = match key {
         Some(key) => merge_objects(rules, key, existing, items)?,
         None if of_objects => return Err(format!("cannot merge list {name} without a declared merge key")),
         None => merge_scalars(existing, items),
     };
-    // Arranging would bring elements together that share a key.
+    // Reordering a new list would group items that share a key.
     Ok(if is_new { merged } else { arrange(merged, order.unwrap_or(items), &before, key) })
 }
 
@@ -38,8 +38,8 @@ fn merge_scalars(existing: Vec<Value>, items: &[Value]) -> Vec<Value> {
     existing.into_iter().chain(items.iter().cloned()).filter(|value| seen.insert(value.to_string())).collect()
 }
 
-/// Merges objects by `key`. What the patch deletes goes first, wherever in the patch it says so.
-fn merge_objects(rules: Rules<'_>, key: &str, mut existing: Vec<Value>, items: &[Value]) -> Result<Vec<Value>, String> {
+/// Merges objects by `key`. Deletions are applied first, wherever they are in the patch.
+fn merge_objects(rules: MergeRules<'_>, key: &str, mut existing: Vec<Value>, items: &[Value]) -> Result<Vec<Value>, String> {
     let identify =
         |item: &Value| identity(item, Some(key)).ok_or_else(|| format!("map: {item} does not contain declared merge key: {key}"));
     let (mut plain, mut deleted) = (Vec::with_capacity(items.len()), HashSet::new());
@@ -55,16 +55,16 @@ fn merge_objects(rules: Rules<'_>, key: &str, mut existing: Vec<Value>, items: &
     }
     existing.retain(|item| identity(item, Some(key)).is_none_or(|id| !deleted.contains(&id)));
     if existing.is_empty() {
-        // There is nothing to merge into: elements that share a key, such as a port for two protocols, all stay.
+        // With nothing to merge into, items that share a key (one port for two protocols) are all kept.
         return Ok(plain.into_iter().filter_map(without_directives).collect());
     }
     let element = rules.node.and_then(|n| n.items());
-    let mut known = places(&existing, Some(key));
+    let mut known = first_indexes(&existing, Some(key));
     let mut mentions = HashMap::new();
     for item in plain {
         let id = identify(item)?;
-        if *mentions.entry(id.clone()).and_modify(|count| *count += 1).or_insert(1) > MOST_MENTIONS {
-            return Err(format!("more than {MOST_MENTIONS} elements of a list in the patch have the same {key}"));
+        if *mentions.entry(id.clone()).and_modify(|count| *count += 1).or_insert(1) > MAX_ELEMENTS_PER_KEY {
+            return Err(format!("more than {MAX_ELEMENTS_PER_KEY} elements of a list in the patch have the same {key}"));
         }
         match (known.get(&id).and_then(|at| existing.get_mut(*at)), item) {
             (Some(Value::Object(target)), Value::Object(patch)) => merge_map(element, target, patch)?,

@@ -147,7 +147,7 @@ fn every_directive() {
 }
 
 #[test]
-fn patches_that_make_no_sense() {
+fn invalid_patches_are_rejected() {
     let cases = [
         json!([]),
         json!({"$patch": "jump"}),

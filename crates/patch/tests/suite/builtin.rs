@@ -1,4 +1,4 @@
-//! Built-in kinds: what a cluster of today records, and what kubectl's patches do.
+//! Managed fields and kubectl's patches for built-in kinds, compared with upstream's results.
 
 use serde_json::{Value, json};
 use tricorn_patch::{FieldSet, Writer, apply, reset_fields, strategic_merge, track_update};
@@ -20,7 +20,7 @@ fn deployment() -> Value {
 }
 
 #[test]
-fn a_created_deployment_is_owned_as_upstream_has_it() {
+fn created_deployment_has_upstream_managed_fields() {
     let mut new = deployment();
     let reset = reset_fields("deployments", "", true);
     let writer = Writer {
@@ -48,7 +48,7 @@ fn a_created_deployment_is_owned_as_upstream_has_it() {
 }
 
 #[test]
-fn an_applied_service_is_owned_as_upstream_has_it() {
+fn applied_service_has_upstream_managed_fields() {
     let config = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s", "namespace": "default"},
         "spec": {"selector": {"app": "a"}, "ports": [{"port": 80, "targetPort": "http"}]}});
     let reset = reset_fields("services", "", true);
@@ -59,14 +59,14 @@ fn an_applied_service_is_owned_as_upstream_has_it() {
         new["metadata"]["managedFields"][0]["fieldsV1"],
         json!({"f:spec": {"f:ports": {"k:{\"port\":80,\"protocol\":\"TCP\"}": {".": {}, "f:port": {}, "f:targetPort": {}}}, "f:selector": {}}})
     );
-    // The server defaults the protocol; applying the same again finds the element all the same.
+    // The server defaults the protocol, and a second apply must still match the port.
     let mut live = new.clone();
     live["spec"]["ports"][0]["protocol"] = json!("TCP");
     assert_eq!(apply(service, Some(&live), &config, &writer, false).unwrap(), live);
 }
 
 #[test]
-fn what_is_applied_as_null_is_not_there() {
+fn applied_null_fields_are_dropped() {
     let config = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "default", "creationTimestamp": null},
         "spec": {"nodeName": null, "containers": [{"name": "c", "args": null}], "tolerations": [{"key": "k", "operator": "Exists", "value": null}]}});
     let reset = reset_fields("pods", "", true);
@@ -79,7 +79,7 @@ fn what_is_applied_as_null_is_not_there() {
 }
 
 #[test]
-fn who_owns_a_map_keeps_it_when_its_last_key_goes() {
+fn owned_map_survives_removal_of_its_last_key() {
     let (maps, reset) = (node("", "v1", "configmaps"), FieldSet::default());
     for (builtin, left) in [(true, Value::Null), (false, json!({}))] {
         let mut live = None;
@@ -135,7 +135,7 @@ fn conditions_of_a_status_merge_by_type() {
 }
 
 #[test]
-fn a_reference_is_owned_as_one() {
+fn role_ref_is_atomic() {
     let reset = FieldSet::default();
     let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "r"});
     let mut new =
@@ -147,7 +147,7 @@ fn a_reference_is_owned_as_one() {
 }
 
 #[test]
-fn what_a_subresource_does_not_change_is_not_owned_through_it() {
+fn subresource_write_owns_only_its_writable_paths() {
     let pods = node("", "v1", "pods");
     let pod = |spec: Value| json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "labels": {"a": "b"}}, "spec": spec});
     let reset = reset_fields("pods", "", true);
@@ -176,7 +176,7 @@ fn what_a_subresource_does_not_change_is_not_owned_through_it() {
     }
 }
 
-/// Whatever the kind, an object that is applied and then applied again does not change.
+/// Applying the same configuration twice changes nothing, for every kind.
 #[test]
 fn every_kind_can_be_applied() {
     for resource in catalog().resources() {
@@ -194,7 +194,6 @@ fn every_kind_can_be_applied() {
         };
         let once = match apply(schema, None, &config, &writer, false) {
             Ok(once) => once,
-            // Reviews and the like have no metadata to speak of.
             Err(refused) => panic!("{}: {refused}", resource.kind),
         };
         assert_eq!(apply(schema, Some(&once), &config, &writer, false).unwrap(), once, "{}", resource.kind);

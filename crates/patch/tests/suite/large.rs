@@ -1,4 +1,4 @@
-//! A patch of the largest size that the server takes is a matter of seconds at worst, whatever is in it: nothing is quadratic.
+//! Patches of the maximum request size must finish in seconds: no algorithm may be quadratic.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ const ITEMS: usize = 50_000;
 const LIMIT: Duration = Duration::from_secs(120);
 
 fn containers(from: usize, image: &str) -> Value {
-    // Against the order of their names, which is the worst for a sorted list.
+    // Reverse name order is the worst case for a sorted list.
     (from..from + ITEMS).rev().map(|i| json!({"name": i.to_string(), "image": image})).collect()
 }
 
@@ -89,9 +89,9 @@ fn many_managers_are_folded_at_once() {
     assert!(start.elapsed() < LIMIT, "{:?}", start.elapsed());
 }
 
-/// A long key above many fields is in the path of each of them.
+/// A long key is repeated in the path of every field below it.
 #[test]
-fn refusals_are_short_however_much_is_wrong() {
+fn error_messages_are_bounded() {
     let key = "x".repeat(100_000);
     let spec = |field: &str| {
         let ports: Value = (0..1000).map(|port| json!({"port": port, (field): "a"})).collect();
@@ -107,7 +107,7 @@ fn refusals_are_short_however_much_is_wrong() {
 }
 
 #[test]
-fn a_json_patch_does_not_move_everything_again_and_again() {
+fn json_patch_limits_moved_values() {
     let moves = [json!({"op": "move", "from": "/a", "path": "/b"}), json!({"op": "move", "from": "/b", "path": "/a"})];
     let shifts = [json!({"op": "add", "path": "/a/0", "value": 0}), json!({"op": "remove", "path": "/a/0"})];
     let appends = [json!({"op": "add", "path": "/a/-", "value": 0}), json!({"op": "remove", "path": "/a/-1"})];

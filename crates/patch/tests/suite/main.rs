@@ -1,9 +1,9 @@
-//! Patches and the ownership of fields.
+//! Integration tests for patches and managed fields.
 #![allow(clippy::unwrap_used)]
 
 mod apps;
 mod builtin;
 mod large;
-mod laws;
 mod ownership;
+mod properties;
 mod versions;

@@ -1,4 +1,4 @@
-//! Who owns which field after writes of all kinds.
+//! Field ownership after creates, updates and applies.
 
 use crate::apps::{app, applied, at, created, fields, object, status_writer, updated, writer};
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use tricorn_schema::Definitions;
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 #[test]
-fn a_creator_owns_what_was_sent() {
+fn creator_owns_the_fields_in_the_request() {
     let app = created(
         "kubectl-create",
         1,
@@ -26,7 +26,7 @@ fn a_creator_owns_what_was_sent() {
 }
 
 #[test]
-fn custom_resources_own_their_spec_as_such() {
+fn custom_resources_own_the_spec_field_itself() {
     let mut new = object(json!({"replicas": 1}));
     let time = at(1);
     let custom = Writer { builtin: false, ..writer("m", &time) };
@@ -37,7 +37,7 @@ fn custom_resources_own_their_spec_as_such() {
 }
 
 #[test]
-fn a_changed_field_changes_hands() {
+fn changed_field_moves_to_the_writer() {
     let first = created("a", 1, json!({"replicas": 1, "paused": true}));
     let second = updated(&first, "b", 2, |o| o["spec"]["replicas"] = json!(2));
     assert_eq!(fields(&second, "a", "Update"), json!({"f:spec": {"f:paused": {}}}));
@@ -45,7 +45,7 @@ fn a_changed_field_changes_hands() {
     let third = updated(&second, "c", 3, |o| {
         o["spec"].as_object_mut().unwrap().remove("paused");
     });
-    assert_eq!(fields(&third, "a", "Update"), Value::Null, "an entry that owns nothing goes");
+    assert_eq!(fields(&third, "a", "Update"), Value::Null, "an empty entry is removed");
     assert_eq!(fields(&third, "c", "Update"), Value::Null, "removing is not owning");
 }
 
@@ -58,14 +58,14 @@ fn a_write_that_changes_nothing_changes_no_entry() {
 }
 
 #[test]
-fn entries_that_are_sent_along() {
+fn managed_fields_in_the_request() {
     let live = created("a", 1, json!({"replicas": 1}));
     let without = updated(&live, "a", 2, |o| {
         o["metadata"].as_object_mut().unwrap().remove("managedFields");
     });
-    assert_eq!(without["metadata"]["managedFields"], live["metadata"]["managedFields"], "clients that know nothing of them keep them");
+    assert_eq!(without["metadata"]["managedFields"], live["metadata"]["managedFields"], "a request without managed fields keeps them");
     let reset = updated(&live, "a", 2, |o| o["metadata"]["managedFields"] = json!([{}]));
-    assert_eq!(reset["metadata"].get("managedFields"), None, "asked to forget");
+    assert_eq!(reset["metadata"].get("managedFields"), None, "the client cleared the entries");
     let garbage = updated(&live, "a", 2, |o| o["metadata"]["managedFields"] = json!([{"operation": "Jump"}]));
     assert_eq!(garbage["metadata"]["managedFields"], live["metadata"]["managedFields"]);
     let untracked = json!({"apiVersion": "apps/v1", "kind": "App", "metadata": {"uid": "u"}, "spec": {}});
@@ -91,7 +91,7 @@ fn status_has_an_entry_of_its_own() {
 }
 
 #[test]
-fn the_oldest_updaters_are_folded_together() {
+fn oldest_update_entries_are_merged() {
     let mut live = created("first", 0, json!({"replicas": 1}));
     for i in 0..15u32 {
         live = updated(&live, &format!("m{i}"), i + 1, |o| o["metadata"]["labels"][format!("l{i}")] = json!("x"));
@@ -105,7 +105,7 @@ fn the_oldest_updaters_are_folded_together() {
 }
 
 #[test]
-fn folded_updaters_have_one_entry() {
+fn merged_update_entries_share_one_entry() {
     let mut live = created("a00", 1, json!({"replicas": 1}));
     for i in 1..15 {
         live = updated(&live, &format!("a{i:02}"), 1, |o| o["metadata"]["labels"][format!("l{i}")] = json!("x"));
@@ -113,12 +113,12 @@ fn folded_updaters_have_one_entry() {
     let entries = live["metadata"]["managedFields"].as_array().unwrap();
     let folded = entries.iter().filter(|entry| entry["manager"] == "ancient-changes").count();
     let labels = entries.iter().filter_map(|entry| entry["fieldsV1"]["f:metadata"]["f:labels"].as_object());
-    let owned: usize = labels.map(|labels| labels.keys().filter(|step| *step != ".").count()).sum();
+    let owned: usize = labels.map(|labels| labels.keys().filter(|element| *element != ".").count()).sum();
     assert_eq!((entries.len(), folded, owned), (10, 1, 14));
 }
 
 #[test]
-fn elements_that_share_a_key_are_owned_as_one() {
+fn items_with_duplicate_keys_are_atomic() {
     let the_element = json!({"f:spec": {"f:containers": {"k:{\"name\":\"a\"}": {}}}});
     let mine = json!({"containers": [{"name": "a", "image": "k"}]});
 
@@ -127,7 +127,7 @@ fn elements_that_share_a_key_are_owned_as_one() {
     let refused = applied(Some(&live), "me", 2, mine.clone(), false).unwrap_err();
     assert!(refused.message().ends_with(": .spec.containers[name=\"a\"]"), "{}", refused.message());
     let forced = applied(Some(&live), "me", 2, mine.clone(), true).unwrap();
-    assert_eq!(forced["spec"], mine, "what is applied stands for all of them");
+    assert_eq!(forced["spec"], mine, "the applied item replaces all duplicates");
 
     let live = applied(None, "me", 1, mine, false).unwrap();
     let doubled = updated(&live, "other", 2, |o| o["spec"]["containers"].as_array_mut().unwrap().push(json!({"name": "a"})));
@@ -137,7 +137,7 @@ fn elements_that_share_a_key_are_owned_as_one() {
 }
 
 #[test]
-fn what_a_new_schema_joins_is_owned_as_one() {
+fn map_that_becomes_atomic_is_owned_as_a_whole() {
     let schema = |how: &str| {
         let text = json!({"type": "string"});
         let map = json!({"type": "object", "additionalProperties": text, "x-kubernetes-map-type": how});
@@ -161,7 +161,7 @@ fn what_a_new_schema_joins_is_owned_as_one() {
 }
 
 #[test]
-fn applies_that_conflict_say_with_whom() {
+fn conflict_names_the_owner() {
     let live = created("kubectl-client-side-apply", 1, json!({"replicas": 1}));
     let refused = applied(Some(&live), "me", 2, json!({"replicas": 2}), false).unwrap_err();
     assert_eq!(refused.code(), 409);
@@ -188,7 +188,7 @@ fn applies_that_conflict_say_with_whom() {
 }
 
 #[test]
-fn what_is_no_longer_applied_goes_if_nobody_else_wants_it() {
+fn fields_no_longer_applied_are_pruned_unless_shared() {
     let first = applied(
         None,
         "me",
@@ -205,7 +205,7 @@ fn what_is_no_longer_applied_goes_if_nobody_else_wants_it() {
     assert_eq!(second["spec"], json!({"replicas": 1, "containers": [{"name": "a", "resources": {"limits": {"cpu": "1"}}}]}));
     assert_eq!(fields(&second, "me", "Apply"), json!({"f:spec": {"f:replicas": {}}}));
 
-    // A field in a container does not hold the container itself.
+    // Owning a field of a container does not keep the container.
     let live = updated(&first, "other", 2, |o| o["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "1"}}));
     let second = applied(Some(&live), "me", 3, json!({"replicas": 1}), false).unwrap();
     assert_eq!((&second["spec"], fields(&second, "other", "Update")), (&json!({"replicas": 1}), Value::Null));
@@ -293,7 +293,7 @@ fn null_takes_a_field_out() {
 }
 
 #[test]
-fn objects_from_before_tracking_have_an_owner_then() {
+fn untracked_fields_belong_to_before_first_apply() {
     let mut live = object(json!({"replicas": 1}));
     live["metadata"]["uid"] = json!("u");
     let refused = applied(Some(&live), "me", 2, json!({"replicas": 2}), false).unwrap_err();
@@ -302,7 +302,7 @@ fn objects_from_before_tracking_have_an_owner_then() {
     assert_eq!(fields(&new, "before-first-apply", "Update"), json!({"f:spec": {"f:replicas": {}}}));
 }
 
-/// An object with replicas and a pause that remembers `last` as what client-side apply set.
+/// An object with `replicas` and `paused` set, and `last` as its last-applied annotation.
 fn set_by_client(last: Value) -> Value {
     let mut live = object(json!({"replicas": 1, "paused": true}));
     live["metadata"]["annotations"] = json!({LAST_APPLIED: object(last).to_string()});
@@ -320,15 +320,15 @@ fn kubectl_takes_over_what_client_side_apply_set() {
     assert_eq!(new["spec"]["replicas"], 3);
     let annotation = new["metadata"]["annotations"][LAST_APPLIED].as_str().unwrap();
     let annotation: Value = serde_json::from_str(annotation).unwrap();
-    assert_eq!(annotation["spec"], json!({"replicas": 3}), "the annotation keeps up");
+    assert_eq!(annotation["spec"], json!({"replicas": 3}), "the annotation is updated");
     let refused = applied(Some(&live), "kubectl", 2, json!({"paused": false}), false).unwrap_err();
     assert!(refused.message().ends_with(".spec.paused"), "not set by client-side apply");
 
     let large = json!({"replicas": 3, "args": ["x".repeat(256 * 1024)]});
     let new = applied(Some(&live), "kubectl", 2, large, false).unwrap();
-    assert_eq!(new["metadata"]["annotations"].get(LAST_APPLIED), None, "it has no room");
+    assert_eq!(new["metadata"]["annotations"].get(LAST_APPLIED), None, "it exceeds the annotation size limit");
     let refused = applied(Some(&set_by_client(json!({"replicas": 1, "nope": 1}))), "kubectl", 2, json!({"replicas": 3}), false);
-    assert!(refused.is_err(), "nobody can have applied that");
+    assert!(refused.is_err(), "the annotation does not match the schema");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Owners who wrote in another version than the writer's.
+//! Managed fields entries in another API version than the write.
 
 use crate::apps::{at, fields};
 use serde_json::{Value, json};
@@ -67,7 +67,7 @@ fn scaler(api_version: &str, spec: Value) -> Value {
     json!({"apiVersion": api_version, "kind": "Scaler", "metadata": {"name": "a"}, "spec": spec})
 }
 
-/// What somebody created in version 1, in version 2.
+/// An object created in v1 and converted to v2.
 fn created(scalers: &Scalers) -> Value {
     let mut made = scaler("x/v1", json!({"goal": 50, "max": 3}));
     track_update(scalers.in_version("x/v1"), None, &mut made, &writer("one", "x/v1", &at(1), &FieldSet::default()));
@@ -75,10 +75,10 @@ fn created(scalers: &Scalers) -> Value {
 }
 
 #[test]
-fn an_owner_loses_what_changes_in_the_owners_version() {
+fn ownership_changes_are_computed_in_the_owners_version() {
     let scalers = Scalers::new();
     let live = created(&scalers);
-    // Another goal behind the first is nothing that version 1 knows of.
+    // A second goal is not visible in v1.
     let more = scalers.updated(&live, "two", json!([50, 7]));
     assert_eq!(fields(&more, "one", "Update"), json!({"f:spec": {".": {}, "f:goal": {}, "f:max": {}}}));
     assert_eq!(fields(&more, "two", "Update"), json!({"f:spec": {"f:goals": {}}}));
@@ -93,7 +93,7 @@ fn an_owner_loses_what_changes_in_the_owners_version() {
 }
 
 #[test]
-fn who_applies_in_a_newer_version_still_lets_go_of_what_was_applied_in_the_older() {
+fn apply_in_a_new_version_prunes_fields_applied_in_the_old_version() {
     let scalers = Scalers::new();
     let first = scalers.applied(None, "x/v1", json!({"goal": 50, "max": 3})).unwrap();
     let second = scalers.applied(Some(&scalers.convert(&first, "x/v2")), "x/v2", json!({"max": 3})).unwrap();
@@ -103,7 +103,7 @@ fn who_applies_in_a_newer_version_still_lets_go_of_what_was_applied_in_the_older
 }
 
 #[test]
-fn versions_that_are_not_served_any_more_are_forgotten() {
+fn entries_of_unserved_versions_are_dropped() {
     let scalers = Scalers::new();
     let mut live = created(&scalers);
     let mut ancient = live["metadata"]["managedFields"][0].clone();

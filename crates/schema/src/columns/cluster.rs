@@ -1,4 +1,4 @@
-//! Small kinds, most of which configure the cluster.
+//! Columns of the smaller kinds, most of which configure the cluster.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,16 @@ use super::cell::{Cell, Column, col};
 
 pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
     Some(match (group, kind) {
-        ("", "Namespace") => const { &[col("Name", Cell::Name), col("Status", Cell::Plain("status.phase")), col("Age", Cell::Age)] },
-        ("", "ConfigMap") => const { &[col("Name", Cell::Name), col("Data", Cell::Number(data)).called("string"), col("Age", Cell::Age)] },
+        ("", "Namespace") => const { &[col("Name", Cell::Name), col("Status", Cell::TextOrEmpty("status.phase")), col("Age", Cell::Age)] },
+        ("", "ConfigMap") => {
+            const { &[col("Name", Cell::Name), col("Data", Cell::Number(data)).with_type("string"), col("Age", Cell::Age)] }
+        }
         ("", "ResourceQuota") => {
             const {
                 &[
                     col("Name", Cell::Name),
-                    col("Request", Cell::Make(|o, _| quota(o, false))),
-                    col("Limit", Cell::Make(|o, _| quota(o, true))),
+                    col("Request", Cell::Computed(|o, _| quota(o, false))),
+                    col("Limit", Cell::Computed(|o, _| quota(o, true))),
                     col("Age", Cell::Age),
                 ]
             }
@@ -25,14 +27,14 @@ pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
             const {
                 &[
                     col("Name", Cell::Name),
-                    col("Status", Cell::Make(|o, _| healthy(o))),
-                    col("Message", Cell::Make(|o, _| health(o).map_or("", |c| text(c, "message")).to_owned())),
-                    col("Error", Cell::Make(|o, _| health(o).map_or("", |c| text(c, "error")).to_owned())),
+                    col("Status", Cell::Computed(|o, _| healthy(o))),
+                    col("Message", Cell::Computed(|o, _| health(o).map_or("", |c| text(c, "message")).to_owned())),
+                    col("Error", Cell::Computed(|o, _| health(o).map_or("", |c| text(c, "error")).to_owned())),
                 ]
             }
         }
         ("coordination.k8s.io", "Lease") => {
-            const { &[col("Name", Cell::Name), col("Holder", Cell::Plain("spec.holderIdentity")), col("Age", Cell::Age)] }
+            const { &[col("Name", Cell::Name), col("Holder", Cell::TextOrEmpty("spec.holderIdentity")), col("Age", Cell::Age)] }
         }
         ("scheduling.k8s.io", "PriorityClass") => {
             const {
@@ -41,12 +43,12 @@ pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
                     col("Value", Cell::Int("value")),
                     col("Global-Default", Cell::Bool("globalDefault")),
                     col("Age", Cell::Age),
-                    col("PreemptionPolicy", Cell::Plain("preemptionPolicy")),
+                    col("PreemptionPolicy", Cell::TextOrEmpty("preemptionPolicy")),
                 ]
             }
         }
         ("node.k8s.io", "RuntimeClass") => {
-            const { &[col("Name", Cell::Name), col("Handler", Cell::Plain("handler")), col("Age", Cell::Age)] }
+            const { &[col("Name", Cell::Name), col("Handler", Cell::TextOrEmpty("handler")), col("Age", Cell::Age)] }
         }
         ("admissionregistration.k8s.io", "ValidatingWebhookConfiguration" | "MutatingWebhookConfiguration") => {
             const { &[col("Name", Cell::Name), col("Webhooks", Cell::Count("webhooks")), col("Age", Cell::Age)] }
@@ -56,7 +58,7 @@ pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
                 &[
                     col("Name", Cell::Name),
                     col("Validations", Cell::Count("spec.validations")),
-                    col("ParamKind", Cell::Make(|o, _| param_kind(o))),
+                    col("ParamKind", Cell::Computed(|o, _| param_kind(o))),
                     col("Age", Cell::Age),
                 ]
             }
@@ -66,7 +68,7 @@ pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
                 &[
                     col("Name", Cell::Name),
                     col("Mutations", Cell::Count("spec.mutations")),
-                    col("ParamKind", Cell::Make(|o, _| param_kind(o))),
+                    col("ParamKind", Cell::Computed(|o, _| param_kind(o))),
                     col("Age", Cell::Age),
                 ]
             }
@@ -75,8 +77,8 @@ pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
             const {
                 &[
                     col("Name", Cell::Name),
-                    col("PolicyName", Cell::Plain("spec.policyName")),
-                    col("ParamRef", Cell::Make(|o, _| param_ref(o))),
+                    col("PolicyName", Cell::TextOrEmpty("spec.policyName")),
+                    col("ParamRef", Cell::Computed(|o, _| param_ref(o))),
                     col("Age", Cell::Age),
                 ]
             }
@@ -85,11 +87,11 @@ pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
             const {
                 &[
                     col("Name", Cell::Name),
-                    col("PriorityLevel", Cell::Plain("spec.priorityLevelConfiguration.name")),
-                    col("MatchingPrecedence", Cell::Int("spec.matchingPrecedence")).called("string"),
+                    col("PriorityLevel", Cell::TextOrEmpty("spec.priorityLevelConfiguration.name")),
+                    col("MatchingPrecedence", Cell::Int("spec.matchingPrecedence")).with_type("string"),
                     col("DistinguisherMethod", Cell::Text("spec.distinguisherMethod.type")),
                     col("Age", Cell::Age),
-                    col("MissingPL", Cell::Make(|o, _| dangling(o))),
+                    col("MissingPL", Cell::Computed(|o, _| dangling(o))),
                 ]
             }
         }
@@ -97,11 +99,11 @@ pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
             const {
                 &[
                     col("Name", Cell::Name),
-                    col("Type", Cell::Plain("spec.type")),
-                    col("NominalConcurrencyShares", Cell::Either("spec.limited.nominalConcurrencyShares")),
-                    col("Queues", Cell::Either("spec.limited.limitResponse.queuing.queues")),
-                    col("HandSize", Cell::Either("spec.limited.limitResponse.queuing.handSize")),
-                    col("QueueLengthLimit", Cell::Either("spec.limited.limitResponse.queuing.queueLengthLimit")),
+                    col("Type", Cell::TextOrEmpty("spec.type")),
+                    col("NominalConcurrencyShares", Cell::ValueOrNone("spec.limited.nominalConcurrencyShares")),
+                    col("Queues", Cell::ValueOrNone("spec.limited.limitResponse.queuing.queues")),
+                    col("HandSize", Cell::ValueOrNone("spec.limited.limitResponse.queuing.handSize")),
+                    col("QueueLengthLimit", Cell::ValueOrNone("spec.limited.limitResponse.queuing.queueLengthLimit")),
                     col("Age", Cell::Age),
                 ]
             }
@@ -110,23 +112,23 @@ pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
             const {
                 &[
                     col("Name", Cell::Name),
-                    col("Service", Cell::Make(|o, _| service(o))),
-                    col("Available", Cell::Make(|o, _| available(o))),
+                    col("Service", Cell::Computed(|o, _| service(o))),
+                    col("Available", Cell::Computed(|o, _| available(o))),
                     col("Age", Cell::Age),
                 ]
             }
         }
         ("resource.k8s.io", "ResourceClaim") => {
-            const { &[col("Name", Cell::Name), col("State", Cell::Make(|o, _| claim_state(o))), col("Age", Cell::Age)] }
+            const { &[col("Name", Cell::Name), col("State", Cell::Computed(|o, _| claim_state(o))), col("Age", Cell::Age)] }
         }
         ("resource.k8s.io", "DeviceClass" | "ResourceClaimTemplate") => const { &[col("Name", Cell::Name), col("Age", Cell::Age)] },
         ("resource.k8s.io", "ResourceSlice") => {
             const {
                 &[
                     col("Name", Cell::Name),
-                    col("Node", Cell::Plain("spec.nodeName")),
-                    col("Driver", Cell::Plain("spec.driver")),
-                    col("Pool", Cell::Plain("spec.pool.name")),
+                    col("Node", Cell::TextOrEmpty("spec.nodeName")),
+                    col("Driver", Cell::TextOrEmpty("spec.driver")),
+                    col("Pool", Cell::TextOrEmpty("spec.pool.name")),
                     col("Age", Cell::Age),
                 ]
             }
@@ -135,13 +137,13 @@ pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
     })
 }
 
-/// How many keys, of text and of bytes.
+/// The number of keys in `data` and `binaryData`.
 fn data(map: &Value) -> i64 {
     let count = |key: &str| map.get(key).and_then(Value::as_object).map_or(0, serde_json::Map::len);
     i64::try_from(count("data") + count("binaryData")).unwrap_or(i64::MAX)
 }
 
-/// `cpu: 1/2, pods: 3/10`: what is used of what is allowed, for limits or for everything else.
+/// Formats used and hard amounts (`cpu: 1/2, pods: 3/10`), either for the `limits.` resources or for all others.
 fn quota(quota: &Value, limits: bool) -> String {
     let (hard, used): (BTreeMap<String, String>, BTreeMap<String, String>) = (strings(quota, "status.hard"), strings(quota, "status.used"));
     let of_kind = hard.iter().filter(|(name, _)| name.starts_with("limits.") == limits);
@@ -149,7 +151,7 @@ fn quota(quota: &Value, limits: bool) -> String {
     parts.join(", ")
 }
 
-/// What a component says of its health.
+/// The `Healthy` condition of a component.
 fn health(component: &Value) -> Option<&Value> {
     list(component, "conditions").iter().find(|c| text(c, "type") == "Healthy")
 }
@@ -177,7 +179,7 @@ fn param_ref(binding: &Value) -> String {
     }
 }
 
-/// A label selector as Go prints the structure, which is how upstream shows this one.
+/// Formats a label selector like the Go struct's `String` method, as upstream does in this column.
 fn selector_in_go(selector: &Value) -> String {
     let labels: String = strings(selector, "matchLabels").iter().map(|(key, value)| format!("{key}: {value},")).collect();
     let requirement = |r: &Value| {

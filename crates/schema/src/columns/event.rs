@@ -1,37 +1,37 @@
-//! Events, in the form of either group.
+//! Columns of Events, for both API groups.
 
 use serde_json::Value;
 use tricorn_meta::Timestamp;
 use tricorn_meta::json::{int, text};
 
-use super::cell::{Cell, Column, col, shown, since, wide};
+use super::cell::{Cell, Column, age_at, col, display_value, wide};
 
 pub(super) const EVENT: &[Column] = &[
-    col("Last Seen", Cell::Make(last)),
-    col("Type", Cell::Plain("type")),
-    col("Reason", Cell::Plain("reason")),
-    col("Object", Cell::Make(|o, _| target(o))),
-    wide("Subobject", Cell::Make(|o, _| either(o, "involvedObject.fieldPath", "regarding.fieldPath"))),
-    wide("Source", Cell::Make(|o, _| source(o))),
-    col("Message", Cell::Make(|o, _| either(o, "message", "note").trim().to_owned())),
-    wide("First Seen", Cell::Make(first)),
-    wide("Count", Cell::Number(count)).called("string"),
+    col("Last Seen", Cell::Computed(last)),
+    col("Type", Cell::TextOrEmpty("type")),
+    col("Reason", Cell::TextOrEmpty("reason")),
+    col("Object", Cell::Computed(|o, _| target(o))),
+    wide("Subobject", Cell::Computed(|o, _| either(o, "involvedObject.fieldPath", "regarding.fieldPath"))),
+    wide("Source", Cell::Computed(|o, _| source(o))),
+    col("Message", Cell::Computed(|o, _| either(o, "message", "note").trim().to_owned())),
+    wide("First Seen", Cell::Computed(first)),
+    wide("Count", Cell::Number(count)).with_type("string"),
     wide("Name", Cell::Name),
 ];
 
 fn either(event: &Value, core: &str, new: &str) -> String {
-    shown(event, core).or_else(|| shown(event, new)).unwrap_or_default()
+    display_value(event, core).or_else(|| display_value(event, new)).unwrap_or_default()
 }
 
 fn first(event: &Value, now: Timestamp) -> String {
     let path = ["firstTimestamp", "deprecatedFirstTimestamp"].into_iter().find(|p| !text(event, p).is_empty());
-    since(event, path.unwrap_or("eventTime"), now)
+    age_at(event, path.unwrap_or("eventTime"), now)
 }
 
 fn last(event: &Value, now: Timestamp) -> String {
     let paths = ["series.lastObservedTime", "lastTimestamp", "deprecatedLastTimestamp"];
     match paths.into_iter().find(|p| !text(event, p).is_empty()) {
-        Some(path) => since(event, path, now),
+        Some(path) => age_at(event, path, now),
         None => first(event, now),
     }
 }
@@ -43,7 +43,8 @@ fn target(event: &Value) -> String {
 }
 
 fn source(event: &Value) -> String {
-    let part = |key: &str| shown(event, &format!("source.{key}")).or_else(|| shown(event, &format!("deprecatedSource.{key}")));
+    let part =
+        |key: &str| display_value(event, &format!("source.{key}")).or_else(|| display_value(event, &format!("deprecatedSource.{key}")));
     let component = part("component").or_else(|| either_reporting(event, "Component", "Controller"));
     let host = part("host").or_else(|| either_reporting(event, "Instance", "Instance"));
     let component = component.unwrap_or_default();
@@ -51,7 +52,7 @@ fn source(event: &Value) -> String {
 }
 
 fn either_reporting(event: &Value, core: &str, new: &str) -> Option<String> {
-    shown(event, &format!("reporting{core}")).or_else(|| shown(event, &format!("reporting{new}")))
+    display_value(event, &format!("reporting{core}")).or_else(|| display_value(event, &format!("reporting{new}")))
 }
 
 fn count(event: &Value) -> i64 {

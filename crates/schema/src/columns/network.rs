@@ -1,69 +1,69 @@
-//! Services, endpoints, ingresses, policies.
+//! Columns of Services, endpoints, Ingresses and other networking kinds.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 use tricorn_meta::json::{get, int, list, text};
 
-use super::cell::{Cell, Column, NONE, class_name, col, first_three, joined, labels, selector, shown, wide};
+use super::cell::{Cell, Column, NONE, class_name, col, display_value, first_three, joined, labels, selector, wide};
 
 pub(super) const SERVICE: &[Column] = &[
     col("Name", Cell::Name),
-    col("Type", Cell::Plain("spec.type")),
-    col("Cluster-IP", Cell::Make(|o, _| cluster_ip(o))),
-    col("External-IP", Cell::Make(|o, _| external_ip(o))),
-    col("Port(s)", Cell::Make(|o, _| ports(o))),
+    col("Type", Cell::TextOrEmpty("spec.type")),
+    col("Cluster-IP", Cell::Computed(|o, _| cluster_ip(o))),
+    col("External-IP", Cell::Computed(|o, _| external_ip(o))),
+    col("Port(s)", Cell::Computed(|o, _| ports(o))),
     col("Age", Cell::Age),
-    wide("Selector", Cell::Make(|o, _| labels(o, "spec.selector"))),
+    wide("Selector", Cell::Computed(|o, _| labels(o, "spec.selector"))),
 ];
 
 pub(super) const ENDPOINTS: &[Column] =
-    &[col("Name", Cell::Name), col("Endpoints", Cell::Make(|o, _| endpoints(o))), col("Age", Cell::Age)];
+    &[col("Name", Cell::Name), col("Endpoints", Cell::Computed(|o, _| endpoints(o))), col("Age", Cell::Age)];
 
 pub(super) const SLICE: &[Column] = &[
     col("Name", Cell::Name),
-    col("AddressType", Cell::Plain("addressType")),
-    col("Ports", Cell::Make(|o, _| slice_ports(o))),
-    col("Endpoints", Cell::Make(|o, _| slice_addresses(o))),
+    col("AddressType", Cell::TextOrEmpty("addressType")),
+    col("Ports", Cell::Computed(|o, _| slice_ports(o))),
+    col("Endpoints", Cell::Computed(|o, _| slice_addresses(o))),
     col("Age", Cell::Age),
 ];
 
 pub(super) const INGRESS: &[Column] = &[
     col("Name", Cell::Name),
     col("Class", Cell::Text("spec.ingressClassName")),
-    col("Hosts", Cell::Make(|o, _| hosts(o))),
-    col("Address", Cell::Make(|o, _| Vec::from_iter(balancer(o)).join(","))),
-    col("Ports", Cell::Make(|o, _| if list(o, "spec.tls").is_empty() { "80" } else { "80, 443" }.to_owned())),
+    col("Hosts", Cell::Computed(|o, _| hosts(o))),
+    col("Address", Cell::Computed(|o, _| Vec::from_iter(load_balancer_addresses(o)).join(","))),
+    col("Ports", Cell::Computed(|o, _| if list(o, "spec.tls").is_empty() { "80" } else { "80, 443" }.to_owned())),
     col("Age", Cell::Age),
 ];
 
 pub(super) const INGRESS_CLASS: &[Column] = &[
-    col("Name", Cell::Make(|o, _| class_name(o, &["ingressclass.kubernetes.io/is-default-class"]))).format("name"),
-    col("Controller", Cell::Plain("spec.controller")),
-    col("Parameters", Cell::Make(|o, _| parameters(o))),
+    col("Name", Cell::Computed(|o, _| class_name(o, &["ingressclass.kubernetes.io/is-default-class"]))).format("name"),
+    col("Controller", Cell::TextOrEmpty("spec.controller")),
+    col("Parameters", Cell::Computed(|o, _| parameters(o))),
     col("Age", Cell::Age),
 ];
 
 pub(super) const POLICY: &[Column] =
-    &[col("Name", Cell::Name), col("Pod-Selector", Cell::Make(|o, _| selector(o, "spec.podSelector"))), col("Age", Cell::Age)];
+    &[col("Name", Cell::Name), col("Pod-Selector", Cell::Computed(|o, _| selector(o, "spec.podSelector"))), col("Age", Cell::Age)];
 
 pub(super) const SERVICE_CIDR: &[Column] = &[
     col("Name", Cell::Name),
-    col("CIDRs", Cell::Make(|o, _| list(o, "spec.cidrs").iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","))),
+    col("CIDRs", Cell::Computed(|o, _| list(o, "spec.cidrs").iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","))),
     col("Age", Cell::Age),
 ];
 
-pub(super) const IP_ADDRESS: &[Column] = &[col("Name", Cell::Name), col("ParentRef", Cell::Make(|o, _| parent(o)))];
+pub(super) const IP_ADDRESS: &[Column] = &[col("Name", Cell::Name), col("ParentRef", Cell::Computed(|o, _| parent(o)))];
 
 fn cluster_ip(service: &Value) -> String {
-    let first = shown(service, "spec.clusterIPs.0").or_else(|| shown(service, "spec.clusterIP"));
+    let first = display_value(service, "spec.clusterIPs.0").or_else(|| display_value(service, "spec.clusterIP"));
     first.unwrap_or_else(|| NONE.to_owned())
 }
 
-/// Where a load balancer takes traffic in: each place once, in their order as text.
-fn balancer(object: &Value) -> BTreeSet<String> {
+/// The ingress addresses of a load balancer, sorted and deduplicated.
+fn load_balancer_addresses(object: &Value) -> BTreeSet<String> {
     let ingress = list(object, "status.loadBalancer.ingress").iter();
-    ingress.filter_map(|i| shown(i, "ip").or_else(|| shown(i, "hostname"))).collect()
+    ingress.filter_map(|i| display_value(i, "ip").or_else(|| display_value(i, "hostname"))).collect()
 }
 
 fn external_ip(service: &Value) -> String {
@@ -71,7 +71,7 @@ fn external_ip(service: &Value) -> String {
     match text(service, "spec.type") {
         "ExternalName" => text(service, "spec.externalName").to_owned(),
         "LoadBalancer" => {
-            let all: Vec<String> = balancer(service).into_iter().chain(external).collect();
+            let all: Vec<String> = load_balancer_addresses(service).into_iter().chain(external).collect();
             if all.is_empty() { "<pending>".to_owned() } else { all.join(",") }
         }
         _ => joined(external),
@@ -95,7 +95,7 @@ fn address(ip: &str, port: i64) -> String {
 
 fn endpoints(object: &Value) -> String {
     let subsets = list(object, "subsets");
-    // Addresses times ports may be a billion.
+    // Do not build every address and port pair: there can be a billion.
     let (mut first, mut count) = (Vec::new(), 0);
     for subset in subsets {
         let addresses = list(subset, "addresses");
@@ -112,7 +112,7 @@ fn endpoints(object: &Value) -> String {
 }
 
 fn slice_ports(slice: &Value) -> String {
-    let port = |port: &Value| match (shown(port, "port"), get(port, "name").and_then(Value::as_str)) {
+    let port = |port: &Value| match (display_value(port, "port"), get(port, "name").and_then(Value::as_str)) {
         (Some(number), _) => number,
         (None, name) => name.unwrap_or("*").to_owned(),
     };
@@ -126,12 +126,12 @@ fn slice_addresses(slice: &Value) -> String {
     first_three(&all, all.len(), "<unset>")
 }
 
-/// The first three hosts. How many more there are is counted in rules, also in those that have no host.
+/// The first three hosts. The count of the rest includes rules without a host.
 fn hosts(ingress: &Value) -> String {
     let rules = list(ingress, "spec.rules");
     let named = rules.iter().map(|rule| text(rule, "host")).enumerate().filter(|(_, host)| !host.is_empty());
-    let (places, hosts): (Vec<usize>, Vec<&str>) = named.take(3).unzip();
-    match places.as_slice() {
+    let (indexes, hosts): (Vec<usize>, Vec<&str>) = named.take(3).unzip();
+    match indexes.as_slice() {
         [] => "*".to_owned(),
         [_, _, third] if third + 1 < rules.len() => format!("{} + {} more...", hosts.join(","), rules.len() - 3),
         _ => hosts.join(","),

@@ -1,21 +1,21 @@
-//! Nodes.
+//! Columns of Nodes.
 
 use serde_json::Value;
 use tricorn_meta::json::{flag, list, object, text};
 
-use super::cell::{Cell, Column, NONE, col, joined, shown, wide};
+use super::cell::{Cell, Column, NONE, col, display_value, joined, wide};
 
 pub(super) const NODE: &[Column] = &[
     col("Name", Cell::Name),
-    col("Status", Cell::Make(|o, _| status(o))),
-    col("Roles", Cell::Make(|o, _| roles(o))),
+    col("Status", Cell::Computed(|o, _| status(o))),
+    col("Roles", Cell::Computed(|o, _| roles(o))),
     col("Age", Cell::Age),
-    col("Version", Cell::Plain("status.nodeInfo.kubeletVersion")),
-    wide("Internal-IP", Cell::Make(|o, _| address(o, "InternalIP"))),
-    wide("External-IP", Cell::Make(|o, _| address(o, "ExternalIP"))),
-    wide("OS-Image", Cell::Make(|o, _| known(o, "status.nodeInfo.osImage"))),
-    wide("Kernel-Version", Cell::Make(|o, _| kernel(o))),
-    wide("Container-Runtime", Cell::Make(|o, _| known(o, "status.nodeInfo.containerRuntimeVersion"))),
+    col("Version", Cell::TextOrEmpty("status.nodeInfo.kubeletVersion")),
+    wide("Internal-IP", Cell::Computed(|o, _| address(o, "InternalIP"))),
+    wide("External-IP", Cell::Computed(|o, _| address(o, "ExternalIP"))),
+    wide("OS-Image", Cell::Computed(|o, _| or_unknown(o, "status.nodeInfo.osImage"))),
+    wide("Kernel-Version", Cell::Computed(|o, _| kernel(o))),
+    wide("Container-Runtime", Cell::Computed(|o, _| or_unknown(o, "status.nodeInfo.containerRuntimeVersion"))),
 ];
 
 fn status(node: &Value) -> String {
@@ -47,15 +47,15 @@ fn address(node: &Value, kind: &str) -> String {
     found.map_or(NONE, |a| text(a, "address")).to_owned()
 }
 
-/// The kernel, and what it runs on.
+/// The kernel version and architecture.
 fn kernel(node: &Value) -> String {
-    let version = known(node, "status.nodeInfo.kernelVersion");
+    let version = or_unknown(node, "status.nodeInfo.kernelVersion");
     match text(node, "status.nodeInfo.architecture") {
         "" => version,
         architecture => format!("{version} ({architecture})"),
     }
 }
 
-fn known(node: &Value, path: &str) -> String {
-    shown(node, path).unwrap_or_else(|| "<unknown>".to_owned())
+fn or_unknown(node: &Value, path: &str) -> String {
+    display_value(node, path).unwrap_or_else(|| "<unknown>".to_owned())
 }

@@ -1,4 +1,4 @@
-//! Pods.
+//! Columns of Pods.
 
 use serde_json::{Value, json};
 use tricorn_meta::json::{flag, get, int, list, text};
@@ -8,27 +8,27 @@ use super::cell::{Cell, Column, NONE, col, wide};
 
 pub(super) const POD: &[Column] = &[
     col("Name", Cell::Name),
-    col("Ready", Cell::Make(|pod, _| Summary::of(pod).ready_text())),
-    col("Status", Cell::Make(|pod, _| Summary::of(pod).status)),
-    col("Restarts", Cell::Make(|pod, now| Summary::of(pod).restarts_text(now))),
+    col("Ready", Cell::Computed(|pod, _| Summary::of(pod).ready_text())),
+    col("Status", Cell::Computed(|pod, _| Summary::of(pod).status)),
+    col("Restarts", Cell::Computed(|pod, now| Summary::of(pod).restarts_text(now))),
     col("Age", Cell::Age),
-    wide("IP", Cell::Make(|pod, _| ip(pod))),
+    wide("IP", Cell::Computed(|pod, _| ip(pod))),
     wide("Node", Cell::Text("spec.nodeName")),
     wide("Nominated Node", Cell::Text("status.nominatedNodeName")),
-    wide("Readiness Gates", Cell::Make(|pod, _| gates(pod))),
+    wide("Readiness Gates", Cell::Computed(|pod, _| readiness_gates(pod))),
 ];
 
-/// What a row says of a pod that runs no more: printers may leave it out.
-pub(super) fn ended(pod: &Value) -> Option<Value> {
+/// The row condition of a terminated pod, which lets clients hide the row.
+pub(super) fn completed_condition(pod: &Value) -> Option<Value> {
     let (phase, how) = match text(pod, "status.phase") {
-        "Succeeded" => ("Succeeded", "All containers of the pod have ended well."),
+        "Succeeded" => ("Succeeded", "All containers of the pod exited successfully."),
         "Failed" => ("Failed", "The pod has failed."),
         _ => return None,
     };
     Some(json!({"type": "Completed", "status": "True", "reason": phase, "message": how}))
 }
 
-/// What a pod's containers amount to.
+/// The aggregated state of a pod's containers.
 struct Summary {
     ready: usize,
     total: usize,
@@ -48,14 +48,14 @@ impl Summary {
         if list(pod, "status.conditions").iter().any(|c| text(c, "type") == "PodScheduled" && text(c, "reason") == "SchedulingGated") {
             summary.status = "SchedulingGated".to_owned();
         }
-        let awaited = summary.init_containers(pod, &sidecar);
-        if awaited.is_none() || condition(pod, "Initialized") {
+        let blocking_init = summary.init_containers(pod, &sidecar);
+        if blocking_init.is_none() || condition(pod, "Initialized") {
             summary.restarts = 0;
             summary.last_restart = None;
-            // Those behind one that the pod waits for have not had their turn.
-            let seen = awaited.map_or(usize::MAX, |at| at + 1);
-            let beside = list(pod, "status.initContainerStatuses").iter().take(seen).filter(|s| sidecar(text(s, "name")));
-            beside.for_each(|s| summary.count_restarts(s));
+            // Init containers after the blocking one have not started.
+            let seen = blocking_init.map_or(usize::MAX, |at| at + 1);
+            let sidecar_statuses = list(pod, "status.initContainerStatuses").iter().take(seen).filter(|s| sidecar(text(s, "name")));
+            sidecar_statuses.for_each(|s| summary.count_restarts(s));
             summary.containers(pod);
         }
         if get(pod, "metadata.deletionTimestamp").is_some_and(|t| !t.is_null()) {
@@ -74,7 +74,7 @@ impl Summary {
         self.last_restart = self.last_restart.max(ended);
     }
 
-    /// Looks at the containers that run first; says for which of them the pod still waits.
+    /// Adds the init containers to the summary. Returns the index of the one that the pod is waiting for.
     fn init_containers(&mut self, pod: &Value, sidecar: &impl Fn(&str) -> bool) -> Option<usize> {
         for (i, status) in list(pod, "status.initContainerStatuses").iter().enumerate() {
             self.count_restarts(status);
@@ -85,7 +85,7 @@ impl Summary {
                     self.ready += usize::from(flag(status, "ready"));
                     continue;
                 }
-                Some(end) => self.status = format!("Init:{}", end_text(end)),
+                Some(end) => self.status = format!("Init:{}", termination_reason(end)),
                 None if !waiting.is_empty() && waiting != "PodInitializing" => self.status = format!("Init:{waiting}"),
                 None => self.status = format!("Init:{i}/{}", list(pod, "spec.initContainers").len()),
             }
@@ -102,7 +102,7 @@ impl Summary {
             if !waiting.is_empty() {
                 waiting.clone_into(&mut self.status);
             } else if let Some(end) = ended {
-                self.status = end_text(end);
+                self.status = termination_reason(end);
                 if int(end, "exitCode").unwrap_or(0) != 0 {
                     failure = Some(self.status.clone());
                 }
@@ -111,7 +111,7 @@ impl Summary {
                 self.ready += 1;
             }
         }
-        // The first container has the last word. That it has ended well says little of a pod in which others run, or have failed.
+        // The first container sets the status. `Completed` is overridden if other containers are running or have failed.
         if self.status == "Completed" {
             self.status = match failure {
                 _ if running && condition(pod, "Ready") => "Running".to_owned(),
@@ -134,8 +134,8 @@ impl Summary {
     }
 }
 
-/// Why a container ended: the reason, or the signal, or the exit code.
-fn end_text(end: &Value) -> String {
+/// The termination reason of a container, or else its signal or exit code.
+fn termination_reason(end: &Value) -> String {
     let (reason, signal) = (text(end, "reason"), int(end, "signal").unwrap_or(0));
     match (reason, signal) {
         ("", 0) => format!("ExitCode:{}", int(end, "exitCode").unwrap_or(0)),
@@ -154,7 +154,7 @@ fn ip(pod: &Value) -> String {
     if ip.is_empty() { NONE.to_owned() } else { ip.to_owned() }
 }
 
-fn gates(pod: &Value) -> String {
+fn readiness_gates(pod: &Value) -> String {
     let gates = list(pod, "spec.readinessGates");
     if gates.is_empty() {
         return NONE.to_owned();

@@ -21,7 +21,7 @@ fn pod(spec: Value, status: Value) -> Vec<Value> {
 }
 
 #[test]
-fn pods_say_how_they_are() {
+fn pod_status_column() {
     let one = json!({"containers": [{"name": "c"}], "nodeName": "n"});
     let running = json!({"phase": "Running", "podIPs": [{"ip": "10.42.0.5"}], "containerStatuses": [{"name": "c", "ready": true, "restartCount": 2,
         "state": {"running": {}}, "lastState": {"terminated": {"finishedAt": "2026-01-01T00:58:00Z"}}}]});
@@ -70,7 +70,7 @@ fn init_containers_come_first() {
 }
 
 #[test]
-fn a_container_that_ended_well_does_not_speak_for_the_others() {
+fn completed_container_does_not_hide_the_others() {
     let done = json!({"state": {"terminated": {"exitCode": 0, "reason": "Completed"}}});
     let failed = json!({"state": {"terminated": {"exitCode": 1, "reason": "Error"}}});
     let running = json!({"ready": true, "state": {"running": {}}});
@@ -94,7 +94,7 @@ fn sidecars_count_as_containers() {
         "containerStatuses": [{"name": "c", "ready": true, "restartCount": 1, "state": {"running": {}}}]});
     assert_eq!(pod(spec, status)[1..4], [json!("2/2"), json!("Running"), json!("2")]);
 
-    // One that has to start anew has the word, and those behind it are not counted.
+    // A restarting sidecar sets the status, and later sidecars are not counted.
     let spec = json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}, {"name": "t", "restartPolicy": "Always"}], "containers": [{"name": "c"}]});
     let status = json!({"phase": "Running", "conditions": [{"type": "Initialized", "status": "True"}],
         "initContainerStatuses": [{"name": "s", "started": false, "restartCount": 4, "state": {"waiting": {"reason": "CrashLoopBackOff"}}},
@@ -104,7 +104,7 @@ fn sidecars_count_as_containers() {
 }
 
 #[test]
-fn what_goes_away_says_so() {
+fn deleted_pod_is_terminating() {
     let object = json!({"metadata": {"name": "p", "deletionTimestamp": "2026-01-01T00:59:00Z"}, "spec": {"containers": [{}]}, "status": {"phase": "Running"}});
     assert_eq!(row("", "Pod", object)[2], "Terminating");
 }
@@ -173,7 +173,7 @@ fn other_kinds_print_as_upstream_does() {
 }
 
 #[test]
-fn cells_are_those_of_upstream_where_they_are_odd() {
+fn edge_case_cells_match_upstream() {
     let named = |annotation: &str| json!({"name": "x", "annotations": {annotation: "true"}});
     let hosts = |hosts: &[&str]| json!({"spec": {"rules": hosts.iter().map(|host| json!({"host": host})).collect::<Vec<_>>()}});
     let balanced = json!({"ingress": [{"ip": "2.2.2.2"}, {"hostname": "a.example"}, {"ip": "1.1.1.1"}, {"ip": "2.2.2.2"}]});
@@ -184,7 +184,7 @@ fn cells_are_those_of_upstream_where_they_are_odd() {
     let (core, networking, storage) = ("", "networking.k8s.io", "storage.k8s.io");
     let (policies, flows) = ("admissionregistration.k8s.io", "flowcontrol.apiserver.k8s.io");
     let cases = [
-        // Classes that are taken where none is named say so.
+        // Default classes are marked.
         (
             networking,
             "IngressClass",
@@ -200,7 +200,7 @@ fn cells_are_those_of_upstream_where_they_are_odd() {
             "Kernel-Version",
             json!("6.1 (arm64)"),
         ),
-        // Where traffic comes in is a set.
+        // Load balancer addresses are sorted and deduplicated.
         (
             core,
             "Service",
@@ -213,7 +213,7 @@ fn cells_are_those_of_upstream_where_they_are_odd() {
         (networking, "Ingress", hosts(&["a", "", "b", "c"]), "Hosts", json!("a,b,c")),
         (networking, "Ingress", hosts(&["a", "", "b", "c", ""]), "Hosts", json!("a,b,c + 2 more...")),
         (networking, "Ingress", hosts(&[""]), "Hosts", json!("*")),
-        // A selector is sorted by label, and values stand in brackets.
+        // A selector is sorted by key, and its values are parenthesized.
         (
             networking,
             "NetworkPolicy",
@@ -231,10 +231,10 @@ fn cells_are_those_of_upstream_where_they_are_odd() {
             "Selector",
             json!("app-tier=front,app.example.com/name=shop,app=web"),
         ),
-        // No class is another thing than none said.
+        // An empty class differs from an unset one.
         (core, "PersistentVolumeClaim", json!({"spec": {"volumeAttributesClassName": ""}}), "VolumeAttributesClass", json!("")),
         (core, "PersistentVolumeClaim", json!({"spec": {}}), "VolumeAttributesClass", json!("<unset>")),
-        // An amount that nobody has said is zero.
+        // A missing quantity is zero.
         (core, "PersistentVolumeClaim", json!({"spec": {"volumeName": "v"}}), "Capacity", json!("0")),
         (core, "PersistentVolumeClaim", json!({}), "Capacity", json!("")),
         (core, "Endpoints", json!({}), "Endpoints", json!("<none>")),
@@ -305,8 +305,8 @@ fn cells_are_those_of_upstream_where_they_are_odd() {
     }
 }
 
-/// The columns that upstream's `pkg/printers/internalversion/printers.go` defines. `!` marks the format `name`, `*` what is for `-o wide`,
-/// and behind a colon stands a type that is not text.
+/// The columns that upstream's `pkg/printers/internalversion/printers.go` defines. `!` marks the format `name`, `*` marks a column for `-o
+/// wide`, and a non-string type follows a colon.
 const DEFINED: &str = "
 APIService = Name! | Service | Available | Age
 CSIDriver = Name! | AttachRequired:boolean | PodInfoOnMount:boolean | StorageCapacity:boolean | TokenRequests | RequiresRepublish:boolean | Modes | Age
@@ -379,20 +379,20 @@ fn columns_are_those_of_upstream() {
     for (group, kind) in kinds.chain([("autoscaling", "Scale")]) {
         let table = table(group, kind, &[], now());
         let columns: Vec<String> = table["columnDefinitions"].as_array().unwrap().iter().map(column).collect();
-        // What has none of its own says when it was made.
+        // Kinds without their own columns show the creation time.
         assert_eq!(columns.join(" | "), *defined.get(kind).unwrap_or(&"Name! | Created At:date"), "{group}/{kind}");
     }
 }
 
 #[test]
-fn flow_schemas_are_printed_in_the_order_in_which_they_are_tried() {
+fn flow_schemas_are_sorted_by_precedence() {
     let schema = |name: &str, precedence: u32| json!({"metadata": {"name": name}, "spec": {"matchingPrecedence": precedence}});
     let (a, b, c) = (schema("a", 900), schema("b", 1), schema("c", 1));
     assert_eq!(in_order("flowcontrol.apiserver.k8s.io", "FlowSchema", &[&a, &c, &b]), [&b, &c, &a]);
     assert_eq!(in_order("", "ConfigMap", &[&a, &c, &b]), [&a, &c, &b]);
 }
 
-/// kubectl takes the first column with this format for the name, and puts the kind before it where it prints several kinds.
+/// kubectl treats the first column with this format as the name, and prefixes the kind when it prints several kinds.
 #[test]
 fn kubectl_finds_the_name_of_every_kind() {
     for resource in crate::catalog().resources() {

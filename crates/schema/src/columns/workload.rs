@@ -1,20 +1,20 @@
-//! Kinds that make pods, and those that count them.
+//! Columns of workloads, autoscalers and disruption budgets.
 
 use serde_json::Value;
 use tricorn_meta::json::{get, int, list, text};
 use tricorn_meta::{Timestamp, time};
 
-use super::cell::{Cell, Column, NONE, col, containers, images, labels, selector, shown, since, wide};
+use super::cell::{Cell, Column, NONE, age_at, col, containers, display_value, images, labels, selector, wide};
 
 fn spec(object: &Value) -> Option<&Value> {
     get(object, "spec.template.spec")
 }
 
-const CONTAINERS: Column = wide("Containers", Cell::Make(|o, _| containers(spec(o))));
-const IMAGES: Column = wide("Images", Cell::Make(|o, _| images(spec(o))));
-const SELECTOR: Column = wide("Selector", Cell::Make(|o, _| any_selector(o)));
+const CONTAINERS: Column = wide("Containers", Cell::Computed(|o, _| containers(spec(o))));
+const IMAGES: Column = wide("Images", Cell::Computed(|o, _| images(spec(o))));
+const SELECTOR: Column = wide("Selector", Cell::Computed(|o, _| any_selector(o)));
 
-/// The selector, of whichever form.
+/// The selector, whether it is a label selector or a plain map.
 fn any_selector(object: &Value) -> String {
     let form = get(object, "spec.selector").and_then(Value::as_object);
     match form {
@@ -25,9 +25,9 @@ fn any_selector(object: &Value) -> String {
 
 pub(super) const DEPLOYMENT: &[Column] = &[
     col("Name", Cell::Name),
-    col("Ready", Cell::Make(|o, _| format!("{}/{}", number(o, "status.readyReplicas"), number(o, "spec.replicas")))),
-    col("Up-to-date", Cell::Int("status.updatedReplicas")).called("string"),
-    col("Available", Cell::Int("status.availableReplicas")).called("string"),
+    col("Ready", Cell::Computed(|o, _| format!("{}/{}", number(o, "status.readyReplicas"), number(o, "spec.replicas")))),
+    col("Up-to-date", Cell::Int("status.updatedReplicas")).with_type("string"),
+    col("Available", Cell::Int("status.availableReplicas")).with_type("string"),
     col("Age", Cell::Age),
     CONTAINERS,
     IMAGES,
@@ -47,7 +47,7 @@ pub(super) const REPLICAS: &[Column] = &[
 
 pub(super) const STATEFUL_SET: &[Column] = &[
     col("Name", Cell::Name),
-    col("Ready", Cell::Make(|o, _| format!("{}/{}", number(o, "status.readyReplicas"), number(o, "spec.replicas")))),
+    col("Ready", Cell::Computed(|o, _| format!("{}/{}", number(o, "status.readyReplicas"), number(o, "spec.replicas")))),
     col("Age", Cell::Age),
     CONTAINERS,
     IMAGES,
@@ -60,7 +60,7 @@ pub(super) const DAEMON_SET: &[Column] = &[
     col("Ready", Cell::Int("status.numberReady")),
     col("Up-to-date", Cell::Int("status.updatedNumberScheduled")),
     col("Available", Cell::Int("status.numberAvailable")),
-    col("Node Selector", Cell::Make(|o, _| labels(o, "spec.template.spec.nodeSelector"))),
+    col("Node Selector", Cell::Computed(|o, _| labels(o, "spec.template.spec.nodeSelector"))),
     col("Age", Cell::Age),
     CONTAINERS,
     IMAGES,
@@ -69,23 +69,23 @@ pub(super) const DAEMON_SET: &[Column] = &[
 
 pub(super) const POD_TEMPLATE: &[Column] = &[
     col("Name", Cell::Name),
-    col("Containers", Cell::Make(|o, _| containers(get(o, "template.spec")))),
-    col("Images", Cell::Make(|o, _| images(get(o, "template.spec")))),
-    col("Pod Labels", Cell::Make(|o, _| labels(o, "template.metadata.labels"))),
+    col("Containers", Cell::Computed(|o, _| containers(get(o, "template.spec")))),
+    col("Images", Cell::Computed(|o, _| images(get(o, "template.spec")))),
+    col("Pod Labels", Cell::Computed(|o, _| labels(o, "template.metadata.labels"))),
 ];
 
 pub(super) const CONTROLLER_REVISION: &[Column] = &[
     col("Name", Cell::Name),
-    col("Controller", Cell::Make(|o, _| controller(o))),
-    col("Revision", Cell::Int("revision")).called("string"),
+    col("Controller", Cell::Computed(|o, _| controller(o))),
+    col("Revision", Cell::Int("revision")).with_type("string"),
     col("Age", Cell::Age),
 ];
 
 pub(super) const JOB: &[Column] = &[
     col("Name", Cell::Name),
-    col("Status", Cell::Make(|o, _| job_status(o).to_owned())),
-    col("Completions", Cell::Make(|o, _| completions(o))),
-    col("Duration", Cell::Make(job_duration)),
+    col("Status", Cell::Computed(|o, _| job_status(o).to_owned())),
+    col("Completions", Cell::Computed(|o, _| completions(o))),
+    col("Duration", Cell::Computed(job_duration)),
     col("Age", Cell::Age),
     CONTAINERS,
     IMAGES,
@@ -94,30 +94,30 @@ pub(super) const JOB: &[Column] = &[
 
 pub(super) const CRON_JOB: &[Column] = &[
     col("Name", Cell::Name),
-    col("Schedule", Cell::Plain("spec.schedule")),
+    col("Schedule", Cell::TextOrEmpty("spec.schedule")),
     col("Timezone", Cell::Text("spec.timeZone")),
-    col("Suspend", Cell::Make(|o, _| if tricorn_meta::json::flag(o, "spec.suspend") { "True" } else { "False" }.to_owned()))
-        .called("boolean"),
+    col("Suspend", Cell::Computed(|o, _| if tricorn_meta::json::flag(o, "spec.suspend") { "True" } else { "False" }.to_owned()))
+        .with_type("boolean"),
     col("Active", Cell::Count("status.active")),
     col(
         "Last Schedule",
-        Cell::Make(
-            |o, now| if text(o, "status.lastScheduleTime").is_empty() { NONE.to_owned() } else { since(o, "status.lastScheduleTime", now) },
-        ),
+        Cell::Computed(|o, now| {
+            if text(o, "status.lastScheduleTime").is_empty() { NONE.to_owned() } else { age_at(o, "status.lastScheduleTime", now) }
+        }),
     ),
     col("Age", Cell::Age),
-    wide("Containers", Cell::Make(|o, _| containers(get(o, "spec.jobTemplate.spec.template.spec")))),
-    wide("Images", Cell::Make(|o, _| images(get(o, "spec.jobTemplate.spec.template.spec")))),
-    wide("Selector", Cell::Make(|o, _| selector(o, "spec.jobTemplate.spec.selector"))),
+    wide("Containers", Cell::Computed(|o, _| containers(get(o, "spec.jobTemplate.spec.template.spec")))),
+    wide("Images", Cell::Computed(|o, _| images(get(o, "spec.jobTemplate.spec.template.spec")))),
+    wide("Selector", Cell::Computed(|o, _| selector(o, "spec.jobTemplate.spec.selector"))),
 ];
 
 pub(super) const AUTOSCALER: &[Column] = &[
     col("Name", Cell::Name),
-    col("Reference", Cell::Make(|o, _| format!("{}/{}", text(o, "spec.scaleTargetRef.kind"), text(o, "spec.scaleTargetRef.name")))),
-    col("Targets", Cell::Make(|o, _| targets(o))),
-    col("MinPods", Cell::Make(|o, _| shown(o, "spec.minReplicas").unwrap_or_else(|| "<unset>".to_owned()))),
-    col("MaxPods", Cell::Int("spec.maxReplicas")).called("string"),
-    col("Replicas", Cell::Int("status.currentReplicas")).called("string"),
+    col("Reference", Cell::Computed(|o, _| format!("{}/{}", text(o, "spec.scaleTargetRef.kind"), text(o, "spec.scaleTargetRef.name")))),
+    col("Targets", Cell::Computed(|o, _| targets(o))),
+    col("MinPods", Cell::Computed(|o, _| display_value(o, "spec.minReplicas").unwrap_or_else(|| "<unset>".to_owned()))),
+    col("MaxPods", Cell::Int("spec.maxReplicas")).with_type("string"),
+    col("Replicas", Cell::Int("status.currentReplicas")).with_type("string"),
     col("Age", Cell::Age),
 ];
 
@@ -130,8 +130,8 @@ pub(super) const SCALE: &[Column] = &[
 
 pub(super) const BUDGET: &[Column] = &[
     col("Name", Cell::Name),
-    col("Min Available", Cell::Make(|o, _| shown(o, "spec.minAvailable").unwrap_or_else(|| "N/A".to_owned()))),
-    col("Max Unavailable", Cell::Make(|o, _| shown(o, "spec.maxUnavailable").unwrap_or_else(|| "N/A".to_owned()))),
+    col("Min Available", Cell::Computed(|o, _| display_value(o, "spec.minAvailable").unwrap_or_else(|| "N/A".to_owned()))),
+    col("Max Unavailable", Cell::Computed(|o, _| display_value(o, "spec.maxUnavailable").unwrap_or_else(|| "N/A".to_owned()))),
     col("Allowed Disruptions", Cell::Int("status.disruptionsAllowed")),
     col("Age", Cell::Age),
 ];
@@ -179,15 +179,15 @@ fn job_duration(job: &Value, now: Timestamp) -> String {
     time::human_duration(end.seconds_since(start))
 }
 
-/// What an autoscaler looks at: `cpu: 12%/80%`, the first two and how many more.
+/// The metrics of an autoscaler (`cpu: 12%/80%`): the first two, and the number of the rest.
 fn targets(scaler: &Value) -> String {
     let metrics = list(scaler, "spec.metrics");
-    let shown: Vec<String> =
+    let displayed: Vec<String> =
         metrics.iter().enumerate().take(2).map(|(i, m)| target(m, list(scaler, "status.currentMetrics").get(i))).collect();
     match metrics.len() {
         0 => NONE.to_owned(),
-        n if n > 2 => format!("{} + {} more...", shown.join(", "), n - 2),
-        _ => shown.join(", "),
+        n if n > 2 => format!("{} + {} more...", displayed.join(", "), n - 2),
+        _ => displayed.join(", "),
     }
 }
 

@@ -14,7 +14,7 @@ fn times(schedule: &str, zone: &str, origin: Timestamp) -> impl Iterator<Item = 
 }
 
 #[test]
-fn schedules_mean_what_they_mean_upstream() {
+fn schedules_match_upstream() {
     for (schedule, zone, after, expected) in [
         ("*/1 * * * ?", "UTC", "2027-01-01T00:00:59.9Z", ["2027-01-01T00:01Z", "2027-01-01T00:02Z"]),
         ("50/5 23 * * *", "UTC", "2027-01-01T23:50Z", ["2027-01-01T23:55Z", "2027-01-02T23:50Z"]),

@@ -1,11 +1,11 @@
-//! What a schema fills in, and what it does not know.
+//! Defaulting and pruning checks for custom resources.
 
 use serde_json::Value;
 
-/// What is filled in for a value that is missing (`None`), or null where null says nothing.
-fn filled<'a>(schema: &'a Value, value: Option<&Value>) -> Option<&'a Value> {
-    let says_nothing = value.is_none_or(|value| value.is_null() && schema["nullable"] != true);
-    schema.get("default").filter(|_| says_nothing)
+/// The default to use for a value that is missing (`None`), or null and not nullable.
+fn applicable_default<'a>(schema: &'a Value, value: Option<&Value>) -> Option<&'a Value> {
+    let is_unset = value.is_none_or(|value| value.is_null() && schema["nullable"] != true);
+    schema.get("default").filter(|_| is_unset)
 }
 
 /// The schema of the values of a map.
@@ -13,68 +13,71 @@ fn additional(schema: &Value) -> Option<&Value> {
     schema.get("additionalProperties").filter(|additional| additional.is_object())
 }
 
-/// Whether anything can be filled in at all.
+/// Whether the schema has a default at any level.
 pub fn has_defaults(schema: &Value) -> bool {
     let properties = schema["properties"].as_object().into_iter().flatten().map(|(_, property)| property);
     schema.get("default").is_some() || properties.chain(additional(schema)).chain(schema.get("items")).any(has_defaults)
 }
 
-/// Bytes of defaults that one object gets: more than any store takes. Lists of defaults within lists of defaults multiply.
-const FILLED_BYTES: usize = 3 << 20;
+/// The total size of defaults for one object, which is more than the store accepts. Nested lists of defaults multiply.
+const MAX_DEFAULT_BYTES: usize = 3 << 20;
 
-/// Fills in what the schema has defaults for. False where that is too much, and it has stopped.
+/// Applies the schema's defaults. Stops and returns false if they exceed the size limit.
+// RENAME: apply_defaults
 pub fn default(schema: &Value, value: &mut Value) -> bool {
-    fill(schema, value, &mut { FILLED_BYTES }).is_some()
+    fill(schema, value, &mut { MAX_DEFAULT_BYTES }).is_some()
 }
 
-fn fill(schema: &Value, value: &mut Value, room: &mut usize) -> Option<()> {
+fn fill(schema: &Value, value: &mut Value, budget: &mut usize) -> Option<()> {
     match value {
         Value::Object(fields) => {
             for (name, property) in schema["properties"].as_object().into_iter().flatten() {
-                if let Some(default) = filled(property, fields.get(name)) {
-                    *room = room.checked_sub(name.len() + default.to_string().len())?;
+                if let Some(default) = applicable_default(property, fields.get(name)) {
+                    *budget = budget.checked_sub(name.len() + default.to_string().len())?;
                     fields.insert(name.clone(), default.clone());
                 }
             }
             fields.iter_mut().try_for_each(|(name, field)| match (schema["properties"].get(name), additional(schema)) {
-                (Some(property), _) => fill(property, field, room),
-                (None, Some(additional)) => item(additional, field, room),
+                (Some(property), _) => fill(property, field, budget),
+                (None, Some(additional)) => fill_element(additional, field, budget),
                 (None, None) => Some(()),
             })
         }
-        Value::Array(items) => schema.get("items").map_or(Some(()), |schema| items.iter_mut().try_for_each(|one| item(schema, one, room))),
+        Value::Array(items) => {
+            schema.get("items").map_or(Some(()), |schema| items.iter_mut().try_for_each(|one| fill_element(schema, one, budget)))
+        }
         _ => Some(()),
     }
 }
 
-/// One of many: it is there, and may be null.
-fn item(schema: &Value, value: &mut Value, room: &mut usize) -> Option<()> {
-    if let Some(default) = filled(schema, Some(value)) {
-        *room = room.checked_sub(default.to_string().len())?;
+/// Defaults a list item or map value, which is present but can be null.
+fn fill_element(schema: &Value, value: &mut Value, budget: &mut usize) -> Option<()> {
+    if let Some(default) = applicable_default(schema, Some(value)) {
+        *budget = budget.checked_sub(default.to_string().len())?;
         *value = default.clone();
     }
-    fill(schema, value, room)
+    fill(schema, value, budget)
 }
 
-/// Whether nothing is left to be filled in.
+/// Whether defaulting would leave `value` unchanged.
 pub fn is_defaulted(schema: &Value, value: &Value) -> bool {
-    let is_whole = |schema: &Value, value: &Value| filled(schema, Some(value)).is_none() && is_defaulted(schema, value);
+    let is_complete = |schema: &Value, value: &Value| applicable_default(schema, Some(value)).is_none() && is_defaulted(schema, value);
     match value {
         Value::Object(fields) => {
             let mut properties = schema["properties"].as_object().into_iter().flatten();
             let named = |(name, property): (&String, &Value)| match fields.get(name) {
-                Some(field) => is_whole(property, field),
+                Some(field) => is_complete(property, field),
                 None => property.get("default").is_none(),
             };
             let unnamed = fields.iter().filter(|(name, _)| schema["properties"].get(*name).is_none());
-            properties.all(named) && additional(schema).is_none_or(|of| unnamed.map(|(_, field)| field).all(|field| is_whole(of, field)))
+            properties.all(named) && additional(schema).is_none_or(|of| unnamed.map(|(_, field)| field).all(|field| is_complete(of, field)))
         }
-        Value::Array(items) => schema.get("items").is_none_or(|of| items.iter().all(|one| is_whole(of, one))),
+        Value::Array(items) => schema.get("items").is_none_or(|of| items.iter().all(|one| is_complete(of, one))),
         _ => true,
     }
 }
 
-/// Whether the schema knows every field of the value.
+/// Whether `value` has no unknown fields.
 pub fn is_pruned(schema: &Value, value: &Value) -> bool {
     let preserves = schema["x-kubernetes-preserve-unknown-fields"] == true;
     match value {
@@ -110,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn nulls_that_say_nothing_are_filled_in() {
+    fn non_nullable_nulls_are_defaulted() {
         let schema = json!({"properties": {
             "a": {"default": 1}, "b": {"default": 1, "nullable": true}, "c": {"type": "string"},
             "m": {"additionalProperties": {"default": 2}}, "l": {"items": {"default": 3}},
@@ -125,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_schema_does_not_know_is_seen() {
+    fn unknown_fields_are_detected() {
         let schema = json!({"properties": {
             "a": {"type": "string"}, "m": {"additionalProperties": {"properties": {"x": {}}}}, "l": {"items": {"properties": {"x": {}}}},
             "any": {"x-kubernetes-preserve-unknown-fields": true},
@@ -141,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_within_defaults_end() {
+    fn nested_defaults_are_bounded() {
         let level = |below: Value, _| json!({"properties": {"a": {"default": vec![json!({}); 10], "items": below}, "b": {"default": "x".repeat(1000)}}});
         for (levels, ends) in [(3, true), (12, false)] {
             assert_eq!(default(&(0..levels).fold(json!({}), level), &mut json!({})), ends, "{levels}");

@@ -1,16 +1,15 @@
-//! Objects inside of objects: they say what they are, and have metadata as all objects do.
+//! Validation of embedded resources (`x-kubernetes-embedded-resource`), which need an `apiVersion`, a `kind` and valid metadata.
 
 use serde_json::Value;
 use tricorn_meta::{FieldError, FieldPath, names};
 
-use crate::kinds::check::At;
-use crate::kinds::metadata;
+use crate::validation::Field;
+use crate::validation::metadata;
 
-/// The rules for an object inside of another.
-pub(super) fn check(value: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
-    let at = At { value, path: path.clone() };
+pub(super) fn validate(value: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
+    let object = Field { value, path: path.clone() };
     for key in ["apiVersion", "kind"] {
-        let field = at.get(key);
+        let field = object.get(key);
         match field.value {
             Value::Null if value.get(key).is_none() => field.required("", errors),
             Value::String(text) if text.is_empty() => field.invalid("must not be empty", errors),
@@ -27,7 +26,7 @@ pub(super) fn check(value: &Value, path: &FieldPath, errors: &mut Vec<FieldError
             _ => field.invalid("must be a string", errors),
         }
     }
-    if at.get("metadata").map().is_some() {
-        metadata::embedded(&at.get("metadata"), errors);
+    if object.get("metadata").map().is_some() {
+        metadata::validate_embedded(&object.get("metadata"), errors);
     }
 }

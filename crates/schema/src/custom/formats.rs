@@ -1,4 +1,4 @@
-//! Formats that a schema may ask of texts. One that is not known asks for nothing.
+//! String formats in CRD schemas. An unknown format accepts every string.
 
 use std::collections::HashMap;
 use std::net::Ipv6Addr;
@@ -7,45 +7,45 @@ use std::sync::LazyLock;
 use regex::Regex;
 use tricorn_meta::Timestamp;
 
-use crate::kinds::addresses::block;
+use crate::validation::addresses::parse_cidr;
 
-/// What texts of some formats look like, beside what else is asked of them.
-static LOOKS: LazyLock<HashMap<&str, Regex>> = LazyLock::new(|| {
-    let (sign, share) = (r"[0-9\pL\pS]", r" *(25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0-9]) *");
+/// Regular expressions for some formats, which can have further checks in [`is_valid`].
+static PATTERNS: LazyLock<HashMap<&str, Regex>> = LazyLock::new(|| {
+    let (symbol, channel) = (r"[0-9\pL\pS]", r" *(25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0-9]) *");
     let (path, host) = ("([^%]|%[[:xdigit:]]{2})*", r"([^/ ]*@)?(\[[^/\]]+\]|[^/: #%^`{|}\\]*|[^/ #%^`{|}\\]*:[0-9]*)");
-    let looks = [
+    let patterns = [
         ("uri", format!(r"\*|/{path}|[[:alpha:]][[:alnum:]+.-]*:(|/|[^/].*|/[^/]{path}|//{host}(/{path})?)")),
         ("bsonobjectid", "[[:xdigit:]]{24}".to_owned()),
         ("hexcolor", "#?([[:xdigit:]]{3}){1,2}".to_owned()),
-        ("rgbcolor", format!(r"rgb\({share},{share},{share}\)")),
+        ("rgbcolor", format!(r"rgb\({channel},{channel},{channel}\)")),
         ("ssn", "[0-9]{3}[- ][0-9]{2}[- ][0-9]{4}".to_owned()),
-        // One label has a dash in the second place or not at all, and of several the last is of letters: so upstream has it.
-        ("hostname", format!(r"{sign}-?{sign}*|({sign}+(-+{sign}+)*\.)+\pL{{2,}}")),
-        // Of its digits: who has issued it, and how long theirs are.
+        // Like upstream: a single label can only have a dash in second position, and the last of several labels must be letters.
+        ("hostname", format!(r"{symbol}-?{symbol}*|({symbol}+(-+{symbol}+)*\.)+\pL{{2,}}")),
+        // Issuer prefixes and their lengths, matched against the digits.
         ("creditcard", "4(.{12}|.{15})|5[1-5].{14}|6(011|5..).{12}|3[47].{13}|3(0[0-5]|[68].).{11}|(2131|1800|35...).{11}".to_owned()),
     ];
-    looks.into_iter().filter_map(|(format, look)| Some((format, Regex::new(&format!("^({look})$")).ok()?))).collect()
+    patterns.into_iter().filter_map(|(format, pattern)| Some((format, Regex::new(&format!("^({pattern})$")).ok()?))).collect()
 });
 
-fn looks_like(format: &str, text: &str) -> bool {
-    LOOKS.get(format).is_some_and(|look| look.is_match(text))
+fn matches_pattern(format: &str, text: &str) -> bool {
+    PATTERNS.get(format).is_some_and(|pattern| pattern.is_match(text))
 }
 
-/// Whether the text has the format.
-pub(super) fn fits(format: &str, text: &str) -> bool {
+/// Whether `text` has the format.
+pub(super) fn is_valid(format: &str, text: &str) -> bool {
     match format {
-        // It is stored as it is, and an operator in Go could read no list with a space in a time.
+        // The value is stored as sent, and a time with a space would break list decoding in Go clients.
         "date-time" | "datetime" => !text.contains(' ') && Timestamp::parse(text).is_some() && text.get(17..19) != Some("60"),
         "date" => text.len() == 10 && Timestamp::parse(&format!("{text}T00:00:00Z")).is_some(),
         "duration" => is_duration(text),
         "ipv4" => is_ipv4(text) || (text.contains('.') && text.parse::<Ipv6Addr>().is_ok()),
         "ipv6" => text.contains(':') && text.parse::<Ipv6Addr>().is_ok(),
-        "cidr" => block(text).is_some(),
+        "cidr" => parse_cidr(text).is_some(),
         "mac" => is_mac(text),
         "uuid" | "uuid3" | "uuid4" | "uuid5" => is_uuid(format, text),
-        "byte" => !text.is_empty() && !text.contains(['\n', '\r']) && crate::normal::bytes_of(text).is_some(),
-        "hostname" => text.len() <= 255 && text.split('.').all(|label| label.len() <= 63) && looks_like(format, text),
-        "bsonobjectid" | "hexcolor" | "rgbcolor" | "ssn" => looks_like(format, text),
+        "byte" => !text.is_empty() && !text.contains(['\n', '\r']) && crate::normalization::decode_base64(text).is_some(),
+        "hostname" => text.len() <= 255 && text.split('.').all(|label| label.len() <= 63) && matches_pattern(format, text),
+        "bsonobjectid" | "hexcolor" | "rgbcolor" | "ssn" => matches_pattern(format, text),
         "isbn" => is_isbn(text, 10) || is_isbn(text, 13),
         "isbn10" => is_isbn(text, 10),
         "isbn13" => is_isbn(text, 13),
@@ -56,12 +56,12 @@ pub(super) fn fits(format: &str, text: &str) -> bool {
     }
 }
 
-/// Four numbers, which may begin with zeros.
+/// Four decimal octets. Leading zeros are allowed.
 fn is_ipv4(text: &str) -> bool {
     text.split('.').count() == 4 && text.split('.').all(|part| !part.starts_with('+') && part.parse::<u8>().is_ok())
 }
 
-/// An address, alone or in angle brackets behind a name.
+/// An address, either bare or in angle brackets after a name.
 fn is_email(text: &str) -> bool {
     let address = text.strip_suffix('>').and_then(|text| text.rsplit_once('<')).map_or(text, |(_, address)| address);
     let is_word = |part: &str| !part.is_empty() && !part.contains(['@', ',', '"']) && !part.contains(char::is_whitespace);
@@ -69,11 +69,11 @@ fn is_email(text: &str) -> bool {
     address.rsplit_once('@').is_some_and(|(local, host)| (is_word(local) || is_quoted(local)) && is_word(host))
 }
 
-/// So many digits, the last of which checks the others (ISO 2108). That of ten may be an `X`.
+/// An ISBN with `length` digits and a valid check digit (ISO 2108). In an ISBN-10 that can be `X`.
 fn is_isbn(text: &str, length: usize) -> bool {
-    let signs = text.chars().filter(|sign| *sign != '-' && !sign.is_ascii_whitespace()).enumerate();
+    let symbols = text.chars().filter(|symbol| *symbol != '-' && !symbol.is_ascii_whitespace()).enumerate();
     let digits: Option<Vec<u32>> =
-        signs.map(|(at, sign)| if (length, at, sign) == (10, 9, 'X') { Some(10) } else { sign.to_digit(10) }).collect();
+        symbols.map(|(at, symbol)| if (length, at, symbol) == (10, 9, 'X') { Some(10) } else { symbol.to_digit(10) }).collect();
     let Some(digits) = digits.filter(|digits| digits.len() == length) else { return false };
     if length == 10 {
         digits.iter().zip(1..).map(|(digit, weight)| digit * weight).sum::<u32>().is_multiple_of(11)
@@ -82,18 +82,18 @@ fn is_isbn(text: &str, length: usize) -> bool {
     }
 }
 
-/// Its digits, whatever stands between them, pass Luhn's check.
+/// A card number whose digits pass the Luhn check. Other characters are ignored.
 fn is_card(text: &str) -> bool {
     let digits: String = text.chars().filter(char::is_ascii_digit).collect();
     let weighed =
         digits.chars().rev().filter_map(|digit| digit.to_digit(10)).zip([1, 2].into_iter().cycle()).map(|(digit, weight)| digit * weight);
-    looks_like("creditcard", &digits) && weighed.map(|number| number / 10 + number % 10).sum::<u32>().is_multiple_of(10)
+    matches_pattern("creditcard", &digits) && weighed.map(|number| number / 10 + number % 10).sum::<u32>().is_multiple_of(10)
 }
 
-/// As Go writes durations: `1h30m`, `-1.5s`; or a number with a word, `3 days`.
+/// A Go duration (`1h30m`, `-1.5s`), or numbers with unit names (`3 days`).
 fn is_duration(text: &str) -> bool {
     const UNITS: [&str; 8] = ["ns", "us", "\u{b5}s", "\u{3bc}s", "ms", "s", "m", "h"];
-    const WORDS: [&str; 24] = [
+    const UNIT_NAMES: [&str; 24] = [
         "w",
         "wk",
         "wks",
@@ -130,7 +130,7 @@ fn is_duration(text: &str) -> bool {
         let after = after.trim_start();
         let letters = after.find(|c: char| !c.is_alphabetic()).unwrap_or(after.len());
         let (unit, next) = after.split_at(letters);
-        if number.parse::<f64>().is_err() || !(UNITS.contains(&unit) || WORDS.contains(&unit)) {
+        if number.parse::<f64>().is_err() || !(UNITS.contains(&unit) || UNIT_NAMES.contains(&unit)) {
             return false;
         }
         rest = next.trim_start();
@@ -148,7 +148,7 @@ fn is_mac(text: &str) -> bool {
     of(':', 2, &[6, 8, 20]) || of('-', 2, &[6, 8, 20]) || of('.', 4, &[3, 4, 10])
 }
 
-/// With or without dashes, as long as the version is the one that is asked for.
+/// A UUID with or without dashes, of the version that `format` names.
 fn is_uuid(format: &str, text: &str) -> bool {
     let digits = text.replace('-', "");
     if digits.len() != 32 || !digits.bytes().all(|b| b.is_ascii_hexdigit()) {
@@ -159,17 +159,17 @@ fn is_uuid(format: &str, text: &str) -> bool {
     placed && format.strip_prefix("uuid").is_none_or(|version| version.is_empty() || digits[12..13] == *version)
 }
 
-/// What Go takes for the target of a request: a scheme and what follows it, an absolute path, or `*`. It does not look at a query.
+/// What Go's `ParseRequestURI` accepts: an absolute URI, an absolute path or `*`. The query is not checked.
 fn is_uri(text: &str) -> bool {
-    looks_like("uri", text.split('?').next().unwrap_or_default()) && !text.contains(|letter: char| letter.is_ascii_control())
+    matches_pattern("uri", text.split('?').next().unwrap_or_default()) && !text.contains(|letter: char| letter.is_ascii_control())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::fits;
+    use super::is_valid;
 
     #[test]
-    fn texts_have_their_format_or_not() {
+    fn strings_are_checked_against_their_format() {
         for (format, good, bad) in [
             ("date-time", "2026-01-02T03:04:05Z", "2026-01-02"),
             ("date", "2026-01-02", "2026-13-02"),
@@ -196,9 +196,9 @@ mod tests {
             ("email", "A <a@b.c>", "A a@b.c"),
             ("uri", "https://a.example/b", "a b"),
         ] {
-            assert!(fits(format, good), "{format}: {good}");
-            assert!(!fits(format, bad), "{format}: {bad}");
+            assert!(is_valid(format, good), "{format}: {good}");
+            assert!(!is_valid(format, bad), "{format}: {bad}");
         }
-        assert!(fits("of-my-own", "anything"));
+        assert!(is_valid("of-my-own", "anything"));
     }
 }

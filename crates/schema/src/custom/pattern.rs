@@ -1,26 +1,27 @@
-//! Patterns are written for Go's `regexp` (RE2), and matched here by the `regex` crate. Both have the same machine, and nearly the same
-//! language; this is where they part. Go takes a brace that begins no count, and a bracket or a dash that can be nothing else, for themselves,
-//! knows no operations on classes, means ASCII by `\d`, `\s`, `\w` and `\b`, and has `\Q…\E` and octal numbers.
+//! Translates patterns from the syntax of Go's `regexp` (RE2) to that of the `regex` crate.
+//!
+//! The two differ in a few places. Go treats a brace that starts no repetition, and an unambiguous bracket or dash, as literals. It has no
+//! class set operations, its `\d`, `\s`, `\w` and `\b` are ASCII-only, and it supports `\Q…\E` and octal escapes.
 
 use regex_automata::meta::Regex;
 use regex_automata::nfa::thompson::WhichCaptures;
 
-/// Bytes of the machine for one pattern. A count repeats its class, and all of Unicode's letters 256 times, as in patterns for tags, take more
-/// than the crate allows by itself.
-const MACHINE_BYTES: usize = 32 << 20;
-/// What a class of Unicode's takes before there is any machine, about: three bytes of a pattern make one.
-const CLASS_BYTES: usize = 16 << 10;
+/// The size limit for one compiled pattern. A counted repetition copies its class, so `\p{L}{1,256}`, which is common for tags, exceeds the
+/// crate's default.
+const MAX_COMPILED_BYTES: usize = 32 << 20;
+/// The approximate memory that parsing one Unicode class takes. Three bytes of pattern are enough to request one.
+const UNICODE_CLASS_BYTES: usize = 16 << 10;
 
 const TOO_LARGE: &str = "expression too large";
 
-/// Adds to `bytes` what it has taken, also in vain: that has cost as much time.
+/// Compiles `pattern` and adds its size to `bytes`, also on failure, because a failed attempt takes as much time.
 pub(super) fn compile(pattern: &str, bytes: &mut usize) -> Result<Regex, String> {
-    let pattern = translated(pattern);
-    // Where case does not count, any class may become one such, and takes long to.
+    let pattern = translate(pattern);
+    // With case folding, any class can grow as large as a Unicode class, and folding is slow.
     let ignores_case = pattern.split("(?").skip(1).any(|flags| flags.trim_start_matches(['m', 's', 'u', 'x', 'R', 'U']).starts_with('i'));
     let folded = if ignores_case { pattern.matches('[').count() * 4 } else { 0 };
-    let classes = (pattern.matches(r"\p").count() + pattern.matches(r"\P").count() + folded) * CLASS_BYTES;
-    if classes > MACHINE_BYTES {
+    let classes = (pattern.matches(r"\p").count() + pattern.matches(r"\P").count() + folded) * UNICODE_CLASS_BYTES;
+    if classes > MAX_COMPILED_BYTES {
         return Err(TOO_LARGE.to_owned());
     }
     *bytes += classes;
@@ -29,113 +30,112 @@ pub(super) fn compile(pattern: &str, bytes: &mut usize) -> Result<Regex, String>
         regex_syntax::Error::Translate(error) => error.kind().to_string(),
         other => other.to_string(),
     })?;
-    // Nobody asks where a group has matched, and a search would keep that for each state.
-    let config = Regex::config().nfa_size_limit(Some(MACHINE_BYTES)).which_captures(WhichCaptures::Implicit);
+    // Capture groups are never read, and a search would track them for every state.
+    let config = Regex::config().nfa_size_limit(Some(MAX_COMPILED_BYTES)).which_captures(WhichCaptures::Implicit);
     let built = Regex::builder().configure(config).build_from_hir(&parsed);
-    *bytes += built.as_ref().map_or(MACHINE_BYTES, Regex::memory_usage);
+    *bytes += built.as_ref().map_or(MAX_COMPILED_BYTES, Regex::memory_usage);
     built.map_err(|_| TOO_LARGE.to_owned())
 }
 
-/// One thing that is matched.
+/// A single element of a pattern.
 enum Atom {
-    Letter(char),
-    /// Anything else, in the crate's words.
+    Literal(char),
+    /// Anything else, already in `regex` syntax.
     Other(String),
 }
 
 impl Atom {
     fn write(&self, out: &mut String) {
         match self {
-            Self::Letter(letter) => regex_syntax::escape_into(letter.encode_utf8(&mut [0; 4]), out),
+            Self::Literal(c) => regex_syntax::escape_into(c.encode_utf8(&mut [0; 4]), out),
             Self::Other(text) => out.push_str(text),
         }
     }
 }
 
-/// What is left of a pattern.
-struct Rest<'a>(&'a str);
+/// The unparsed rest of a pattern.
+struct Scanner<'a>(&'a str);
 
-impl<'a> Rest<'a> {
+impl<'a> Scanner<'a> {
     fn next(&mut self) -> Option<char> {
-        let mut letters = self.0.chars();
-        let next = letters.next();
-        self.0 = letters.as_str();
+        let mut chars = self.0.chars();
+        let next = chars.next();
+        self.0 = chars.as_str();
         next
     }
 
-    /// Goes behind `prefix`, if that comes now.
+    /// Consumes `prefix` if it is next.
     fn skip(&mut self, prefix: &str) -> bool {
         self.0.strip_prefix(prefix).map(|rest| self.0 = rest).is_some()
     }
 
-    /// Goes behind the next `end`, or to the end of all, and returns what lay before it.
+    /// Consumes up to and including the next `end`, or the whole rest, and returns the text before `end`.
     fn until(&mut self, end: &str) -> &'a str {
         let before;
         (before, self.0) = self.0.split_once(end).unwrap_or((self.0, ""));
         before
     }
 
-    /// Takes so many digits at most, and returns their number.
-    fn number(&mut self, radix: u32, most: usize) -> Option<u32> {
+    /// Consumes a number of at most `max` digits.
+    fn number(&mut self, radix: u32, max: usize) -> Option<u32> {
         let digits;
-        (digits, self.0) = self.0.split_at(self.0.chars().take(most).take_while(|digit| digit.is_digit(radix)).count());
+        (digits, self.0) = self.0.split_at(self.0.chars().take(max).take_while(|digit| digit.is_digit(radix)).count());
         u32::from_str_radix(digits, radix).ok()
     }
 
-    /// Whether a brace before this begins a count.
+    /// Whether the `{` just consumed starts a counted repetition.
     fn is_count(&self) -> bool {
-        let is_digit = |letter: char| letter.is_ascii_digit();
-        let behind = self.0.trim_start_matches(is_digit);
-        behind.len() < self.0.len() && behind.strip_prefix(',').map_or(behind, |most| most.trim_start_matches(is_digit)).starts_with('}')
+        let is_digit = |c: char| c.is_ascii_digit();
+        let tail = self.0.trim_start_matches(is_digit);
+        tail.len() < self.0.len() && tail.strip_prefix(',').map_or(tail, |max| max.trim_start_matches(is_digit)).starts_with('}')
     }
 
-    /// What a backslash before this means.
+    /// Parses the escape after a backslash.
     fn escaped(&mut self) -> Atom {
-        let coded = |code: Option<u32>| code.and_then(char::from_u32).map_or(Atom::Other(r"\x{}".to_owned()), Atom::Letter);
-        // A single digit would refer to a group, which neither can.
+        let coded = |code: Option<u32>| code.and_then(char::from_u32).map_or(Atom::Other(r"\x{}".to_owned()), Atom::Literal);
+        // A single digit would be a backreference, which neither engine supports.
         if matches!(self.0.as_bytes(), [b'0', ..] | [b'1'..=b'7', b'0'..=b'7', ..]) {
             return coded(self.number(8, 3));
         }
-        let Some(letter) = self.next() else { return Atom::Other('\\'.into()) };
-        let class = |inside: &str| Atom::Other(format!("[{}{inside}]", if letter.is_ascii_uppercase() { "^" } else { "" }));
-        match letter {
+        let Some(c) = self.next() else { return Atom::Other('\\'.into()) };
+        let class = |inside: &str| Atom::Other(format!("[{}{inside}]", if c.is_ascii_uppercase() { "^" } else { "" }));
+        match c {
             'd' | 'D' => class("0-9"),
             's' | 'S' => class(r"\t\n\f\r "),
             'w' | 'W' => class("0-9A-Za-z_"),
-            'b' | 'B' => Atom::Other(format!(r"(?-u:\{letter})")),
+            'b' | 'B' => Atom::Other(format!(r"(?-u:\{c})")),
             'p' | 'P' => {
                 let name = if self.skip("{") { self.until("}").to_owned() } else { self.next().into_iter().collect() };
                 class(&name.strip_prefix('^').map_or_else(|| format!(r"\p{{{name}}}"), |name| format!(r"\P{{{name}}}")))
             }
             'x' if self.skip("{") => coded(u32::from_str_radix(self.until("}"), 16).ok()),
             'x' => coded(self.number(16, 2)),
-            'a' => Atom::Letter('\x07'),
-            'f' => Atom::Letter('\x0c'),
-            'n' => Atom::Letter('\n'),
-            'r' => Atom::Letter('\r'),
-            't' => Atom::Letter('\t'),
-            'v' => Atom::Letter('\x0b'),
-            _ if letter.is_ascii() && !letter.is_ascii_alphanumeric() => Atom::Letter(letter),
-            _ => Atom::Other(format!(r"\{letter}")),
+            'a' => Atom::Literal('\x07'),
+            'f' => Atom::Literal('\x0c'),
+            'n' => Atom::Literal('\n'),
+            'r' => Atom::Literal('\r'),
+            't' => Atom::Literal('\t'),
+            'v' => Atom::Literal('\x0b'),
+            _ if c.is_ascii() && !c.is_ascii_alphanumeric() => Atom::Literal(c),
+            _ => Atom::Other(format!(r"\{c}")),
         }
     }
 
-    /// One of the things in a class.
+    /// Parses one member of a character class.
     fn member(&mut self) -> Option<Atom> {
-        let name =
-            self.0.strip_prefix("[:").map(|rest| rest.trim_start_matches(|letter: char| letter == '^' || letter.is_ascii_lowercase()));
-        if name.is_some_and(|behind| behind.starts_with(":]")) {
+        let name = self.0.strip_prefix("[:").map(|rest| rest.trim_start_matches(|c: char| c == '^' || c.is_ascii_lowercase()));
+        if name.is_some_and(|tail| tail.starts_with(":]")) {
             return Some(Atom::Other(format!("{}:]", self.until(":]"))));
         }
-        self.next().map(|letter| if letter == '\\' { self.escaped() } else { Atom::Letter(letter) })
+        self.next().map(|c| if c == '\\' { self.escaped() } else { Atom::Literal(c) })
     }
 
-    /// Writes the class whose opening bracket lies before this. Its first member may be a closing one.
+    /// Translates the class whose `[` was just consumed. Its first member can be `]`.
     fn class(&mut self, out: &mut String) {
         out.push_str(if self.skip("^") { "[^" } else { "[" });
         while let Some(member) = self.member() {
             member.write(out);
-            if matches!(member, Atom::Letter(_)) && !self.0.starts_with("-]") && self.skip("-") {
+            if matches!(member, Atom::Literal(_)) && !self.0.starts_with("-]") && self.skip("-") {
                 out.push('-');
                 self.member().iter().for_each(|last| last.write(out));
             }
@@ -146,22 +146,22 @@ impl<'a> Rest<'a> {
     }
 }
 
-/// Go's pattern in the crate's language. What is wrong with it stays wrong.
-fn translated(pattern: &str) -> String {
-    let (mut rest, mut out) = (Rest(pattern), String::with_capacity(pattern.len()));
-    while let Some(letter) = rest.next() {
-        match letter {
+/// Translates a Go pattern. An invalid pattern stays invalid.
+fn translate(pattern: &str) -> String {
+    let (mut rest, mut out) = (Scanner(pattern), String::with_capacity(pattern.len()));
+    while let Some(c) = rest.next() {
+        match c {
             '\\' if rest.skip("Q") => regex_syntax::escape_into(rest.until(r"\E"), &mut out),
             '\\' => rest.escaped().write(&mut out),
-            // Go lets groups share a name, and nobody asks for one. A name that Go refuses becomes one that the crate refuses.
+            // Go allows duplicate group names, so names are dropped. A name that Go rejects becomes one that `regex` rejects.
             '(' if rest.skip("?P<") => {
                 let name = rest.until(">");
-                let is_word = !name.is_empty() && name.chars().all(|letter| letter == '_' || letter.is_ascii_alphanumeric());
+                let is_word = !name.is_empty() && name.chars().all(|c| c == '_' || c.is_ascii_alphanumeric());
                 out.push_str(if is_word { "(" } else { "(?P<->" });
             }
             '[' => rest.class(&mut out),
             '{' if !rest.is_count() => out.push_str(r"\{"),
-            _ => out.push(letter),
+            _ => out.push(c),
         }
     }
     out
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_mean_what_they_do_in_go() {
+    fn patterns_match_like_go() {
         for (pattern, good, bad) in [
             (r"^[\w-.]+$", "a-b.c", "é"),
             (r"^\d{1,2}$", "12", "٣"),
@@ -199,19 +199,19 @@ mod tests {
             (r"(?i)\A(?P<x>a)\z", "A", "ab"),
         ] {
             let regex = compile(pattern, &mut 0).expect(pattern);
-            assert!(regex.is_match(good) && !regex.is_match(bad), "{pattern} as {}", translated(pattern));
+            assert!(regex.is_match(good) && !regex.is_match(bad), "{pattern} as {}", translate(pattern));
         }
     }
 
     #[test]
-    fn what_is_too_large_to_be_enforced_is_refused() {
+    fn oversized_patterns_are_rejected() {
         for pattern in [r"\pL{1000}\pL{1000}", &r"\pL".repeat(100_000), &r"(?si)[ -\x{10FFFF}]".repeat(1000)] {
             assert_eq!(compile(pattern, &mut 0).unwrap_err(), "expression too large");
         }
     }
 
     #[test]
-    fn what_is_wrong_in_go_is_wrong_here() {
+    fn patterns_invalid_in_go_are_rejected() {
         for pattern in [
             "(",
             "(?P<a b>c)",

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 use tricorn_meta::json::{list, text};
 
-use super::missing;
+use super::set_if_missing;
 
-/// An empty port to go to means the port itself.
+/// Defaults an unset `targetPort` to `port`.
 pub(super) fn service_before(object: &mut Value) {
     let ports = object.pointer_mut("/spec/ports").and_then(Value::as_array_mut);
     for port in ports.into_iter().flatten().filter_map(Value::as_object_mut) {
@@ -23,13 +23,13 @@ pub(super) fn service(object: &mut Value) {
     let affinity = text(object, "spec.sessionAffinity").to_owned();
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else { return };
     if outside {
-        missing(spec, "externalTrafficPolicy", || json!("Cluster"));
+        set_if_missing(spec, "externalTrafficPolicy", || json!("Cluster"));
     }
     if matches!(kind.as_str(), "NodePort" | "LoadBalancer" | "ClusterIP") {
-        missing(spec, "internalTrafficPolicy", || json!("Cluster"));
+        set_if_missing(spec, "internalTrafficPolicy", || json!("Cluster"));
     }
     if kind == "LoadBalancer" {
-        missing(spec, "allocateLoadBalancerNodePorts", || json!(true));
+        set_if_missing(spec, "allocateLoadBalancerNodePorts", || json!(true));
     }
     if affinity == "ClientIP" {
         let known = spec.get("sessionAffinityConfig").and_then(|c| c.get("clientIP")).and_then(|c| c.get("timeoutSeconds"));
@@ -41,7 +41,7 @@ pub(super) fn service(object: &mut Value) {
     }
 }
 
-/// A policy is about ingress always, and about egress when it has such rules.
+/// Defaults `policyTypes` to Ingress, plus Egress if the policy has egress rules.
 pub(super) fn policy(object: &mut Value) {
     let egress = !list(object, "spec.egress").is_empty();
     let none = list(object, "spec.policyTypes").is_empty();

@@ -2,13 +2,13 @@
 
 use serde_json::{Map, Value, json};
 
-use super::missing;
+use super::set_if_missing;
 use crate::usage::containers_total;
 
 /// The lists of containers in the spec of a pod.
 pub(crate) const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
-/// What holds for every pod spec, in a Pod or in a template.
+/// Defaults for every pod spec, in a Pod or a template.
 pub(super) fn spec(spec: &mut Value) {
     for list in CONTAINERS {
         items(spec, list).filter_map(Value::as_object_mut).for_each(pull_policy);
@@ -24,7 +24,7 @@ pub(super) fn spec(spec: &mut Value) {
     service_account(spec);
 }
 
-/// The old and the new name of the field always say the same.
+/// Keeps the deprecated `serviceAccount` field equal to `serviceAccountName`.
 fn service_account(spec: &mut Value) {
     let Some(spec) = spec.as_object_mut() else { return };
     let name = ["serviceAccountName", "serviceAccount"]
@@ -40,30 +40,30 @@ fn items<'a>(spec: &'a mut Value, list: &str) -> impl Iterator<Item = &'a mut Va
     spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten()
 }
 
-/// Images whose tag is `latest`, or which have none, are pulled always.
+/// Images with the tag `latest` or no tag are always pulled.
 fn pull_policy(container: &mut Map<String, Value>) {
     let image = container.get("image").and_then(Value::as_str).unwrap_or_default();
-    let policy = policy_of(image);
-    missing(container, "imagePullPolicy", || json!(policy));
+    let policy = default_pull_policy(image);
+    set_if_missing(container, "imagePullPolicy", || json!(policy));
 }
 
-/// Images that are mounted are pulled by the same rule.
+/// Image volumes default their pull policy like containers.
 fn volume_pull_policy(source: &mut Map<String, Value>) {
     let image = source.get("reference").and_then(Value::as_str).unwrap_or_default();
-    let policy = policy_of(image);
-    missing(source, "pullPolicy", || json!(policy));
+    let policy = default_pull_policy(image);
+    set_if_missing(source, "pullPolicy", || json!(policy));
 }
 
-fn policy_of(image: &str) -> &'static str {
-    if moves(image) { "Always" } else { "IfNotPresent" }
+fn default_pull_policy(image: &str) -> &'static str {
+    if is_latest(image) { "Always" } else { "IfNotPresent" }
 }
 
-/// Whether the image's name can mean another image tomorrow.
-fn moves(image: &str) -> bool {
+/// Whether the image has the tag `latest`, or neither a tag nor a digest.
+fn is_latest(image: &str) -> bool {
     let (named, digest) = image.split_once('@').unwrap_or((image, ""));
     let last = named.rsplit('/').next().unwrap_or_default();
     let (name, tag) = last.split_once(':').unwrap_or((last, ""));
-    // What is no image's name has no tag either.
+    // An invalid image reference has no tag.
     let is_name =
         named.starts_with(char::is_alphanumeric) && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-'));
     is_name && (tag == "latest" || (tag.is_empty() && digest.is_empty()))
@@ -80,8 +80,8 @@ fn host_ports(container: &mut Map<String, Value>) {
     }
 }
 
-/// What holds for the spec of a Pod, and not for that of a template.
-pub(super) fn of_a_pod(spec: &mut Value) {
+/// Defaults that apply to Pods but not to templates.
+pub(super) fn pod_only(spec: &mut Value) {
     if spec.get("hostNetwork").and_then(Value::as_bool).unwrap_or(false) {
         for list in CONTAINERS {
             items(spec, list).filter_map(Value::as_object_mut).for_each(host_ports);
@@ -93,24 +93,24 @@ pub(super) fn of_a_pod(spec: &mut Value) {
     requests_from_limits(spec);
 }
 
-/// A Pod's containers request what they are limited to, where they do not say otherwise.
+/// Defaults a container's missing requests to its limits.
 fn requests_from_limits(spec: &mut Value) {
     for list in ["initContainers", "containers"] {
         for container in items(spec, list) {
             let Some(resources) = container.get_mut("resources").and_then(Value::as_object_mut) else { continue };
             let Some(limits) = resources.get("limits").and_then(Value::as_object).filter(|l| !l.is_empty()).cloned() else { continue };
             if let Some(requests) = resources.entry("requests").or_insert_with(|| json!({})).as_object_mut() {
-                limits.into_iter().for_each(|(name, amount)| missing(requests, &name, || amount));
+                limits.into_iter().for_each(|(name, amount)| set_if_missing(requests, &name, || amount));
             }
         }
     }
 }
 
-/// A Pod that asks for something as a whole asks for the rest so too: its huge pages are limited as its containers' are, and once it has a limit, it
-/// requests what its containers do, or else what it is limited to. After upstream's `defaultHugePagePodLimits` and `defaultPodRequests`.
-pub(super) fn as_a_whole(pod: &mut Value) {
-    let said = |part: &str| pod.pointer(&format!("/spec/resources/{part}")).and_then(Value::as_object).cloned().unwrap_or_default();
-    let (mut requests, mut limits) = (said("requests"), said("limits"));
+/// Completes pod-level resources, like upstream's `defaultHugePagePodLimits` and `defaultPodRequests`. Huge page limits default to the
+/// containers' total. If the pod has limits, its requests default to the containers' total, or else to its limits.
+pub(super) fn pod_level_resources(pod: &mut Value) {
+    let given = |part: &str| pod.pointer(&format!("/spec/resources/{part}")).and_then(Value::as_object).cloned().unwrap_or_default();
+    let (mut requests, mut limits) = (given("requests"), given("limits"));
     if requests.is_empty() && limits.is_empty() {
         return;
     }
@@ -118,15 +118,15 @@ pub(super) fn as_a_whole(pod: &mut Value) {
     let is_plain = |name: &str| matches!(name, "cpu" | "memory");
     for (name, amount) in containers_total(&pod["spec"], "limits") {
         if is_huge(&name) && !requests.contains_key(&name) {
-            missing(&mut limits, &name, || amount.to_string().into());
+            set_if_missing(&mut limits, &name, || amount.to_string().into());
         }
     }
     if !limits.is_empty() {
         for (name, amount) in containers_total(&pod["spec"], "requests").iter().filter(|(name, _)| is_plain(name)) {
-            missing(&mut requests, name, || amount.to_string().into());
+            set_if_missing(&mut requests, name, || amount.to_string().into());
         }
         for (name, amount) in limits.iter().filter(|(name, _)| is_plain(name) || is_huge(name)) {
-            missing(&mut requests, name, || amount.clone());
+            set_if_missing(&mut requests, name, || amount.clone());
         }
     }
     for (part, amounts) in [("requests", requests), ("limits", limits)].into_iter().filter(|(_, amounts)| !amounts.is_empty()) {

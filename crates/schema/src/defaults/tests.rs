@@ -3,7 +3,7 @@ use super::*;
 use proptest::prelude::*;
 
 #[test]
-fn a_deployment_is_filled_in() {
+fn deployment_defaults() {
     let mut web = json!({"apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {"name": "web"}, "spec": {"selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": {"labels": {"a": "b"}},
         "spec": {"serviceAccountName": "sa", "containers": [{"name": "c", "image": "registry:5000/web", "ports": [{"containerPort": 80}],
@@ -50,7 +50,7 @@ fn a_pods_requests_follow_its_limits() {
 }
 
 #[test]
-fn less_than_a_thousandth_is_rounded_up() {
+fn resource_quantities_round_up_to_milli() {
     for (asked, expected) in [("333300u", "334m"), ("1n", "1m"), ("250m", "250m"), ("1Gi", "1Gi"), ("7Ei", "7Ei")] {
         let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": [{"resources": {"requests": {"cpu": asked}}}]}});
         default("", "Pod", &mut pod);
@@ -59,7 +59,7 @@ fn less_than_a_thousandth_is_rounded_up() {
 }
 
 #[test]
-fn what_says_nothing_is_filled_in() {
+fn zero_values_are_defaulted() {
     let probe = json!({"tcpSocket": {"port": 1}, "timeoutSeconds": 0, "periodSeconds": 0, "successThreshold": 1, "failureThreshold": 2});
     let container =
         json!({"name": "c", "image": "a:1", "imagePullPolicy": "", "livenessProbe": probe, "ports": [{"containerPort": 8, "hostPort": 0}]});
@@ -72,7 +72,7 @@ fn what_says_nothing_is_filled_in() {
     assert_eq!((&container["imagePullPolicy"], &container["livenessProbe"]), (&json!("IfNotPresent"), &expected));
     assert_eq!((&pod["spec"]["restartPolicy"], &pod["spec"]["terminationGracePeriodSeconds"]), (&json!("Always"), &json!(1)));
     assert_eq!(container["ports"][0]["hostPort"], 8);
-    // What a template leaves open is decided when its pods are made.
+    // These defaults apply to pods, not to templates.
     let mut set = json!({"spec": {"template": {"spec": spec}}});
     default("apps", "ReplicaSet", &mut set);
     assert_eq!(set["spec"]["template"]["spec"]["containers"][0]["ports"][0]["hostPort"], 0);
@@ -80,7 +80,7 @@ fn what_says_nothing_is_filled_in() {
 }
 
 #[test]
-fn a_pod_that_asks_as_a_whole_asks_for_all_so() {
+fn pod_level_resources_are_completed() {
     let asks = json!({"requests": {"cpu": "1"}, "limits": {"hugepages-2Mi": "4Mi"}});
     for (given, expected) in [
         (
@@ -110,7 +110,7 @@ fn services_depend_on_their_type() {
 }
 
 #[test]
-fn jobs_count_once_unless_told() {
+fn job_completions_and_parallelism_default_to_one() {
     for (given, completions, parallelism) in [
         (json!({}), json!(1), json!(1)),
         (json!({"parallelism": 3}), Value::Null, json!(3)),
@@ -138,7 +138,7 @@ fn pod_spec() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn doing_it_twice_changes_nothing(spec in pod_spec(), shape in prop::sample::select(vec![("", "Pod"), ("apps", "Deployment"), ("apps", "StatefulSet"), ("apps", "DaemonSet"), ("batch", "Job"), ("batch", "CronJob"), ("", "ReplicationController")])) {
+    fn defaulting_is_idempotent(spec in pod_spec(), shape in prop::sample::select(vec![("", "Pod"), ("apps", "Deployment"), ("apps", "StatefulSet"), ("apps", "DaemonSet"), ("batch", "Job"), ("batch", "CronJob"), ("", "ReplicationController")])) {
         let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": spec});
         let mut object = match shape.1 {
             "Pod" => template,

@@ -1,4 +1,4 @@
-//! Requests for certificates.
+//! Validation of CertificateSigningRequests.
 
 use std::collections::HashSet;
 
@@ -9,7 +9,7 @@ use tricorn_meta::json::list;
 use tricorn_meta::{FieldError, Timestamp, names};
 use tricorn_pki::{SigningRequest, check_issued};
 
-use super::check::{At, Errors};
+use crate::validation::{ErrorList, Field};
 
 const USAGES: [&str; 23] = [
     "any",
@@ -37,77 +37,78 @@ const USAGES: [&str; 23] = [
     "timestamping",
 ];
 
-/// The rules for a request.
-pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
-    let spec = at.get("spec");
+/// Validates a CertificateSigningRequest.
+pub(super) fn validate(object: &Field<'_>, errors: &mut ErrorList) {
+    let spec = object.get("spec");
     let request = spec.get("request");
     let pem = STANDARD.decode(request.text()).unwrap_or_default();
     if let Err(why) = SigningRequest::read(&pem).and_then(|request| request.check_signature()) {
         request.invalid(&why, errors);
     }
     let usages = spec.get("usages");
-    usages.need(errors);
+    usages.require(errors);
     let mut seen = HashSet::new();
     for usage in usages.items() {
-        usage.always_one_of(&USAGES, errors);
-        usage.unique(&mut seen, errors);
+        usage.check_one_of(&USAGES, errors);
+        usage.check_unique(&mut seen, errors);
     }
     let signer = spec.get("signerName");
     if signer.text() == "kubernetes.io/legacy-unknown" {
         signer.invalid("the legacy signerName is not allowed via this API version", errors);
     } else {
-        signer_name(&signer, errors);
+        validate_signer_name(&signer, errors);
     }
     let seconds = spec.get("expirationSeconds");
     if seconds.int().is_some_and(|s| s < 600) {
         seconds.invalid("may not specify a duration less than 600 seconds (10 minutes)", errors);
     }
-    conditions(&at.at("status.conditions"), errors);
+    validate_conditions(&object.at("status.conditions"), errors);
 }
 
 const SIGNER_MAX_BYTES: usize = 571;
 
-/// `example.com/signer-name`.
-pub(super) fn signer_name(at: &At<'_>, errors: &mut Errors) {
-    if !at.need(errors) {
+/// Validates a signer name such as `example.com/signer-name`.
+pub(super) fn validate_signer_name(field: &Field<'_>, errors: &mut ErrorList) {
+    if !field.require(errors) {
         return;
     }
-    let Some((domain, path)) = at.text().split_once('/').filter(|(_, path)| !path.contains('/')) else {
-        return at.invalid("must be a fully qualified domain and path of the form 'example.com/signer-name'", errors);
+    let Some((domain, path)) = field.text().split_once('/').filter(|(_, path)| !path.contains('/')) else {
+        return field.invalid("must be a fully qualified domain and path of the form 'example.com/signer-name'", errors);
     };
-    let bad = |label: &str| names::dns1123_label(label).into_iter().map(|wrong| format!("validating label {label:?}: {wrong}")).collect();
-    let wrong: Vec<String> = domain.split('.').flat_map(|label| -> Vec<String> { bad(label) }).collect();
-    wrong.into_iter().for_each(|wrong| errors.push(FieldError::invalid(&at.path, domain, wrong)));
+    let bad =
+        |label: &str| names::dns1123_label(label).into_iter().map(|problem| format!("validating label {label:?}: {problem}")).collect();
+    let problem: Vec<String> = domain.split('.').flat_map(|label| -> Vec<String> { bad(label) }).collect();
+    problem.into_iter().for_each(|problem| errors.push(FieldError::invalid(&field.path, domain, problem)));
     if !domain.contains('.') {
-        errors.push(FieldError::invalid(&at.path, domain, "should be a domain with at least two segments separated by dots"));
+        errors.push(FieldError::invalid(&field.path, domain, "should be a domain with at least two segments separated by dots"));
     }
-    let wrong: Vec<String> = path.split('.').flat_map(|label| -> Vec<String> { bad(label) }).collect();
-    wrong.into_iter().for_each(|wrong| errors.push(FieldError::invalid(&at.path, path, wrong)));
-    at.at_most_bytes(SIGNER_MAX_BYTES, errors);
+    let problem: Vec<String> = path.split('.').flat_map(|label| -> Vec<String> { bad(label) }).collect();
+    problem.into_iter().for_each(|problem| errors.push(FieldError::invalid(&field.path, path, problem)));
+    field.check_max_bytes(SIGNER_MAX_BYTES, errors);
 }
 
-fn conditions(list: &At<'_>, errors: &mut Errors) {
+fn validate_conditions(list: &Field<'_>, errors: &mut ErrorList) {
     let mut seen = HashSet::new();
     for condition in list.items() {
         let (kind, status) = (condition.get("type"), condition.get("status"));
-        kind.need(errors);
-        let final_ = matches!(kind.text(), "Approved" | "Denied" | "Failed");
-        status.required_one_of(if final_ { &["True"] } else { &["False", "True", "Unknown"] }, errors);
+        kind.require(errors);
+        let is_terminal = matches!(kind.text(), "Approved" | "Denied" | "Failed");
+        status.require_one_of(if is_terminal { &["True"] } else { &["False", "True", "Unknown"] }, errors);
         let other = match kind.text() {
             "Approved" => "Denied",
             "Denied" => "Approved",
             _ => "",
         };
         if !other.is_empty() && seen.contains(&other) {
-            list.invalid_as(kind.text(), "Approved and Denied conditions are mutually exclusive", errors);
+            list.invalid_with_value(kind.text(), "Approved and Denied conditions are mutually exclusive", errors);
         }
-        kind.unique(&mut seen, errors);
+        kind.check_unique(&mut seen, errors);
     }
 }
 
-/// A write of the status leaves a decision as it was made, whatever it says of it: a signer's client may not know all its fields.
-pub(super) fn keep_decision(request: &mut Value, before: &Value) {
-    let decided = list(before, "status.conditions").iter().filter(|old| old["type"] == "Approved" || old["type"] == "Denied");
+/// Restores the Approved and Denied conditions on a status write, because a signer's client may not know all their fields.
+pub(super) fn keep_approval(request: &mut Value, previous: &Value) {
+    let decided = list(previous, "status.conditions").iter().filter(|old| old["type"] == "Approved" || old["type"] == "Denied");
     let Some(conditions) = request.pointer_mut("/status/conditions").and_then(Value::as_array_mut) else { return };
     for old in decided {
         if let Some(new) = conditions.iter_mut().find(|new| new["type"] == old["type"]) {
@@ -116,9 +117,9 @@ pub(super) fn keep_decision(request: &mut Value, before: &Value) {
     }
 }
 
-/// Writes down when conditions came about, where the writer has not said so. One that says what it said before has not come about anew.
-pub(super) fn date_conditions(request: &mut Value, before: &Value, now: Timestamp) {
-    let known = before.pointer("/status/conditions").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
+/// Sets missing condition timestamps. A condition with an unchanged status keeps its transition time.
+pub(super) fn set_condition_times(request: &mut Value, previous: &Value, now: Timestamp) {
+    let known = previous.pointer("/status/conditions").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     let conditions = request.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
     for condition in conditions.into_iter().flatten().filter_map(Value::as_object_mut) {
         let is_dated = |time: Option<&Value>| time.and_then(Value::as_str).is_some_and(|time| !time.is_empty());
@@ -134,29 +135,29 @@ pub(super) fn date_conditions(request: &mut Value, before: &Value, now: Timestam
     }
 }
 
-/// What may not change. `part` is the subresource that the change came through.
-pub(super) fn change(at: &At<'_>, before: &At<'_>, part: Option<&str>, errors: &mut Errors) {
-    let list = at.at("status.conditions");
-    if part.is_some() {
-        conditions(&list, errors);
+/// Validates an update through the subresource `part`.
+pub(super) fn validate_update(object: &Field<'_>, old_object: &Field<'_>, subresource: Option<&str>, errors: &mut ErrorList) {
+    let list = object.at("status.conditions");
+    if subresource.is_some() {
+        validate_conditions(&list, errors);
     }
-    let of = |at: &At<'_>, kind: &str| at.at("status.conditions").items().filter(|c| c.get("type").text() == kind).count();
+    let of = |object: &Field<'_>, kind: &str| object.at("status.conditions").items().filter(|c| c.get("type").text() == kind).count();
     for kind in ["Approved", "Denied", "Failed"] {
-        let (new, old) = (of(at, kind), of(before, kind));
+        let (new, old) = (of(object, kind), of(old_object, kind));
         if new < old {
             list.forbidden(&format!("updates may not remove a condition of type {kind:?}"), errors);
-        } else if new > old && part != Some("approval") && kind != "Failed" {
+        } else if new > old && subresource != Some("approval") && kind != "Failed" {
             list.forbidden(&format!("updates may not add a condition of type {kind:?}"), errors);
         }
     }
-    let (certificate, was) = (at.at("status.certificate"), before.at("status.certificate"));
+    let (certificate, was) = (object.at("status.certificate"), old_object.at("status.certificate"));
     if certificate.text() != was.text() {
-        if part != Some("status") {
+        if subresource != Some("status") {
             certificate.forbidden("updates may not set certificate content", errors);
         } else if !was.is_empty() {
             certificate.forbidden("updates may not modify existing certificate content", errors);
         } else if let Err(why) = check_issued(&STANDARD.decode(certificate.text()).unwrap_or_default()) {
-            certificate.invalid_as("<certificate data>", &why, errors);
+            certificate.invalid_with_value("<certificate data>", &why, errors);
         }
     }
 }

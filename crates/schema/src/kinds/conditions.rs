@@ -1,24 +1,24 @@
-//! Conditions of the general form, which newer kinds have in their status.
+//! Validation of the standard `metav1.Condition`, which newer kinds have in their status.
 
 use std::collections::HashSet;
 
 use tricorn_meta::{FieldError, names};
 
-use super::check::{At, Errors};
+use crate::validation::{ErrorList, Field};
 
 const REASON_MAX_BYTES: usize = 1024;
 const MESSAGE_MAX_BYTES: usize = 32 * 1024;
 const REASON: &str = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName',  or 'ReasonA,ReasonB',  or 'ReasonA:ReasonB', regex used for validation is '[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?')";
 
-/// The rules for a list of them.
-pub(super) fn rules(list: &At<'_>, errors: &mut Errors) {
+/// Validates a list of conditions.
+pub(super) fn validate(list: &Field<'_>, errors: &mut ErrorList) {
     let mut seen = HashSet::new();
     for condition in list.items() {
         let [kind, status, since, reason, message] =
             ["type", "status", "lastTransitionTime", "reason", "message"].map(|key| condition.get(key));
-        kind.unique(&mut seen, errors);
-        kind.named(names::qualified_name, errors);
-        status.always_one_of(&["False", "True", "Unknown"], errors);
+        kind.check_unique(&mut seen, errors);
+        kind.check_format(names::qualified_name, errors);
+        status.check_one_of(&["False", "True", "Unknown"], errors);
         let generation = condition.get("observedGeneration");
         if generation.int().is_some_and(|n| n < 0) {
             generation.invalid("must be greater than or equal to zero", errors);
@@ -31,8 +31,8 @@ pub(super) fn rules(list: &At<'_>, errors: &mut Errors) {
         } else if !is_reason(reason.text()) {
             errors.push(FieldError::invalid(&reason.path, reason.text(), REASON));
         }
-        reason.at_most_bytes(REASON_MAX_BYTES, errors);
-        message.at_most_bytes(MESSAGE_MAX_BYTES, errors);
+        reason.check_max_bytes(REASON_MAX_BYTES, errors);
+        message.check_max_bytes(MESSAGE_MAX_BYTES, errors);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Small kinds of the core group.
+//! Validation and preparation of ConfigMaps, Secrets, Namespaces, ServiceAccounts and Bindings.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -6,14 +6,13 @@ use serde_json::{Value, json};
 use tricorn_meta::json::{ensure_object, get, set};
 use tricorn_meta::{FieldError, names};
 
-use super::check::{At, Errors, same};
-use super::metadata;
+use crate::validation::{ErrorList, Field, metadata, semantic_eq};
 
-/// The most bytes that a ConfigMap or Secret may hold.
-const SIZE_MAX: usize = 1024 * 1024;
+/// The maximum size of the data in a ConfigMap or Secret.
+const DATA_MAX_BYTES: usize = 1024 * 1024;
 
-/// A new namespace is held by the namespace controller until it is empty.
-pub(super) fn namespace_finalizer(namespace: &mut Value) {
+/// Adds the `kubernetes` finalizer, which the namespace controller removes once the namespace is empty.
+pub(super) fn add_namespace_finalizer(namespace: &mut Value) {
     let mut finalizers = get(namespace, "spec.finalizers").and_then(Value::as_array).cloned().unwrap_or_default();
     if !finalizers.iter().any(|f| f == "kubernetes") {
         finalizers.push(json!("kubernetes"));
@@ -21,8 +20,8 @@ pub(super) fn namespace_finalizer(namespace: &mut Value) {
     set(namespace, "spec.finalizers", finalizers);
 }
 
-/// `stringData` is a way to write `data`, and is never stored.
-pub(super) fn string_data(secret: &mut Value) {
+/// Merges the write-only `stringData` into `data`.
+pub(super) fn merge_string_data(secret: &mut Value) {
     let Some(Value::Object(plain)) = secret.as_object_mut().and_then(|s| s.remove("stringData")) else { return };
     if plain.is_empty() {
         return;
@@ -34,97 +33,97 @@ pub(super) fn string_data(secret: &mut Value) {
     }
 }
 
-/// Of the secrets that an account refers to, only the names count.
-pub(super) fn secret_names(account: &mut Value) {
+/// Reduces the secret references of a ServiceAccount to their names.
+pub(super) fn keep_only_secret_names(account: &mut Value) {
     let secrets = account.get_mut("secrets").and_then(Value::as_array_mut);
     for secret in secrets.into_iter().flatten().filter_map(Value::as_object_mut) {
         secret.retain(|key, _| key == "name");
     }
 }
 
-pub(super) fn rules(kind: &str, at: &At<'_>, errors: &mut Errors) {
+pub(super) fn validate(kind: &str, object: &Field<'_>, errors: &mut ErrorList) {
     match kind {
-        "ConfigMap" => config_map(at, errors),
-        "Secret" => secret(at, errors),
+        "ConfigMap" => validate_config_map(object, errors),
+        "Secret" => validate_secret(object, errors),
         "Namespace" => {
-            let list = at.at("spec.finalizers");
-            list.items().for_each(|f| metadata::finalizer(&f.told_at(list.path.clone()), true, errors));
+            let list = object.at("spec.finalizers");
+            list.items().for_each(|f| metadata::validate_finalizer(&f.with_path(list.path.clone()), true, errors));
         }
         "Binding" => {
-            let target = at.get("target");
+            let target = object.get("target");
             if !matches!(target.get("kind").text(), "" | "Node") {
                 target.get("kind").unsupported(&["Node", "<empty>"], errors);
             }
-            target.get("name").need(errors);
+            target.get("name").require(errors);
         }
         _ => {}
     }
 }
 
-/// How many bytes a text in base64 stands for.
-fn bytes(at: &At<'_>) -> usize {
-    let text = at.text().trim_end_matches('=');
+/// The decoded length of a base64 string.
+fn decoded_len(field: &Field<'_>) -> usize {
+    let text = field.text().trim_end_matches('=');
     text.len() * 3 / 4
 }
 
-/// What the namespace's phase may be: it follows from whether it is being deleted.
-pub(super) fn namespace_status(at: &At<'_>, errors: &mut Errors) {
-    let (phase, deleted) = (at.at("status.phase"), at.at("metadata.deletionTimestamp").is_set());
-    let told = phase.told_at(at.path.child("status").child("Phase"));
+/// The phase must be `Terminating` exactly if the namespace is being deleted.
+pub(super) fn validate_namespace_status(object: &Field<'_>, errors: &mut ErrorList) {
+    let (phase, deleted) = (object.at("status.phase"), object.at("metadata.deletionTimestamp").is_set());
+    let reported = phase.with_path(object.path.child("status").child("Phase"));
     match (phase.text(), deleted) {
         ("Active", false) | ("Terminating", true) => {}
-        (_, false) => told.invalid_as(phase.text(), "may only be 'Active' if `deletionTimestamp` is empty", errors),
-        (_, true) => told.invalid_as(phase.text(), "may only be 'Terminating' if `deletionTimestamp` is not empty", errors),
+        (_, false) => reported.invalid_with_value(phase.text(), "may only be 'Active' if `deletionTimestamp` is empty", errors),
+        (_, true) => reported.invalid_with_value(phase.text(), "may only be 'Terminating' if `deletionTimestamp` is not empty", errors),
     }
 }
 
-/// What holds a namespace back, as it is written through `finalize`.
-pub(super) fn namespace_finalize(at: &At<'_>, errors: &mut Errors) {
-    at.at("spec.finalizers").items().for_each(|f| metadata::finalizer(&f, true, errors));
+/// Validates a write to the `finalize` subresource.
+pub(super) fn validate_namespace_finalize(object: &Field<'_>, errors: &mut ErrorList) {
+    object.at("spec.finalizers").items().for_each(|f| metadata::validate_finalizer(&f, true, errors));
 }
 
-fn config_map(at: &At<'_>, errors: &mut Errors) {
+fn validate_config_map(object: &Field<'_>, errors: &mut ErrorList) {
     let mut size = 0;
-    for (key, value) in at.get("data").entries() {
-        names::config_map_key(key).into_iter().for_each(|wrong| errors.push(FieldError::invalid(&value.path, key, wrong)));
-        if at.get("binaryData").value.get(key).is_some() {
-            value.invalid_as(key, "duplicate of key present in binaryData", errors);
+    for (key, value) in object.get("data").entries() {
+        names::config_map_key(key).into_iter().for_each(|problem| errors.push(FieldError::invalid(&value.path, key, problem)));
+        if object.get("binaryData").value.get(key).is_some() {
+            value.invalid_with_value(key, "duplicate of key present in binaryData", errors);
         }
         size += value.text().len();
     }
-    for (key, value) in at.get("binaryData").entries() {
-        names::config_map_key(key).into_iter().for_each(|wrong| errors.push(FieldError::invalid(&value.path, key, wrong)));
-        size += bytes(&value);
+    for (key, value) in object.get("binaryData").entries() {
+        names::config_map_key(key).into_iter().for_each(|problem| errors.push(FieldError::invalid(&value.path, key, problem)));
+        size += decoded_len(&value);
     }
-    if size > SIZE_MAX {
-        errors.push(FieldError::too_long(&At::whole(at.value).path, SIZE_MAX));
+    if size > DATA_MAX_BYTES {
+        errors.push(FieldError::too_long(&Field::whole(object.value).path, DATA_MAX_BYTES));
     }
 }
 
-fn secret(at: &At<'_>, errors: &mut Errors) {
-    let data = at.get("data");
+fn validate_secret(object: &Field<'_>, errors: &mut ErrorList) {
+    let data = object.get("data");
     let mut size = 0;
     for (key, value) in data.entries() {
-        names::config_map_key(key).into_iter().for_each(|wrong| errors.push(FieldError::invalid(&value.path, key, wrong)));
-        size += bytes(&value);
+        names::config_map_key(key).into_iter().for_each(|problem| errors.push(FieldError::invalid(&value.path, key, problem)));
+        size += decoded_len(&value);
     }
-    if size > SIZE_MAX {
-        errors.push(FieldError::too_long(&data.path, SIZE_MAX));
+    if size > DATA_MAX_BYTES {
+        errors.push(FieldError::too_long(&data.path, DATA_MAX_BYTES));
     }
-    let need = |key: &str, errors: &mut Errors| {
+    let need = |key: &str, errors: &mut ErrorList| {
         if data.value.get(key).is_none() {
             errors.push(FieldError::required(&data.path.key(key), ""));
         }
     };
-    match at.get("type").text() {
+    match object.get("type").text() {
         "kubernetes.io/service-account-token" => {
-            let account = at.at("metadata.annotations").value.get("kubernetes.io/service-account.name");
+            let account = object.at("metadata.annotations").value.get("kubernetes.io/service-account.name");
             if account.and_then(Value::as_str).is_none_or(str::is_empty) {
-                errors.push(FieldError::required(&at.at("metadata.annotations").path.key("kubernetes.io/service-account.name"), ""));
+                errors.push(FieldError::required(&object.at("metadata.annotations").path.key("kubernetes.io/service-account.name"), ""));
             }
         }
-        "kubernetes.io/dockercfg" => json_in(&data, ".dockercfg", errors),
-        "kubernetes.io/dockerconfigjson" => json_in(&data, ".dockerconfigjson", errors),
+        "kubernetes.io/dockercfg" => validate_json_key(&data, ".dockercfg", errors),
+        "kubernetes.io/dockerconfigjson" => validate_json_key(&data, ".dockerconfigjson", errors),
         "kubernetes.io/basic-auth" if data.value.get("username").is_none() && data.value.get("password").is_none() => {
             need("username", errors);
             need("password", errors);
@@ -140,17 +139,17 @@ fn secret(at: &At<'_>, errors: &mut Errors) {
     }
 }
 
-/// A field of a secret that must be there and hold a JSON object.
-fn json_in(data: &At<'_>, key: &str, errors: &mut Errors) {
+/// The Secret must have `key`, with a JSON object as its value.
+fn validate_json_key(data: &Field<'_>, key: &str, errors: &mut ErrorList) {
     let path = data.path.key(key);
     let Some(text) = data.value.get(key).and_then(Value::as_str) else { return errors.push(FieldError::required(&path, "")) };
-    if let Some(wrong) = not_an_object(&STANDARD.decode(text).unwrap_or_default()) {
-        errors.push(FieldError::invalid(&path, "<secret contents redacted>", wrong));
+    if let Some(problem) = json_object_error(&STANDARD.decode(text).unwrap_or_default()) {
+        errors.push(FieldError::invalid(&path, "<secret contents redacted>", problem));
     }
 }
 
-/// Why these bytes are no JSON object, in the words that clients know. Nothing at all, said as `null`, passes for one.
-fn not_an_object(bytes: &[u8]) -> Option<String> {
+/// Go's error for decoding `bytes` as a JSON object, if any. `null` is accepted.
+fn json_object_error(bytes: &[u8]) -> Option<String> {
     let other = match tricorn_meta::json::parse(bytes) {
         Ok(Value::Object(_) | Value::Null) => return None,
         Ok(Value::Array(_)) => "array",
@@ -169,20 +168,20 @@ fn not_an_object(bytes: &[u8]) -> Option<String> {
 
 const IMMUTABLE: &str = "field is immutable when `immutable` is set";
 
-/// What may not change.
-pub(super) fn change(kind: &str, at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
+/// Validates immutable fields.
+pub(super) fn validate_update(kind: &str, object: &Field<'_>, old_object: &Field<'_>, errors: &mut ErrorList) {
     match kind {
         "Secret" | "ConfigMap" => {
             if kind == "Secret" {
-                at.get("type").unchanged(&before.get("type"), errors);
+                object.get("type").check_immutable(&old_object.get("type"), errors);
             }
-            if before.get("immutable").flag() {
-                if !at.get("immutable").flag() {
-                    at.get("immutable").forbidden(IMMUTABLE, errors);
+            if old_object.get("immutable").flag() {
+                if !object.get("immutable").flag() {
+                    object.get("immutable").forbidden(IMMUTABLE, errors);
                 }
                 for key in ["data", "binaryData"] {
-                    if !same(at.get(key).value, before.get(key).value) {
-                        at.get(key).forbidden(IMMUTABLE, errors);
+                    if !semantic_eq(object.get(key).value, old_object.get(key).value) {
+                        object.get(key).forbidden(IMMUTABLE, errors);
                     }
                 }
             }

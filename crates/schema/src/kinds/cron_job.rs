@@ -1,41 +1,41 @@
-//! CronJobs.
+//! Validation of CronJobs.
 
 use tricorn_meta::FieldError;
 
-use super::check::{At, Errors};
 use super::job;
 use crate::cron::{self, Schedule};
+use crate::validation::{ErrorList, Field};
 
-/// The rules for a CronJob.
-pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
-    let spec = at.get("spec");
+/// Validates a CronJob.
+pub(super) fn validate(object: &Field<'_>, errors: &mut ErrorList) {
+    let spec = object.get("spec");
     let schedule = spec.get("schedule");
-    if schedule.need(errors) {
+    if schedule.require(errors) {
         if schedule.text().contains("TZ") {
             schedule.invalid("cannot use TZ or CRON_TZ in schedule, use timeZone field instead", errors);
         } else if let Err(error) = schedule.text().parse::<Schedule>() {
             schedule.invalid(error, errors);
         }
     }
-    spec.get("startingDeadlineSeconds").not_negative(errors);
-    zone(&spec.get("timeZone"), errors);
-    spec.get("concurrencyPolicy").required_one_of(&["Allow", "Forbid", "Replace"], errors);
+    spec.get("startingDeadlineSeconds").check_non_negative(errors);
+    validate_time_zone(&spec.get("timeZone"), errors);
+    spec.get("concurrencyPolicy").require_one_of(&["Allow", "Forbid", "Replace"], errors);
     let template = spec.at("jobTemplate.spec");
-    job::template_rules(&template, errors);
+    job::validate_template_spec(&template, errors);
     if template.get("selector").is_set() {
         template.get("selector").invalid("`selector` will be auto-generated", errors);
     }
     if template.get("manualSelector").flag() {
         errors.push(FieldError::not_supported(&template.get("manualSelector").path, true, &["nil", "false"]));
     }
-    spec.get("successfulJobsHistoryLimit").not_negative(errors);
-    spec.get("failedJobsHistoryLimit").not_negative(errors);
+    spec.get("successfulJobsHistoryLimit").check_non_negative(errors);
+    spec.get("failedJobsHistoryLimit").check_non_negative(errors);
 }
 
-fn zone(at: &At<'_>, errors: &mut Errors) {
-    if at.is_set()
-        && let Err(error) = cron::time_zone(at.text())
+fn validate_time_zone(field: &Field<'_>, errors: &mut ErrorList) {
+    if field.is_set()
+        && let Err(error) = cron::time_zone(field.text())
     {
-        at.invalid(error, errors);
+        field.invalid(error, errors);
     }
 }

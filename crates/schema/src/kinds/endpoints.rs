@@ -1,33 +1,33 @@
-//! Endpoints of services, in one piece and in slices.
+//! Validation of Endpoints and EndpointSlices.
 
 use std::collections::HashSet;
 
 use serde_json::Value;
 use tricorn_meta::{FieldError, names};
 
-use super::addresses::{address, ip, not_special, without_zeros};
-use super::check::{At, Errors};
+use crate::validation::addresses::{ip, parse_ip, strip_leading_zeros, validate_not_special};
+use crate::validation::{ErrorList, Field};
 
 const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
 
-/// The rules for Endpoints.
-pub(super) fn endpoints(at: &At<'_>, errors: &mut Errors) {
-    for subset in at.get("subsets").items() {
+/// Validates Endpoints.
+pub(super) fn validate_endpoints(object: &Field<'_>, errors: &mut ErrorList) {
+    for subset in object.get("subsets").items() {
         let lists = ["addresses", "notReadyAddresses"].map(|key| subset.get(key));
-        if lists.iter().all(At::is_empty) {
+        if lists.iter().all(Field::is_empty) {
             subset.required("must specify `addresses` or `notReadyAddresses`", errors);
         }
-        for item in lists.iter().flat_map(At::items) {
-            item.get("ip").named(ip, errors);
-            item.get("hostname").maybe_named(names::dns1123_label, errors);
+        for item in lists.iter().flat_map(Field::items) {
+            item.get("ip").check_format(ip, errors);
+            item.get("hostname").check_format_if_set(names::dns1123_label, errors);
             if item.get("nodeName").is_set() {
-                item.get("nodeName").named(names::dns1123_subdomain, errors);
+                item.get("nodeName").check_format(names::dns1123_subdomain, errors);
             }
-            // Upstream looks at the address twice, and says twice that it is none.
-            if address(&without_zeros(item.get("ip").text())).is_none() {
-                item.get("ip").invalid_as(item.get("ip").text(), "must be a valid IP address", errors);
+            // Upstream parses the address twice, and reports an invalid one twice.
+            if parse_ip(&strip_leading_zeros(item.get("ip").text())).is_none() {
+                item.get("ip").invalid_with_value(item.get("ip").text(), "must be a valid IP address", errors);
             }
-            not_special(&item.get("ip"), errors);
+            validate_not_special(&item.get("ip"), errors);
         }
         let ports = subset.get("ports");
         for port in ports.items() {
@@ -35,12 +35,12 @@ pub(super) fn endpoints(at: &At<'_>, errors: &mut Errors) {
             if ports.len() > 1 && name.is_empty() {
                 name.required("", errors);
             }
-            name.maybe_named(names::dns1123_label, errors);
+            name.check_format_if_set(names::dns1123_label, errors);
             let n = number.int().unwrap_or(0);
-            names::port_number(n).into_iter().for_each(|wrong| number.invalid_as(n, wrong, errors));
-            port.get("protocol").required_one_of(&PROTOCOLS, errors);
+            names::port_number(n).into_iter().for_each(|problem| number.invalid_with_value(n, problem, errors));
+            port.get("protocol").require_one_of(&PROTOCOLS, errors);
             if port.get("appProtocol").is_set() {
-                port.get("appProtocol").named(names::qualified_name, errors);
+                port.get("appProtocol").check_format(names::qualified_name, errors);
             }
         }
     }
@@ -51,90 +51,90 @@ const ADDRESSES_MAX: usize = 100;
 const PORTS_MAX: usize = 20_000;
 const HINTS_MAX: usize = 8;
 
-/// The rules for a slice.
-pub(super) fn slice(at: &At<'_>, errors: &mut Errors) {
-    slice_with(at, &at.get("endpoints"), errors);
+/// Validates a slice.
+pub(super) fn validate_slice(field: &Field<'_>, errors: &mut ErrorList) {
+    validate_slice_fields(field, &field.get("endpoints"), errors);
 }
 
-/// The rules for a change of one: endpoints that stay are not looked at again.
-pub(super) fn slice_update(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
-    let list = at.get("endpoints");
-    let stays = list.value == before.get("endpoints").value;
-    slice_with(at, &if stays { At::root(&Value::Null) } else { list }, errors);
-    at.get("addressType").unchanged(&before.get("addressType"), errors);
+/// Validates an update of a slice. Unchanged endpoints are not validated again.
+pub(super) fn validate_slice_update(object: &Field<'_>, old_object: &Field<'_>, errors: &mut ErrorList) {
+    let list = object.get("endpoints");
+    let stays = list.value == old_object.get("endpoints").value;
+    validate_slice_fields(object, &if stays { Field::root(&Value::Null) } else { list }, errors);
+    object.get("addressType").check_immutable(&old_object.get("addressType"), errors);
 }
 
-fn slice_with(at: &At<'_>, list: &At<'_>, errors: &mut Errors) {
-    let kind = at.get("addressType");
-    kind.required_one_of(&["FQDN", "IPv4", "IPv6"], errors);
-    list.at_most_items(ENDPOINTS_MAX, errors);
+fn validate_slice_fields(field: &Field<'_>, list: &Field<'_>, errors: &mut ErrorList) {
+    let kind = field.get("addressType");
+    kind.require_one_of(&["FQDN", "IPv4", "IPv6"], errors);
+    list.check_max_items(ENDPOINTS_MAX, errors);
     if list.len() <= ENDPOINTS_MAX {
-        list.items().for_each(|e| endpoint(&e, kind.text(), errors));
+        list.items().for_each(|e| validate_endpoint(&e, kind.text(), errors));
     }
-    ports(&at.get("ports"), errors);
+    validate_ports(&field.get("ports"), errors);
 }
 
-fn endpoint(endpoint: &At<'_>, kind: &str, errors: &mut Errors) {
+fn validate_endpoint(endpoint: &Field<'_>, kind: &str, errors: &mut ErrorList) {
     let addresses = endpoint.get("addresses");
     if addresses.is_empty() {
         addresses.required("must contain at least 1 address", errors);
     }
-    addresses.at_most_items(ADDRESSES_MAX, errors);
+    addresses.check_max_items(ADDRESSES_MAX, errors);
     for item in addresses.items() {
-        match (kind, address(item.text())) {
-            ("FQDN", _) => domain(&item, errors),
+        match (kind, parse_ip(item.text())) {
+            ("FQDN", _) => validate_domain(&item, errors),
             ("IPv4" | "IPv6", Some(known)) if ip(item.text()).is_empty() => {
                 if known.is_ipv4() != (kind == "IPv4") {
-                    item.told_at(addresses.path.clone()).invalid(format!("must be an {kind} address"), errors);
+                    item.with_path(addresses.path.clone()).invalid(format!("must be an {kind} address"), errors);
                 }
-                not_special(&item, errors);
+                validate_not_special(&item, errors);
             }
-            ("IPv4" | "IPv6", _) => item.named(ip, errors),
+            ("IPv4" | "IPv6", _) => item.check_format(ip, errors),
             _ => {}
         }
     }
     if endpoint.get("nodeName").is_set() {
-        endpoint.get("nodeName").named(names::dns1123_subdomain, errors);
+        endpoint.get("nodeName").check_format(names::dns1123_subdomain, errors);
     }
     if endpoint.get("hostname").is_set() {
-        endpoint.get("hostname").named(names::dns1123_label, errors);
+        endpoint.get("hostname").check_format(names::dns1123_label, errors);
     }
-    for (key, words) in [("forZones", "name"), ("forNodes", "name")] {
+    for (key, message) in [("forZones", "name"), ("forNodes", "name")] {
         let hints = endpoint.get("hints").get(key);
-        hints.at_most_items(HINTS_MAX, errors);
+        hints.check_max_items(HINTS_MAX, errors);
         let mut seen = HashSet::new();
-        for name in hints.items().map(|h| h.get(words)) {
-            name.unique(&mut seen, errors);
-            name.named(if key == "forZones" { names::label_value } else { names::dns1123_subdomain }, errors);
+        for name in hints.items().map(|h| h.get(message)) {
+            name.check_unique(&mut seen, errors);
+            name.check_format(if key == "forZones" { names::label_value } else { names::dns1123_subdomain }, errors);
         }
     }
 }
 
-/// A name with at least one dot.
-fn domain(at: &At<'_>, errors: &mut Errors) {
-    if !at.need(errors) {
+/// Validates a fully qualified domain name, which needs at least one dot.
+fn validate_domain(field: &Field<'_>, errors: &mut ErrorList) {
+    if !field.require(errors) {
         return;
     }
-    let bare = at.text().strip_suffix('.').unwrap_or(at.text());
-    let wrong = names::dns1123_subdomain(bare);
-    if wrong.is_empty() && !bare.contains('.') {
-        at.invalid("should be a domain with at least two segments separated by dots", errors);
+    let bare = field.text().strip_suffix('.').unwrap_or(field.text());
+    let problem = names::dns1123_subdomain(bare);
+    if problem.is_empty() && !bare.contains('.') {
+        field.invalid("should be a domain with at least two segments separated by dots", errors);
     }
-    wrong.into_iter().for_each(|wrong| errors.push(FieldError::invalid(&at.path, bare, wrong)));
+    problem.into_iter().for_each(|problem| errors.push(FieldError::invalid(&field.path, bare, problem)));
 }
 
-fn ports(list: &At<'_>, errors: &mut Errors) {
+fn validate_ports(list: &Field<'_>, errors: &mut ErrorList) {
     if list.len() > PORTS_MAX {
-        return list.at_most_items(PORTS_MAX, errors);
+        return list.check_max_items(PORTS_MAX, errors);
     }
     let mut seen = HashSet::new();
     for port in list.items() {
         let name = port.get("name");
-        name.maybe_named(names::dns1123_label, errors);
-        name.unique(&mut seen, errors);
-        port.get("protocol").always_one_of(&PROTOCOLS, errors);
+        name.check_format_if_set(names::dns1123_label, errors);
+        name.check_unique(&mut seen, errors);
+        port.get("protocol").check_one_of(&PROTOCOLS, errors);
         if port.get("appProtocol").is_set() {
-            port.get("appProtocol").named(names::qualified_name, errors);
+            port.get("appProtocol").check_format(names::qualified_name, errors);
         }
     }
 }

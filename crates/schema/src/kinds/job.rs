@@ -1,4 +1,4 @@
-//! Jobs.
+//! Validation and preparation of Jobs.
 
 use std::collections::HashSet;
 
@@ -6,18 +6,18 @@ use serde_json::{Map, Value, json};
 use tricorn_meta::json::{ensure_object, flag, text};
 use tricorn_meta::{FieldError, Timestamp, names};
 
-use super::check::{At, Errors, same};
-use super::network::domain_path;
-use super::{metadata, pod};
+use super::network::validate_domain_path;
+use super::pod;
+use crate::validation::{ErrorList, Field, metadata, semantic_eq};
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 
-/// The labels of a Job's pods, older names first.
-fn own_labels<'a>(uid: &'a str, name: &'a str) -> [(&'static str, &'a str); 4] {
+/// The labels of a Job's pods, legacy names first.
+fn generated_labels<'a>(uid: &'a str, name: &'a str) -> [(&'static str, &'a str); 4] {
     [("controller-uid", uid), ("job-name", name), (UID_LABEL, uid), ("batch.kubernetes.io/job-name", name)]
 }
 
-/// Jobs select their pods by a label that carries their own UID, unless the writer took that on.
+/// Generates the selector and pod labels from the Job's UID, unless `manualSelector` is set.
 pub(super) fn prepare(job: &mut Value) {
     if flag(job, "spec.manualSelector") {
         return;
@@ -26,11 +26,11 @@ pub(super) fn prepare(job: &mut Value) {
     if uid.is_empty() {
         return;
     }
-    // A name that cannot be a label is complained of where the writer has labels, and once if he has none.
-    let inherits = names::label_value(&name).is_empty() || !At::root(job).at("spec.template.metadata.labels").is_empty();
+    // A name that is not a valid label value is also reported for the Job's labels if the template has labels, and only once otherwise.
+    let inherits = names::label_value(&name).is_empty() || !Field::root(job).at("spec.template.metadata.labels").is_empty();
     if let Some(labels) = ensure_object(job, "spec.template.metadata.labels") {
-        // Where a name is still to be generated, nothing can be said of it. Labels that the writer chose are judged later.
-        for (key, value) in own_labels(&uid, &name).into_iter().filter(|(_, value)| !value.is_empty()) {
+        // Skip a name that is yet to be generated. Labels that the client set are kept, and validated later.
+        for (key, value) in generated_labels(&uid, &name).into_iter().filter(|(_, value)| !value.is_empty()) {
             labels.entry(key).or_insert_with(|| json!(value));
         }
     }
@@ -42,38 +42,38 @@ pub(super) fn prepare(job: &mut Value) {
     }
 }
 
-/// The rules for a Job that are about its name, and that the template of a CronJob is not held to.
-pub(super) fn by_name(at: &At<'_>, errors: &mut Errors) {
-    generated(at, errors);
-    last_pod(at, errors);
+/// Validates what depends on the Job's name, and so does not apply to the template of a CronJob.
+pub(super) fn validate_name_constraints(field: &Field<'_>, errors: &mut ErrorList) {
+    validate_generated_selector(field, errors);
+    validate_indexed_pod_name(field, errors);
 }
 
-/// Unless the writer chooses the selector, the pods have the labels that name their Job.
-fn generated(at: &At<'_>, errors: &mut Errors) {
-    let (spec, name) = (at.get("spec"), at.at("metadata.name"));
+/// Without `manualSelector`, the template must have the generated labels and the selector must match them.
+fn validate_generated_selector(object: &Field<'_>, errors: &mut ErrorList) {
+    let (spec, name) = (object.get("spec"), object.at("metadata.name"));
     let selector = spec.get("selector");
-    if !spec.get("manualSelector").flag() && selector.is_set() && !at.at("metadata.uid").is_empty() {
-        let own = own_labels(at.at("metadata.uid").text(), name.text());
+    if !spec.get("manualSelector").flag() && selector.is_set() && !object.at("metadata.uid").is_empty() {
+        let own = generated_labels(object.at("metadata.uid").text(), name.text());
         let labels = spec.at("template.metadata.labels");
         for (key, expected) in own {
-            let (path, words) = (labels.path.key(key), format!("must be '{expected}'"));
+            let (path, message) = (labels.path.key(key), format!("must be '{expected}'"));
             match labels.value.get(key) {
-                Some(given) if given != expected => errors.push(FieldError::invalid(&path, labels.value.clone(), words)),
-                None if !expected.is_empty() => errors.push(FieldError::required(&path, words)),
+                Some(given) if given != expected => errors.push(FieldError::invalid(&path, labels.value.clone(), message)),
+                None if !expected.is_empty() => errors.push(FieldError::required(&path, message)),
                 _ => {}
             }
         }
         let expected: Map<String, Value> = own.into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect();
         let made = json!({"metadata": {"labels": expected}});
-        if metadata::readable(&selector, &mut Errors::new()).is_some_and(|s| !s.matches_object(&made)) {
+        if metadata::validate_and_parse_selector(&selector, &mut ErrorList::new()).is_some_and(|s| !s.matches_object(&made)) {
             selector.invalid("`selector` not auto-generated", errors);
         }
     }
 }
 
-/// The pods of an indexed Job have their index behind its name, and are called so on the network.
-fn last_pod(at: &At<'_>, errors: &mut Errors) {
-    let (spec, name) = (at.get("spec"), at.at("metadata.name"));
+/// The hostname of an indexed Job's pod is `NAME-INDEX`, which must be a DNS label.
+fn validate_indexed_pod_name(object: &Field<'_>, errors: &mut ErrorList) {
+    let (spec, name) = (object.get("spec"), object.at("metadata.name"));
     let completions = spec.get("completions").int().unwrap_or(0);
     if spec.get("completionMode").text() == "Indexed" && completions > 0 {
         let last = format!("{}-{}", name.text(), completions - 1);
@@ -83,49 +83,49 @@ fn last_pod(at: &At<'_>, errors: &mut Errors) {
     }
 }
 
-/// The rules for a Job's spec.
-pub(super) fn rules(spec: &At<'_>, errors: &mut Errors) {
-    template_rules(spec, errors);
+/// Validates a Job's spec.
+pub(super) fn validate_spec(spec: &Field<'_>, errors: &mut ErrorList) {
+    validate_template_spec(spec, errors);
     let selector = spec.get("selector");
     if !selector.is_set() {
         selector.required("", errors);
     }
-    if metadata::readable(&selector, errors).is_some_and(|s| !s.matches_object(spec.get("template").value)) {
+    if metadata::validate_and_parse_selector(&selector, errors).is_some_and(|s| !s.matches_object(spec.get("template").value)) {
         let labels = spec.at("template.metadata.labels");
         labels.invalid("`selector` does not match template `labels`", errors);
     }
 }
 
-/// The rules that the spec has in a CronJob's template too, which selects nothing yet.
-pub(super) fn template_rules(spec: &At<'_>, errors: &mut Errors) {
-    numbers(spec, errors);
-    indexes(spec, errors);
-    failures(spec, errors);
-    successes(spec, errors);
+/// Validates the parts of the spec that also apply to a CronJob's template, which has no selector yet.
+pub(super) fn validate_template_spec(spec: &Field<'_>, errors: &mut ErrorList) {
+    validate_numbers(spec, errors);
+    validate_indexes(spec, errors);
+    validate_pod_failure_policy(spec, errors);
+    validate_success_policy(spec, errors);
     let manager = spec.get("managedBy");
     if manager.is_set() {
-        domain_path(&manager, errors);
-        manager.at_most_bytes(63, errors);
+        validate_domain_path(&manager, errors);
+        manager.check_max_bytes(63, errors);
     }
     let replacement = spec.get("podReplacementPolicy");
     if spec.get("podFailurePolicy").is_set() {
-        replacement.one_of(&["Failed"], errors);
+        replacement.check_one_of_if_set(&["Failed"], errors);
     } else {
-        replacement.one_of(&["Failed", "TerminatingOrFailed"], errors);
+        replacement.check_one_of_if_set(&["Failed", "TerminatingOrFailed"], errors);
     }
-    pod::template(&spec.get("template"), errors);
+    pod::validate_template(&spec.get("template"), errors);
     let policy = spec.at("template.spec.restartPolicy");
     match policy.text() {
         "Always" | "" => policy.required("valid values: \"OnFailure\", \"Never\"", errors),
         "OnFailure" if spec.get("podFailurePolicy").is_set() => {
             policy.invalid("only \"Never\" is supported when podFailurePolicy is specified", errors);
         }
-        _ => policy.one_of(&["OnFailure", "Never"], errors),
+        _ => policy.check_one_of_if_set(&["OnFailure", "Never"], errors),
     }
 }
 
-fn numbers(spec: &At<'_>, errors: &mut Errors) {
-    let none_negative = [
+fn validate_numbers(spec: &Field<'_>, errors: &mut ErrorList) {
+    let non_negative_fields = [
         "parallelism",
         "completions",
         "activeDeadlineSeconds",
@@ -134,32 +134,32 @@ fn numbers(spec: &At<'_>, errors: &mut Errors) {
         "backoffLimitPerIndex",
         "maxFailedIndexes",
     ];
-    none_negative.iter().for_each(|key| spec.get(key).not_negative(errors));
+    non_negative_fields.iter().for_each(|key| spec.get(key).check_non_negative(errors));
     if spec.get("maxFailedIndexes").is_set() && !spec.get("backoffLimitPerIndex").is_set() {
         spec.get("backoffLimitPerIndex").required("when maxFailedIndexes is specified", errors);
     }
-    spec.get("completionMode").one_of(&["NonIndexed", "Indexed"], errors);
+    spec.get("completionMode").check_one_of_if_set(&["NonIndexed", "Indexed"], errors);
 }
 
 const PARALLELISM_MAX: i64 = 100_000;
 const FAILED_INDEXES_MAX: i64 = 100_000;
-/// Above so many completions a Job that counts failures index by index may not keep all of them in mind.
-const COMPLETIONS_MANY: i64 = 100_000;
-const WITH_MANY_MAX: i64 = 10_000;
+/// Above this many completions, a Job with `backoffLimitPerIndex` has lower limits, so that its failed indexes fit in the status.
+const COMPLETIONS_SOFT_LIMIT: i64 = 100_000;
+const HIGH_COMPLETIONS_PARALLELISM_MAX: i64 = 10_000;
 
-fn indexes(spec: &At<'_>, errors: &mut Errors) {
+fn validate_indexes(spec: &Field<'_>, errors: &mut ErrorList) {
     let (completions, parallelism, failed) = (spec.get("completions"), spec.get("parallelism"), spec.get("maxFailedIndexes"));
     let each = spec.get("backoffLimitPerIndex");
     if spec.get("completionMode").text() != "Indexed" {
-        for at in [each, failed].iter().filter(|at| at.is_set()) {
-            at.invalid("requires indexed completion mode", errors);
+        for field in [each, failed].iter().filter(|field| field.is_set()) {
+            field.invalid("requires indexed completion mode", errors);
         }
         return;
     }
     if !completions.is_set() {
         completions.required("when completion mode is Indexed", errors);
     }
-    let above = |at: &At<'_>, max: i64| at.int().is_some_and(|n| n > max);
+    let above = |field: &Field<'_>, max: i64| field.int().is_some_and(|n| n > max);
     if above(&parallelism, PARALLELISM_MAX) {
         parallelism.invalid(format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed"), errors);
     }
@@ -169,24 +169,23 @@ fn indexes(spec: &At<'_>, errors: &mut Errors) {
     if above(&failed, FAILED_INDEXES_MAX) {
         failed.invalid(format!("must be less than or equal to {FAILED_INDEXES_MAX}"), errors);
     }
-    if above(&completions, COMPLETIONS_MANY) && each.is_set() {
+    if above(&completions, COMPLETIONS_SOFT_LIMIT) && each.is_set() {
         if !failed.is_set() {
-            failed.required(&format!("must be specified when completions is above {COMPLETIONS_MANY}"), errors);
+            failed.required(&format!("must be specified when completions is above {COMPLETIONS_SOFT_LIMIT}"), errors);
         }
-        for at in [parallelism, failed].iter().filter(|at| above(at, WITH_MANY_MAX)) {
-            let words = format!(
-                "must be less than or equal to {WITH_MANY_MAX} when completions are above {COMPLETIONS_MANY} and used with backoff limit per index"
+        for field in [parallelism, failed].iter().filter(|field| above(field, HIGH_COMPLETIONS_PARALLELISM_MAX)) {
+            let message = format!(
+                "must be less than or equal to {HIGH_COMPLETIONS_PARALLELISM_MAX} when completions are above {COMPLETIONS_SOFT_LIMIT} and used with backoff limit per index"
             );
-            at.invalid(words, errors);
+            field.invalid(message, errors);
         }
     }
 }
 
-/// What a pod's failure means to the Job.
-fn failures(spec: &At<'_>, errors: &mut Errors) {
+fn validate_pod_failure_policy(spec: &Field<'_>, errors: &mut ErrorList) {
     let rules = spec.at("podFailurePolicy.rules");
-    rules.at_most_items(20, errors);
-    // Each is looked for among all containers, and too many are refused already.
+    rules.check_max_items(20, errors);
+    // Each rule scans all containers, and a longer list has already been rejected.
     for rule in rules.items().take(100) {
         let (action, codes, conditions) = (rule.get("action"), rule.get("onExitCodes"), rule.get("onPodConditions"));
         match action.text() {
@@ -194,52 +193,52 @@ fn failures(spec: &At<'_>, errors: &mut Errors) {
             "FailIndex" if !spec.get("backoffLimitPerIndex").is_set() => {
                 action.invalid("requires the backoffLimitPerIndex to be set", errors);
             }
-            _ => action.one_of(&["Count", "FailIndex", "FailJob", "Ignore"], errors),
+            _ => action.check_one_of_if_set(&["Count", "FailIndex", "FailJob", "Ignore"], errors),
         }
         if codes.is_set() {
-            exit_codes(&codes, spec, errors);
+            validate_exit_codes(&codes, spec, errors);
         }
-        conditions.at_most_items(20, errors);
+        conditions.check_max_items(20, errors);
         for pattern in conditions.items() {
             let status = pattern.get("status");
-            pattern.get("type").named(names::qualified_name, errors);
+            pattern.get("type").check_format(names::qualified_name, errors);
             if status.is_empty() {
                 status.required("valid values: [\"False\" \"True\" \"Unknown\"]", errors);
             }
-            status.one_of(&["False", "True", "Unknown"], errors);
+            status.check_one_of_if_set(&["False", "True", "Unknown"], errors);
         }
-        let wrong = match (codes.is_set(), conditions.is_empty()) {
+        let problem = match (codes.is_set(), conditions.is_empty()) {
             (true, false) => "specifying both OnExitCodes and OnPodConditions is not supported",
             (false, true) => "specifying one of OnExitCodes and OnPodConditions is required",
             _ => continue,
         };
-        whole(&rule, wrong, errors);
+        invalid_without_value(&rule, problem, errors);
     }
 }
 
-/// Complains about several parts of a field at once, and shows none of them.
-fn whole(at: &At<'_>, wrong: impl Into<String>, errors: &mut Errors) {
-    let mut error = FieldError::invalid(&at.path, "", wrong);
+/// Reports an `Invalid` error without a value, for a problem that spans several child fields.
+fn invalid_without_value(field: &Field<'_>, problem: impl Into<String>, errors: &mut ErrorList) {
+    let mut error = FieldError::invalid(&field.path, "", problem);
     error.bad_value = None;
     errors.push(error);
 }
 
-fn exit_codes(at: &At<'_>, spec: &At<'_>, errors: &mut Errors) {
-    let (operator, container, values) = (at.get("operator"), at.get("containerName"), at.get("values"));
+fn validate_exit_codes(field: &Field<'_>, spec: &Field<'_>, errors: &mut ErrorList) {
+    let (operator, container, values) = (field.get("operator"), field.get("containerName"), field.get("values"));
     if operator.is_empty() {
         operator.required("valid values: [\"In\" \"NotIn\"]", errors);
     } else {
-        operator.one_of(&["In", "NotIn"], errors);
+        operator.check_one_of_if_set(&["In", "NotIn"], errors);
     }
     let lists = ["containers", "initContainers"].map(|list| spec.at("template.spec").get(list));
-    let known = lists.iter().flat_map(At::items).any(|c| c.get("name").text() == container.text());
+    let known = lists.iter().flat_map(Field::items).any(|c| c.get("name").text() == container.text());
     if container.is_set() && !known {
         container.invalid("must be one of the container or initContainer names in the pod template", errors);
     }
     if values.is_empty() {
-        values.invalid_as(json!([]), "at least one value is required", errors);
+        values.invalid_with_value(json!([]), "at least one value is required", errors);
     }
-    values.at_most_items(255, errors);
+    values.check_max_items(255, errors);
     let mut seen = HashSet::new();
     for value in values.items() {
         let code = value.int().unwrap_or(0);
@@ -255,8 +254,7 @@ fn exit_codes(at: &At<'_>, spec: &At<'_>, errors: &mut Errors) {
     }
 }
 
-/// Which indexes are enough.
-fn successes(spec: &At<'_>, errors: &mut Errors) {
+fn validate_success_policy(spec: &Field<'_>, errors: &mut ErrorList) {
     let policy = spec.get("successPolicy");
     if !policy.is_set() {
         return;
@@ -268,7 +266,7 @@ fn successes(spec: &At<'_>, errors: &mut Errors) {
     if rules.is_empty() {
         return rules.required("at least one rules must be specified when the successPolicy is specified", errors);
     }
-    rules.at_most_items(20, errors);
+    rules.check_max_items(20, errors);
     let completions = spec.get("completions").int().unwrap_or(0);
     for rule in rules.items() {
         let (indexes, count) = (rule.get("succeededIndexes"), rule.get("succeededCount"));
@@ -277,12 +275,12 @@ fn successes(spec: &At<'_>, errors: &mut Errors) {
         }
         let mut most = None;
         if indexes.is_set() {
-            match intervals(indexes.text(), completions) {
+            match count_indexes(indexes.text(), completions) {
                 Ok(total) => most = Some(total),
                 Err(wrong) => indexes.invalid(format!("error parsing succeededIndexes: {wrong}"), errors),
             }
         }
-        count.not_negative(errors);
+        count.check_non_negative(errors);
         let Some(n) = count.int() else { continue };
         if n > completions {
             count.invalid(format!("must be less than or equal to {completions} (the number of specified completions)"), errors);
@@ -297,11 +295,11 @@ fn successes(spec: &At<'_>, errors: &mut Errors) {
     }
 }
 
-/// How many indexes `1,3-5` stands for.
-fn intervals(text: &str, completions: i64) -> Result<i64, String> {
+/// Counts the indexes in a list such as `1,3-5`.
+fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
     let (mut total, mut last): (i64, Option<i64>) = (0, None);
     for part in text.split(',').filter(|_| !text.is_empty()) {
-        let (first, end) = interval(part, completions)?;
+        let (first, end) = parse_interval(part, completions)?;
         if let Some(last) = last.filter(|last| first <= *last) {
             return Err(format!("non-increasing order, previous: {last}, current: {first}"));
         }
@@ -311,8 +309,8 @@ fn intervals(text: &str, completions: i64) -> Result<i64, String> {
     Ok(total)
 }
 
-/// The first and the last of the indexes that `3-5` or `3` stands for.
-fn interval(text: &str, completions: i64) -> Result<(i64, i64), String> {
+/// Parses `3-5` or `3` into its first and last index.
+fn parse_interval(text: &str, completions: i64) -> Result<(i64, i64), String> {
     let number = |text: &str| match text.parse::<i64>() {
         Err(_) => Err(format!("cannot convert string to integer for index: {text:?}")),
         Ok(n) if n >= completions => Err(format!("too large index: {text:?}")),
@@ -320,8 +318,8 @@ fn interval(text: &str, completions: i64) -> Result<(i64, i64), String> {
     };
     let Some((first, end)) = text.split_once('-') else { return number(text).map(|n| (n, n)) };
     if end.contains('-') {
-        let words = "violates the requirement that an index interval can have at most two parts separated by '-'";
-        return Err(format!("the fragment {text:?} {words}"));
+        let message = "violates the requirement that an index interval can have at most two parts separated by '-'";
+        return Err(format!("the fragment {text:?} {message}"));
     }
     let (first, end) = (number(first)?, number(end)?);
     if first >= end {
@@ -330,80 +328,81 @@ fn interval(text: &str, completions: i64) -> Result<(i64, i64), String> {
     Ok((first, end))
 }
 
-/// What of a Job may not change.
-pub(super) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
-    let (spec, then) = (at.get("spec"), before.get("spec"));
+/// Validates immutable fields.
+pub(super) fn validate_update(object: &Field<'_>, old_object: &Field<'_>, errors: &mut ErrorList) {
+    let (spec, old_spec) = (object.get("spec"), old_object.get("spec"));
     for key in ["selector", "completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"] {
-        spec.get(key).unchanged(&then.get(key), errors);
+        spec.get(key).check_immutable(&old_spec.get(key), errors);
     }
     let (completions, indexed) = (spec.get("completions"), spec.get("completionMode").text() == "Indexed");
-    if completions.value != then.get("completions").value {
+    if completions.value != old_spec.get("completions").value {
         if !indexed {
             completions.invalid("field is immutable", errors);
         } else if completions.is_set() && completions.value != spec.get("parallelism").value {
             completions.invalid("can only be modified in tandem with spec.parallelism", errors);
         }
     }
-    by_name(at, errors);
-    // A Job that is suspended and has no pods may still be told where to run, and on how much.
-    let (status, template, was) = (before.get("status"), spec.get("template"), then.get("template"));
-    let stands_still = !status.get("startTime").is_set() || has(&status, "Suspended");
-    if then.get("suspend").flag() && stands_still && status.get("active").int().unwrap_or(0) == 0 {
-        let new = pod::replaced(template.value, was.value);
-        if !same(new.get("spec").unwrap_or(&Value::Null), was.get("spec").value) {
+    validate_name_constraints(object, errors);
+    // A suspended Job without active pods can still change its scheduling directives and resources.
+    let (status, template, was) = (old_object.get("status"), spec.get("template"), old_spec.get("template"));
+    let is_idle = !status.get("startTime").is_set() || has_condition(&status, "Suspended");
+    if old_spec.get("suspend").flag() && is_idle && status.get("active").int().unwrap_or(0) == 0 {
+        let new = pod::revert_mutable_template_fields(template.value, was.value);
+        if !semantic_eq(new.get("spec").unwrap_or(&Value::Null), was.get("spec").value) {
             template.get("spec").invalid("field is immutable", errors);
-        } else if !same(&new["metadata"], was.get("metadata").value) {
+        } else if !semantic_eq(&new["metadata"], was.get("metadata").value) {
             template.invalid("field is immutable", errors);
         }
     } else {
-        template.unchanged(&was, errors);
+        template.check_immutable(&was, errors);
     }
 }
 
-/// Whether a status has a condition that holds.
-fn has(status: &At<'_>, condition: &str) -> bool {
+/// Whether the status has the condition with status `True`.
+fn has_condition(status: &Field<'_>, condition: &str) -> bool {
     status.get("conditions").items().any(|c| c.get("type").text() == condition && c.get("status").text() == "True")
 }
 
-/// The rules for a Job's status, which is not for our own controller alone to write: a Job ends once, and says how.
-pub(super) fn status(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
-    let (spec, status, then) = (at.get("spec"), at.get("status"), before.get("status"));
-    counts(&spec, &status, &then, errors);
-    outcomes(&spec, &status, errors);
-    ends(&status, &then, errors);
-    rests(&spec, &status, errors);
-    times(&spec, &status, &then, errors);
+/// Validates a status update, which can also come from an external controller (`managedBy`). A finished Job must stay finished, with
+/// consistent conditions.
+pub(super) fn validate_status(object: &Field<'_>, old_object: &Field<'_>, errors: &mut ErrorList) {
+    let (spec, status, old_status) = (object.get("spec"), object.get("status"), old_object.get("status"));
+    validate_counts(&spec, &status, &old_status, errors);
+    validate_index_status(&spec, &status, errors);
+    validate_terminal_conditions(&status, &old_status, errors);
+    validate_finished(&spec, &status, errors);
+    validate_times(&spec, &status, &old_status, errors);
 }
 
-fn counts(spec: &At<'_>, status: &At<'_>, then: &At<'_>, errors: &mut Errors) {
+fn validate_counts(spec: &Field<'_>, status: &Field<'_>, old_status: &Field<'_>, errors: &mut ErrorList) {
     for key in ["active", "succeeded", "failed", "ready", "terminating"] {
-        status.get(key).not_negative(errors);
+        status.get(key).check_non_negative(errors);
     }
-    let number = |of: &At<'_>, key: &str| of.get(key).int().unwrap_or(0);
+    let number = |of: &Field<'_>, key: &str| of.get(key).int().unwrap_or(0);
     if status.get("ready").int().is_some_and(|ready| ready > number(status, "active")) {
         status.get("ready").invalid("cannot set more ready pods than active", errors);
     }
-    // What an indexed Job counts goes when it is made smaller.
+    // Scaling down an elastic indexed Job can reduce `succeeded`.
     let indexed = spec.get("completionMode").text() == "Indexed";
     let shrinks = indexed && spec.get("completions").value == spec.get("parallelism").value;
     for key in ["failed", "succeeded"] {
         let count = number(status, key);
-        if count < number(then, key) && !(shrinks && key == "succeeded") {
-            status.get(key).invalid_as(count, format!("cannot decrease the {key} counter"), errors);
+        if count < number(old_status, key) && !(shrinks && key == "succeeded") {
+            status.get(key).invalid_with_value(count, format!("cannot decrease the {key} counter"), errors);
         }
     }
     let mut seen = HashSet::new();
-    for uid in ["succeeded", "failed"].map(|key| status.get("uncountedTerminatedPods").get(key)).iter().flat_map(At::items) {
+    for uid in ["succeeded", "failed"].map(|key| status.get("uncountedTerminatedPods").get(key)).iter().flat_map(Field::items) {
         if uid.is_empty() {
             uid.invalid("must not be empty", errors);
         } else {
-            uid.unique(&mut seen, errors);
+            uid.check_unique(&mut seen, errors);
         }
     }
 }
 
-/// An index has succeeded or failed, not both.
-fn outcomes(spec: &At<'_>, status: &At<'_>, errors: &mut Errors) {
+/// Validates `completedIndexes` and `failedIndexes`, which must not overlap.
+fn validate_index_status(spec: &Field<'_>, status: &Field<'_>, errors: &mut ErrorList) {
     let [completed, failed] = ["completedIndexes", "failedIndexes"].map(|key| status.get(key));
     if !completed.is_empty() && spec.get("completionMode").text() != "Indexed" {
         completed.invalid("cannot set non-empty completedIndexes when non-indexed completion mode", errors);
@@ -413,9 +412,9 @@ fn outcomes(spec: &At<'_>, status: &At<'_>, errors: &mut Errors) {
         failed.invalid("cannot set non-null failedIndexes when backoffLimitPerIndex is null", errors);
     }
     let Some(completions) = spec.get("completions").int() else { return };
-    for (key, at, is_read) in [("completedIndexes", &completed, true), ("failedIndexes", &failed, by_index)] {
-        if let (true, Err(wrong)) = (is_read, intervals(at.text(), completions)) {
-            at.invalid(format!("error parsing {key}: {wrong}"), errors);
+    for (key, field, is_read) in [("completedIndexes", &completed, true), ("failedIndexes", &failed, by_index)] {
+        if let (true, Err(problem)) = (is_read, count_indexes(field.text(), completions)) {
+            field.invalid(format!("error parsing {key}: {problem}"), errors);
         }
     }
     if let Some(index) = common_index(completed.text(), failed.text(), completions) {
@@ -423,9 +422,9 @@ fn outcomes(spec: &At<'_>, status: &At<'_>, errors: &mut Errors) {
     }
 }
 
-/// The first index that two texts such as `1,3-5` both stand for. Parts that make no sense stand for none.
+/// The first index that two lists such as `1,3-5` share. Invalid parts are ignored.
 fn common_index(one: &str, other: &str, completions: i64) -> Option<i64> {
-    let read = |text: &str| text.split(',').filter_map(|part| interval(part, completions).ok()).collect::<Vec<_>>();
+    let read = |text: &str| text.split(',').filter_map(|part| parse_interval(part, completions).ok()).collect::<Vec<_>>();
     let (one, other) = (read(one), read(other));
     let (mut i, mut k) = (0, 0);
     while let (Some(a), Some(b)) = (one.get(i), other.get(k)) {
@@ -441,9 +440,9 @@ fn common_index(one: &str, other: &str, completions: i64) -> Option<i64> {
     None
 }
 
-/// A Job that has ended has begun, and has no pods that go on or are still to be counted.
-fn rests(spec: &At<'_>, status: &At<'_>, errors: &mut Errors) {
-    if !has(status, "Complete") && !has(status, "Failed") {
+/// A finished Job must have a start time, and no active, terminating or uncounted pods.
+fn validate_finished(spec: &Field<'_>, status: &Field<'_>, errors: &mut ErrorList) {
+    if !has_condition(status, "Complete") && !has_condition(status, "Failed") {
         return;
     }
     for key in ["active", "terminating"] {
@@ -452,7 +451,7 @@ fn rests(spec: &At<'_>, status: &At<'_>, errors: &mut Errors) {
             count.invalid(format!("{key}>0 is invalid for finished job"), errors);
         }
     }
-    // Where there is nothing to do, a suspended Job is complete before it begins.
+    // A suspended Job with zero completions completes without starting.
     let is_idle = spec.get("suspend").flag() && spec.get("completions").int() == Some(0);
     if !status.get("startTime").is_set() && !is_idle {
         status.get("startTime").required("startTime is required for finished job", errors);
@@ -463,35 +462,36 @@ fn rests(spec: &At<'_>, status: &At<'_>, errors: &mut Errors) {
     }
 }
 
-fn ends(status: &At<'_>, then: &At<'_>, errors: &mut Errors) {
+fn validate_terminal_conditions(status: &Field<'_>, old_status: &Field<'_>, errors: &mut ErrorList) {
     let conditions = status.get("conditions");
-    let [complete, failed, failing, enough] = ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"].map(|kind| has(status, kind));
-    for (wrong, words) in [
+    let [complete, failed, failing, criteria_met] =
+        ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"].map(|kind| has_condition(status, kind));
+    for (problem, message) in [
         (complete && failed, "cannot set Complete=True and Failed=true conditions"),
         (complete && failing, "cannot set Complete=True and FailureTarget=true conditions"),
         (failed && !failing, "cannot set Failed=True condition without the FailureTarget=true condition"),
-        (complete && !enough, "cannot set Complete=True condition without the SuccessCriteriaMet=true condition"),
-        (enough && failed, "cannot set SuccessCriteriaMet=True and Failed=true conditions"),
-        (enough && failing, "cannot set SuccessCriteriaMet=True and FailureTarget=true conditions"),
+        (complete && !criteria_met, "cannot set Complete=True condition without the SuccessCriteriaMet=true condition"),
+        (criteria_met && failed, "cannot set SuccessCriteriaMet=True and Failed=true conditions"),
+        (criteria_met && failing, "cannot set SuccessCriteriaMet=True and FailureTarget=true conditions"),
     ] {
-        if wrong {
-            whole(&conditions, words, errors);
+        if problem {
+            invalid_without_value(&conditions, message, errors);
         }
     }
     for kind in ["Failed", "Complete", "FailureTarget"] {
-        if has(then, kind) && !has(status, kind) {
-            whole(&conditions, format!("cannot disable the terminal {kind}=True condition"), errors);
+        if has_condition(old_status, kind) && !has_condition(status, kind) {
+            invalid_without_value(&conditions, format!("cannot disable the terminal {kind}=True condition"), errors);
         }
     }
-    if has(then, "SuccessCriteriaMet") && !enough {
-        whole(&conditions, "cannot disable the SuccessCriteriaMet=True condition", errors);
+    if has_condition(old_status, "SuccessCriteriaMet") && !criteria_met {
+        invalid_without_value(&conditions, "cannot disable the SuccessCriteriaMet=True condition", errors);
     }
 }
 
-fn times(spec: &At<'_>, status: &At<'_>, then: &At<'_>, errors: &mut Errors) {
+fn validate_times(spec: &Field<'_>, status: &Field<'_>, old_status: &Field<'_>, errors: &mut ErrorList) {
     let [start, end] = ["startTime", "completionTime"].map(|key| status.get(key));
-    let [started, ended] = ["startTime", "completionTime"].map(|key| then.get(key));
-    match (end.is_set(), has(status, "Complete")) {
+    let [started, ended] = ["startTime", "completionTime"].map(|key| old_status.get(key));
+    match (end.is_set(), has_condition(status, "Complete")) {
         (true, false) => end.invalid("cannot set completionTime when there is no Complete=True condition", errors),
         (false, true) => end.required("completionTime is required for Complete jobs", errors),
         _ => {}
@@ -502,9 +502,9 @@ fn times(spec: &At<'_>, status: &At<'_>, then: &At<'_>, errors: &mut Errors) {
         end.invalid("must be equal to or after `startTime`", errors);
     }
     if end.is_set() && ended.is_set() {
-        end.unchanged(&ended, errors);
+        end.check_immutable(&ended, errors);
     }
-    let resumes = has(then, "Suspended") && !has(status, "Suspended");
+    let resumes = has_condition(old_status, "Suspended") && !has_condition(status, "Suspended");
     if started.is_set() && start.value != started.value && !spec.get("suspend").flag() && !resumes {
         start.invalid("field is immutable for unsuspended job once set", errors);
     }

@@ -1,4 +1,4 @@
-//! Services. Addresses and node ports are allocated elsewhere; here is what holds for whatever was allocated or asked for.
+//! Validation and preparation of Services. Cluster IPs and node ports are allocated elsewhere.
 
 use std::collections::HashSet;
 
@@ -6,11 +6,10 @@ use serde_json::{Value, json};
 use tricorn_meta::json::{get, list, set, text};
 use tricorn_meta::{FieldError, names};
 
-use super::addresses::{cidr, forgive, ip, not_special};
-use super::check::{At, Errors};
-use super::metadata;
+use crate::validation::addresses::{allow_existing_legacy_addresses, cidr, ip, validate_not_special};
+use crate::validation::{ErrorList, Field, metadata};
 
-/// The list of addresses follows from the first one. The only family that a cluster has is IPv4.
+/// Derives `clusterIPs` from `clusterIP`, and defaults the IP family to IPv4, the only one that a cluster has.
 pub(super) fn prepare(service: &mut Value) {
     let (kind, address) = (text(service, "spec.type").to_owned(), text(service, "spec.clusterIP").to_owned());
     let Some(spec) = service.get_mut("spec").and_then(Value::as_object_mut) else { return };
@@ -24,22 +23,22 @@ pub(super) fn prepare(service: &mut Value) {
     spec.entry("ipFamilies").or_insert_with(|| json!(["IPv4"]));
 }
 
-/// Its addresses stay where the writer says nothing of them, and go where the new type has none.
+/// Keeps the cluster IPs if the update omits them, and clears them if the new type has none.
 pub(super) fn prepare_update(new: &mut Value, old: &Value) {
-    let (now, then) = (text(new, "spec.type").to_owned(), text(old, "spec.type").to_owned());
-    if now != "LoadBalancer" && !list(new, "status.loadBalancer.ingress").is_empty() {
+    let (current, previous) = (text(new, "spec.type").to_owned(), text(old, "spec.type").to_owned());
+    if current != "LoadBalancer" && !list(new, "status.loadBalancer.ingress").is_empty() {
         set(new, "status.loadBalancer", json!({}));
     }
     let Some(spec) = new.get_mut("spec").and_then(Value::as_object_mut) else { return };
-    if now == "ExternalName" {
-        if then != "ExternalName" {
+    if current == "ExternalName" {
+        if previous != "ExternalName" {
             ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"].iter().for_each(|k| drop(spec.remove(*k)));
         }
         return;
     }
-    if then != "ExternalName" {
+    if previous != "ExternalName" {
         for key in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
-            // A policy that is an empty text has been said, and is wrong.
+            // An empty `ipFamilyPolicy` counts as set, and fails validation.
             let is_blank = |v: &Value| (v == "" && key == "clusterIP") || v.as_array().is_some_and(Vec::is_empty);
             let empty = spec.get(key).is_none_or(|v| v.is_null() || is_blank(v));
             if let Some(value) = get(old, "spec").and_then(|s| s.get(key)).filter(|_| empty) {
@@ -49,7 +48,7 @@ pub(super) fn prepare_update(new: &mut Value, old: &Value) {
     }
 }
 
-/// An address of a load balancer is one that packets arrive with, unless it says otherwise.
+/// Defaults the `ipMode` of load balancer addresses to `VIP`.
 pub(super) fn prepare_status(service: &mut Value) {
     if text(service, "spec.type") != "LoadBalancer" {
         return;
@@ -62,34 +61,34 @@ pub(super) fn prepare_status(service: &mut Value) {
     }
 }
 
-const PORT_TYPES: &str = "may only be used when `type` is 'LoadBalancer'";
+const LOAD_BALANCER_ONLY: &str = "may only be used when `type` is 'LoadBalancer'";
 
-/// Without an address of its own.
-pub(super) fn headless(spec: &At<'_>) -> bool {
+/// Whether the Service has no cluster IP.
+pub(super) fn is_headless(spec: &Field<'_>) -> bool {
     let addresses = spec.get("clusterIPs");
     let first = addresses.items().next().map_or(spec.get("clusterIP").text(), |a| a.text());
     addresses.len() <= 1 && first == "None"
 }
 
-/// One annotation has two names: where both are there, they say the same.
-fn topology(notes: &At<'_>, errors: &mut Errors) {
+/// The topology annotation and its deprecated alias must agree.
+fn validate_topology(annotations: &Field<'_>, errors: &mut ErrorList) {
     const MODE: &str = "service.kubernetes.io/topology-mode";
     const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
-    let [mode, hints] = [MODE, HINTS].map(|key| notes.value.get(key).and_then(Value::as_str));
+    let [mode, hints] = [MODE, HINTS].map(|key| annotations.value.get(key).and_then(Value::as_str));
     if let (Some(mode), Some(hints)) = (mode, hints)
         && mode != hints
     {
-        let words = format!("must match annotations[{HINTS}] when both are specified");
-        errors.push(FieldError::invalid(&notes.path.key(MODE), mode, words));
+        let message = format!("must match annotations[{HINTS}] when both are specified");
+        errors.push(FieldError::invalid(&annotations.path.key(MODE), mode, message));
     }
 }
 
-/// The rules for a Service.
-pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
-    topology(&at.at("metadata.annotations"), errors);
-    let spec = at.get("spec");
+/// Validates a Service.
+pub(super) fn validate(object: &Field<'_>, errors: &mut ErrorList) {
+    validate_topology(&object.at("metadata.annotations"), errors);
+    let spec = object.get("spec");
     let kind = spec.get("type");
-    let without = headless(&spec);
+    let without = is_headless(&spec);
     if spec.get("ports").is_empty() && !without && kind.text() != "ExternalName" {
         spec.get("ports").required("", errors);
     }
@@ -98,22 +97,22 @@ pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
         errors.push(FieldError::invalid(&path, "None", format!("may not be set to 'None' for {} services", kind.text())));
     }
     if kind.text() == "ExternalName" {
-        external_name(&spec, errors);
+        validate_external_name(&spec, errors);
     }
-    ports(&spec, errors);
-    metadata::labels(&spec.get("selector"), errors);
-    affinity(&spec, errors);
-    addresses(&spec, errors);
+    validate_ports(&spec, errors);
+    metadata::validate_labels(&spec.get("selector"), errors);
+    validate_affinity(&spec, errors);
+    validate_cluster_ips(&spec, errors);
     for external in spec.get("externalIPs").items() {
-        external.named(ip, errors);
-        not_special(&external, errors);
+        external.check_format(ip, errors);
+        validate_not_special(&external, errors);
     }
-    kind.required_one_of(&["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"], errors);
-    balanced(at, errors);
-    traffic(&spec, errors);
+    kind.require_one_of(&["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"], errors);
+    validate_load_balancer_fields(object, errors);
+    validate_traffic_policy(&spec, errors);
 }
 
-fn external_name(spec: &At<'_>, errors: &mut Errors) {
+fn validate_external_name(spec: &Field<'_>, errors: &mut ErrorList) {
     for key in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
         if !spec.get(key).is_empty() {
             spec.get(key).forbidden("may not be set for ExternalName services", errors);
@@ -124,17 +123,17 @@ fn external_name(spec: &At<'_>, errors: &mut Errors) {
     if bare.is_empty() {
         name.required("", errors);
     } else {
-        names::dns1123_subdomain(bare).into_iter().for_each(|wrong| name.invalid_as(bare, wrong, errors));
+        names::dns1123_subdomain(bare).into_iter().for_each(|problem| name.invalid_with_value(bare, problem, errors));
     }
 }
 
-fn affinity(spec: &At<'_>, errors: &mut Errors) {
+fn validate_affinity(spec: &Field<'_>, errors: &mut ErrorList) {
     let (kind, config) = (spec.get("sessionAffinity"), spec.get("sessionAffinityConfig"));
-    kind.required_one_of(&["ClientIP", "None"], errors);
+    kind.require_one_of(&["ClientIP", "None"], errors);
     match kind.text() {
         "ClientIP" => {
             let seconds = config.at("clientIP.timeoutSeconds");
-            let missing = [&config, &config.get("clientIP"), &seconds].into_iter().find(|at| !at.is_set()).cloned();
+            let missing = [&config, &config.get("clientIP"), &seconds].into_iter().find(|field| !field.is_set()).cloned();
             if let Some(missing) = missing {
                 missing.required("when session affinity type is ClientIP", errors);
             } else if seconds.int().is_none_or(|s| !(1..=86_400).contains(&s)) {
@@ -146,8 +145,8 @@ fn affinity(spec: &At<'_>, errors: &mut Errors) {
     }
 }
 
-/// Addresses in the cluster and their families.
-fn addresses(spec: &At<'_>, errors: &mut Errors) {
+/// Validates the cluster IPs and IP families.
+fn validate_cluster_ips(spec: &Field<'_>, errors: &mut ErrorList) {
     if spec.get("type").text() == "ExternalName" {
         return;
     }
@@ -162,10 +161,10 @@ fn addresses(spec: &At<'_>, errors: &mut Errors) {
     }
     let mut seen = HashSet::new();
     for family in families.items() {
-        family.always_one_of(&["IPv4", "IPv6"], errors);
-        family.unique(&mut seen, errors);
+        family.check_one_of(&["IPv4", "IPv6"], errors);
+        family.check_unique(&mut seen, errors);
     }
-    spec.get("ipFamilyPolicy").one_of(&["PreferDualStack", "RequireDualStack", "SingleStack"], errors);
+    spec.get("ipFamilyPolicy").check_one_of_if_set(&["PreferDualStack", "RequireDualStack", "SingleStack"], errors);
     let found = errors.len();
     for (i, item) in all.items().enumerate() {
         if i == 0 && item.text() == "None" {
@@ -173,20 +172,20 @@ fn addresses(spec: &At<'_>, errors: &mut Errors) {
                 all.invalid("'None' must be the first and only value", errors);
             }
         } else {
-            item.named(ip, errors);
+            item.check_format(ip, errors);
         }
     }
-    let wrong = errors.len() > found;
+    let problem = errors.len() > found;
     if all.len() > 2 {
         all.invalid("may only hold up to 2 values", errors);
     }
-    if wrong {
+    if problem {
         return;
     }
     if all.len() > 1 && all.items().filter(|a| a.text().contains(':')).count() != 1 {
         all.invalid("may specify no more than one IP for each IP family", errors);
     }
-    if headless(spec) {
+    if is_headless(spec) {
         return;
     }
     for (i, (item, family)) in all.items().zip(families.items()).enumerate() {
@@ -197,64 +196,64 @@ fn addresses(spec: &At<'_>, errors: &mut Errors) {
     }
 }
 
-/// What only a load balancer has.
-fn balanced(at: &At<'_>, errors: &mut Errors) {
-    let spec = at.get("spec");
+/// Validates the fields that only a `LoadBalancer` Service can have.
+fn validate_load_balancer_fields(object: &Field<'_>, errors: &mut ErrorList) {
+    let spec = object.get("spec");
     let balancer = spec.get("type").text() == "LoadBalancer";
-    let ranges = spec.get("loadBalancerSourceRanges").told_at(spec.path.child("LoadBalancerSourceRanges"));
-    const NOTE: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
-    let notes = at.at("metadata.annotations");
+    let ranges = spec.get("loadBalancerSourceRanges").with_path(spec.path.child("LoadBalancerSourceRanges"));
+    const ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+    let annotations = object.at("metadata.annotations");
     if !ranges.is_empty() {
         if !balancer {
-            ranges.forbidden(PORT_TYPES, errors);
+            ranges.forbidden(LOAD_BALANCER_ONLY, errors);
         }
         for range in ranges.items() {
-            cidr(range.text().trim()).into_iter().for_each(|wrong| range.invalid_as(range.text().trim(), wrong, errors));
+            cidr(range.text().trim()).into_iter().for_each(|problem| range.invalid_with_value(range.text().trim(), problem, errors));
         }
-    } else if let Some(note) = notes.value.get(NOTE).and_then(Value::as_str) {
-        let path = notes.path.key(NOTE);
+    } else if let Some(annotation) = annotations.value.get(ANNOTATION).and_then(Value::as_str) {
+        let path = annotations.path.key(ANNOTATION);
         if !balancer {
-            errors.push(FieldError::forbidden(&path, PORT_TYPES));
+            errors.push(FieldError::forbidden(&path, LOAD_BALANCER_ONLY));
         }
-        for range in note.split(',').map(str::trim).filter(|r| !note.trim().is_empty() || !r.is_empty()) {
-            cidr(range).into_iter().for_each(|wrong| errors.push(FieldError::invalid(&path, range, wrong)));
+        for range in annotation.split(',').map(str::trim).filter(|r| !annotation.trim().is_empty() || !r.is_empty()) {
+            cidr(range).into_iter().for_each(|problem| errors.push(FieldError::invalid(&path, range, problem)));
         }
     }
     let (ports, class) = (spec.get("allocateLoadBalancerNodePorts"), spec.get("loadBalancerClass"));
-    for at in [&ports, &class].into_iter().filter(|at| at.is_set() && !balancer) {
-        at.forbidden(PORT_TYPES, errors);
+    for object in [&ports, &class].into_iter().filter(|object| object.is_set() && !balancer) {
+        object.forbidden(LOAD_BALANCER_ONLY, errors);
     }
     if balancer && class.is_set() {
-        class.named(names::qualified_name, errors);
+        class.check_format(names::qualified_name, errors);
     }
 }
 
-/// Where traffic goes.
-fn traffic(spec: &At<'_>, errors: &mut Errors) {
-    let (kind, outside) = (spec.get("type").text(), spec.get("externalTrafficPolicy"));
+/// Validates the traffic policies and the health check node port.
+fn validate_traffic_policy(spec: &Field<'_>, errors: &mut ErrorList) {
+    let (kind, external_policy) = (spec.get("type").text(), spec.get("externalTrafficPolicy"));
     let reachable = matches!(kind, "NodePort" | "LoadBalancer") || (kind == "ClusterIP" && !spec.get("externalIPs").is_empty());
     if reachable {
-        outside.required_one_of(&["Cluster", "Local"], errors);
-    } else if !outside.is_empty() {
-        outside.invalid("may only be set for externally-accessible services", errors);
+        external_policy.require_one_of(&["Cluster", "Local"], errors);
+    } else if !external_policy.is_empty() {
+        external_policy.invalid("may only be set for externally-accessible services", errors);
     }
     let health = spec.get("healthCheckNodePort");
     if let Some(number) = health.int().filter(|n| *n != 0) {
-        if kind == "LoadBalancer" && outside.text() == "Local" {
-            names::port_number(number).into_iter().for_each(|wrong| health.invalid(wrong, errors));
+        if kind == "LoadBalancer" && external_policy.text() == "Local" {
+            names::port_number(number).into_iter().for_each(|problem| health.invalid(problem, errors));
         } else {
             health.invalid("may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'", errors);
         }
     }
-    let inside = spec.get("internalTrafficPolicy");
-    if !inside.is_set() && matches!(kind, "NodePort" | "LoadBalancer" | "ClusterIP") {
-        inside.required("", errors);
+    let internal_policy = spec.get("internalTrafficPolicy");
+    if !internal_policy.is_set() && matches!(kind, "NodePort" | "LoadBalancer" | "ClusterIP") {
+        internal_policy.required("", errors);
     }
-    inside.one_of(&["Cluster", "Local"], errors);
-    spec.get("trafficDistribution").one_of(&["PreferClose", "PreferSameZone", "PreferSameNode"], errors);
+    internal_policy.check_one_of_if_set(&["Cluster", "Local"], errors);
+    spec.get("trafficDistribution").check_one_of_if_set(&["PreferClose", "PreferSameZone", "PreferSameNode"], errors);
 }
 
-fn ports(spec: &At<'_>, errors: &mut Errors) {
+fn validate_ports(spec: &Field<'_>, errors: &mut ErrorList) {
     let several = spec.get("ports").len() > 1;
     let (mut names_seen, mut ports_seen, mut nodes_seen) = (HashSet::new(), HashSet::new(), HashSet::new());
     for port in spec.get("ports").items() {
@@ -262,17 +261,17 @@ fn ports(spec: &At<'_>, errors: &mut Errors) {
         if several && name.is_empty() {
             name.required("", errors);
         } else if !name.is_empty() {
-            name.named(names::dns1123_label, errors);
-            name.unique(&mut names_seen, errors);
+            name.check_format(names::dns1123_label, errors);
+            name.check_unique(&mut names_seen, errors);
         }
         let n = number.int().unwrap_or(0);
-        names::port_number(n).into_iter().for_each(|wrong| number.invalid_as(n, wrong, errors));
-        port.get("protocol").required_one_of(&["SCTP", "TCP", "UDP"], errors);
+        names::port_number(n).into_iter().for_each(|problem| number.invalid_with_value(n, problem, errors));
+        port.get("protocol").require_one_of(&["SCTP", "TCP", "UDP"], errors);
         if target.is_set() {
-            target.port(errors);
+            target.check_port(errors);
         }
         if port.get("appProtocol").is_set() {
-            port.get("appProtocol").named(names::qualified_name, errors);
+            port.get("appProtocol").check_format(names::qualified_name, errors);
         }
         let protocol = port.get("protocol").text();
         if let Some(n) = node.int().filter(|n| *n != 0) {
@@ -284,82 +283,82 @@ fn ports(spec: &At<'_>, errors: &mut Errors) {
             }
         }
         if !ports_seen.insert((protocol, n)) {
-            let shown = json!({"Name": "", "Protocol": protocol, "AppProtocol": null, "Port": n, "TargetPort": 0, "NodePort": 0});
-            errors.push(FieldError::duplicate(&port.path, shown));
+            let reported = json!({"Name": "", "Protocol": protocol, "AppProtocol": null, "Port": n, "TargetPort": 0, "NodePort": 0});
+            errors.push(FieldError::duplicate(&port.path, reported));
         }
     }
 }
 
-const STAYS: &str = "may not change once set";
+const IMMUTABLE_ONCE_SET: &str = "may not change once set";
 
-/// What of a Service may not change: its first address and family, once it has them.
-pub(super) fn change(at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
-    let (now, then) = (at.get("spec"), before.get("spec"));
-    let kind = |spec: &At<'_>, name: &str| spec.get("type").text() == name;
-    let free = kind(&now, "ExternalName") || kind(&then, "ExternalName") || (headless(&now) && headless(&then));
-    // Addresses that make no sense are refused for that alone, unless that is forgiven.
-    let makes_sense = |spec: &At<'_>| {
-        let mut found = Errors::new();
-        addresses(spec, &mut found);
-        forgive(&mut found, before.value);
+/// Validates immutable fields, such as the primary cluster IP and IP family once they are set.
+pub(super) fn validate_update(object: &Field<'_>, old_object: &Field<'_>, errors: &mut ErrorList) {
+    let (new_spec, old_spec) = (object.get("spec"), old_object.get("spec"));
+    let kind = |spec: &Field<'_>, name: &str| spec.get("type").text() == name;
+    let free = kind(&new_spec, "ExternalName") || kind(&old_spec, "ExternalName") || (is_headless(&new_spec) && is_headless(&old_spec));
+    // If the update makes the addresses invalid, only that is reported. Existing legacy addresses count as valid.
+    let is_valid = |spec: &Field<'_>| {
+        let mut found = ErrorList::new();
+        validate_cluster_ips(spec, &mut found);
+        allow_existing_legacy_addresses(&mut found, old_object.value);
         found.is_empty()
     };
-    if !free && (makes_sense(&now) || !makes_sense(&then)) {
-        second_may_go(&now, &then, "clusterIPs", "primary clusterIP can not be unset", "clusterIP", errors);
-        if !headless(&now) && !headless(&then) {
-            second_may_go(&now, &then, "ipFamilies", "primary ipFamily can not be unset", "ipFamily", errors);
+    if !free && (is_valid(&new_spec) || !is_valid(&old_spec)) {
+        validate_dual_stack_update(&new_spec, &old_spec, "clusterIPs", "primary clusterIP can not be unset", "clusterIP", errors);
+        if !is_headless(&new_spec) && !is_headless(&old_spec) {
+            validate_dual_stack_update(&new_spec, &old_spec, "ipFamilies", "primary ipFamily can not be unset", "ipFamily", errors);
         }
     }
-    let (class, class_before) = (now.get("loadBalancerClass"), then.get("loadBalancerClass"));
-    if kind(&now, "LoadBalancer") && kind(&then, "LoadBalancer") && class.value != class_before.value {
-        class.invalid(STAYS, errors);
+    let (class, class_before) = (new_spec.get("loadBalancerClass"), old_spec.get("loadBalancerClass"));
+    if kind(&new_spec, "LoadBalancer") && kind(&old_spec, "LoadBalancer") && class.value != class_before.value {
+        class.invalid(IMMUTABLE_ONCE_SET, errors);
     }
-    let checked = |spec: &At<'_>| kind(spec, "LoadBalancer") && spec.get("externalTrafficPolicy").text() == "Local";
-    let (health, health_before) = (now.get("healthCheckNodePort"), then.get("healthCheckNodePort"));
-    if checked(&now) && checked(&then) && health.int() != health_before.int() {
+    let has_health_check = |spec: &Field<'_>| kind(spec, "LoadBalancer") && spec.get("externalTrafficPolicy").text() == "Local";
+    let (health, health_before) = (new_spec.get("healthCheckNodePort"), old_spec.get("healthCheckNodePort"));
+    if has_health_check(&new_spec) && has_health_check(&old_spec) && health.int() != health_before.int() {
         health.forbidden("field is immutable", errors);
     }
 }
 
-fn second_may_go(now: &At<'_>, then: &At<'_>, key: &str, unset: &str, one: &str, errors: &mut Errors) {
-    let (new, old) = (now.get(key), then.get(key));
-    let told = |i: usize| new.told_at(new.path.index(i));
+fn validate_dual_stack_update(current: &Field<'_>, previous: &Field<'_>, key: &str, unset: &str, one: &str, errors: &mut ErrorList) {
+    let (new, old) = (current.get(key), previous.get(key));
+    let reported = |i: usize| new.with_path(new.path.index(i));
     let mut differ = new.items().zip(old.items()).enumerate().filter(|(_, (a, b))| a.text() != b.text()).map(|(i, _)| i);
     if new.len() == old.len() {
-        return differ.for_each(|i| told(i).invalid(STAYS, errors));
+        return differ.for_each(|i| reported(i).invalid(IMMUTABLE_ONCE_SET, errors));
     }
     if new.is_empty() {
-        return told(0).invalid(unset, errors);
+        return reported(0).invalid(unset, errors);
     }
     if differ.next() == Some(0) {
-        told(0).invalid(STAYS, errors);
+        reported(0).invalid(IMMUTABLE_ONCE_SET, errors);
     }
-    if new.len() == 1 && now.get("ipFamilyPolicy").text() != "SingleStack" {
-        let words = format!("must be set to 'SingleStack' when releasing the secondary {one}");
-        now.get("ipFamilyPolicy").invalid(words, errors);
+    if new.len() == 1 && current.get("ipFamilyPolicy").text() != "SingleStack" {
+        let message = format!("must be set to 'SingleStack' when releasing the secondary {one}");
+        current.get("ipFamilyPolicy").invalid(message, errors);
     }
 }
 
-/// What is told of a Service: only some have a load balancer that could say something.
-pub(super) fn status(at: &At<'_>, errors: &mut Errors) {
-    let told = at.at("status.loadBalancer");
-    if at.at("spec.type").text() != "LoadBalancer" && !told.get("ingress").is_empty() {
-        return told.get("ingress").forbidden("may only be used when `spec.type` is 'LoadBalancer'", errors);
+/// Validates a Service's status. Only a `LoadBalancer` can have ingress addresses.
+pub(super) fn validate_status(object: &Field<'_>, errors: &mut ErrorList) {
+    let reported = object.at("status.loadBalancer");
+    if object.at("spec.type").text() != "LoadBalancer" && !reported.get("ingress").is_empty() {
+        return reported.get("ingress").forbidden("may only be used when `spec.type` is 'LoadBalancer'", errors);
     }
-    balancer(&told, errors);
+    validate_load_balancer_status(&reported, errors);
 }
 
-/// What a load balancer says of itself; Ingresses say it too, but for the mode of addresses.
-pub(super) fn balancer(balancer: &At<'_>, errors: &mut Errors) {
+/// Validates a load balancer status. Ingresses use it too, without `ipMode`.
+pub(super) fn validate_load_balancer_status(balancer: &Field<'_>, errors: &mut ErrorList) {
     for ingress in balancer.get("ingress").items() {
         let (address, mode, name) = (ingress.get("ip"), ingress.get("ipMode"), ingress.get("hostname"));
-        address.maybe_named(ip, errors);
+        address.check_format_if_set(ip, errors);
         if mode.is_set() && address.is_empty() {
             mode.forbidden("may not be specified when `ip` is not set", errors);
         } else {
-            mode.one_of(&["Proxy", "VIP"], errors);
+            mode.check_one_of_if_set(&["Proxy", "VIP"], errors);
         }
-        name.maybe_named(names::dns1123_subdomain, errors);
+        name.check_format_if_set(names::dns1123_subdomain, errors);
         if ip(name.text()).is_empty() {
             name.invalid("must be a DNS name, not an IP address", errors);
         }

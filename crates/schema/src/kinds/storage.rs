@@ -1,91 +1,91 @@
-//! Storage classes, CSI drivers and what they know of nodes and space, attachments.
+//! Validation of the `storage.k8s.io` kinds.
 
 use std::collections::{HashMap, HashSet};
 
 use tricorn_meta::{FieldError, names};
 
-use super::check::{At, Errors, same};
-use super::{metadata, volume};
+use super::volume;
+use crate::validation::{ErrorList, Field, metadata, semantic_eq};
 
-pub(super) fn rules(kind: &str, at: &At<'_>, errors: &mut Errors) {
+pub(super) fn validate(kind: &str, object: &Field<'_>, errors: &mut ErrorList) {
     match kind {
-        "StorageClass" => class(at, errors),
+        "StorageClass" => validate_class(object, errors),
         "VolumeAttributesClass" => {
-            provisioner(&at.get("driverName"), errors);
-            let parameters = at.get("parameters");
+            validate_provisioner(&object.get("driverName"), errors);
+            let parameters = object.get("parameters");
             if parameters.is_empty() {
                 parameters.required("must contain at least one key/value pair", errors);
             }
-            pairs(&parameters, errors);
+            validate_parameters(&parameters, errors);
         }
-        "CSIDriver" => driver(at, errors),
-        "CSINode" => node(&at.get("spec"), errors),
-        "CSIStorageCapacity" => capacity(at, errors),
-        "VolumeAttachment" => attachment(&at.get("spec"), errors),
+        "CSIDriver" => validate_driver(object, errors),
+        "CSINode" => validate_node(&object.get("spec"), errors),
+        "CSIStorageCapacity" => validate_capacity(object, errors),
+        "VolumeAttachment" => validate_attachment(&object.get("spec"), errors),
         _ => {}
     }
 }
 
-fn provisioner(at: &At<'_>, errors: &mut Errors) {
-    if at.need(errors) {
-        let name = at.text().to_lowercase();
-        names::qualified_name(&name).into_iter().for_each(|wrong| at.invalid_as(name.as_str(), wrong, errors));
+fn validate_provisioner(field: &Field<'_>, errors: &mut ErrorList) {
+    if field.require(errors) {
+        let name = field.text().to_lowercase();
+        names::qualified_name(&name).into_iter().for_each(|problem| field.invalid_with_value(name.as_str(), problem, errors));
     }
 }
 
 const PARAMETERS_MAX: usize = 512;
 const PARAMETERS_MAX_BYTES: usize = 256 * 1024;
 
-fn pairs(at: &At<'_>, errors: &mut Errors) {
-    if at.len() > PARAMETERS_MAX {
-        return errors.push(FieldError::too_long(&at.path, PARAMETERS_MAX));
+fn validate_parameters(field: &Field<'_>, errors: &mut ErrorList) {
+    if field.len() > PARAMETERS_MAX {
+        return errors.push(FieldError::too_long(&field.path, PARAMETERS_MAX));
     }
-    if at.entries().any(|(key, _)| key.is_empty()) {
-        at.invalid_as("", "field can not be empty.", errors);
+    if field.entries().any(|(key, _)| key.is_empty()) {
+        field.invalid_with_value("", "field can not be empty.", errors);
     }
-    small(at, errors);
+    validate_map_size(field, errors);
 }
 
-/// Keys and values must not be too much together.
-fn small(at: &At<'_>, errors: &mut Errors) {
-    if at.entries().map(|(key, value)| key.len() + value.text().len()).sum::<usize>() > PARAMETERS_MAX_BYTES {
-        errors.push(FieldError::too_long(&at.path, PARAMETERS_MAX_BYTES));
+/// Limits the total size of a map's keys and values.
+fn validate_map_size(field: &Field<'_>, errors: &mut ErrorList) {
+    if field.entries().map(|(key, value)| key.len() + value.text().len()).sum::<usize>() > PARAMETERS_MAX_BYTES {
+        errors.push(FieldError::too_long(&field.path, PARAMETERS_MAX_BYTES));
     }
 }
 
-fn class(at: &At<'_>, errors: &mut Errors) {
-    provisioner(&at.get("provisioner"), errors);
-    pairs(&at.get("parameters"), errors);
-    if !at.get("reclaimPolicy").is_empty() {
-        at.get("reclaimPolicy").one_of(&["Delete", "Retain"], errors);
+fn validate_class(field: &Field<'_>, errors: &mut ErrorList) {
+    validate_provisioner(&field.get("provisioner"), errors);
+    validate_parameters(&field.get("parameters"), errors);
+    if !field.get("reclaimPolicy").is_empty() {
+        field.get("reclaimPolicy").check_one_of_if_set(&["Delete", "Retain"], errors);
     }
-    at.get("volumeBindingMode").always_one_of(&["Immediate", "WaitForFirstConsumer"], errors);
+    field.get("volumeBindingMode").check_one_of(&["Immediate", "WaitForFirstConsumer"], errors);
     let mut seen = HashSet::new();
-    for term in at.get("allowedTopologies").items() {
+    for term in field.get("allowedTopologies").items() {
         let expressions = term.get("matchLabelExpressions");
-        topology(&expressions, errors);
+        validate_topology(&expressions, errors);
         if !seen.insert(expressions.value) {
             errors.push(FieldError::duplicate(&expressions.path, ""));
         }
     }
 }
 
-fn topology(expressions: &At<'_>, errors: &mut Errors) {
+fn validate_topology(expressions: &Field<'_>, errors: &mut ErrorList) {
     let mut keys = HashSet::new();
     for expression in expressions.items() {
         let (key, values) = (expression.get("key"), expression.get("values"));
-        values.need(errors);
+        values.require(errors);
         let mut seen = HashSet::new();
-        values.items().for_each(|v| v.unique(&mut seen, errors));
-        key.named(names::qualified_name, errors);
-        key.unique(&mut keys, errors);
+        values.items().for_each(|v| v.check_unique(&mut seen, errors));
+        key.check_format(names::qualified_name, errors);
+        key.check_unique(&mut keys, errors);
     }
 }
 
 const LIFECYCLES: [&str; 2] = ["Persistent", "Ephemeral"];
 
-fn driver(at: &At<'_>, errors: &mut Errors) {
-    let spec = at.get("spec");
+fn validate_driver(object: &Field<'_>, errors: &mut ErrorList) {
+    let spec = object.get("spec");
     for key in ["attachRequired", "podInfoOnMount", "storageCapacity"] {
         if !spec.get(key).is_set() {
             spec.get(key).required("", errors);
@@ -95,12 +95,12 @@ fn driver(at: &At<'_>, errors: &mut Errors) {
     for mode in modes.items().filter(|mode| !LIFECYCLES.contains(&mode.text())) {
         errors.push(FieldError::not_supported(&modes.path, mode.text(), &LIFECYCLES));
     }
-    spec.get("fsGroupPolicy").one_of(&["File", "None", "ReadWriteOnceWithFSType"], errors);
+    spec.get("fsGroupPolicy").check_one_of_if_set(&["File", "None", "ReadWriteOnceWithFSType"], errors);
     let mut audiences = HashSet::new();
     for token in spec.get("tokenRequests").items() {
         let (audience, seconds) = (token.get("audience"), token.get("expirationSeconds"));
-        audience.unique(&mut audiences, errors);
-        volume::files::token_lifetime(&seconds, errors);
+        audience.check_unique(&mut audiences, errors);
+        volume::files::validate_token_lifetime(&seconds, errors);
     }
     let hidden = spec.get("serviceAccountTokenInSecrets");
     if hidden.is_set() && spec.get("tokenRequests").is_empty() {
@@ -114,48 +114,48 @@ fn driver(at: &At<'_>, errors: &mut Errors) {
 
 const NODE_ID_MAX_BYTES: usize = 256;
 
-fn node(spec: &At<'_>, errors: &mut Errors) {
+fn validate_node(spec: &Field<'_>, errors: &mut ErrorList) {
     let mut drivers = HashSet::new();
     for item in spec.get("drivers").items() {
         let (name, id, keys) = (item.get("name"), item.get("nodeID"), item.get("topologyKeys"));
-        volume::driver(&name, errors);
-        if id.need(errors) && id.text().len() > NODE_ID_MAX_BYTES {
+        volume::validate_driver_name(&name, errors);
+        if id.require(errors) && id.text().len() > NODE_ID_MAX_BYTES {
             id.invalid(format!("must be {NODE_ID_MAX_BYTES} characters or less"), errors);
         }
-        item.at("allocatable.count").not_negative(errors);
+        item.at("allocatable.count").check_non_negative(errors);
         let mut seen = HashSet::new();
-        // Upstream tells of them as if they were the driver.
-        for key in keys.items().map(|key| key.told_at(item.path.clone())) {
+        // Upstream reports topology keys at the path of the driver.
+        for key in keys.items().map(|key| key.with_path(item.path.clone())) {
             if key.is_empty() {
                 key.required("", errors);
             }
-            key.unique(&mut seen, errors);
-            key.named(names::qualified_name, errors);
+            key.check_unique(&mut seen, errors);
+            key.check_format(names::qualified_name, errors);
         }
-        name.unique(&mut drivers, errors);
+        name.check_unique(&mut drivers, errors);
     }
 }
 
-fn capacity(at: &At<'_>, errors: &mut Errors) {
-    metadata::selector(&at.get("nodeTopology"), errors);
-    let class = at.get("storageClassName");
-    class.named(names::dns1123_subdomain, errors);
-    let amount = at.get("capacity");
+fn validate_capacity(field: &Field<'_>, errors: &mut ErrorList) {
+    metadata::validate_selector(&field.get("nodeTopology"), errors);
+    let class = field.get("storageClassName");
+    class.check_format(names::dns1123_subdomain, errors);
+    let amount = field.get("capacity");
     if amount.is_set()
         && let Some(quantity) = amount.quantity(errors)
         && quantity.is_negative()
     {
-        amount.invalid_as(quantity.to_string(), "must be greater than or equal to 0", errors);
+        amount.invalid_with_value(quantity.to_string(), "must be greater than or equal to 0", errors);
     }
 }
 
-/// The driver of a new attachment must be called as one. It cannot change later.
-pub(super) fn new_attachment(spec: &At<'_>, errors: &mut Errors) {
-    volume::driver(&spec.get("attacher"), errors);
+/// The attacher of a new attachment must be a valid CSI driver name. It is immutable afterwards.
+pub(super) fn validate_new_attachment(spec: &Field<'_>, errors: &mut ErrorList) {
+    volume::validate_driver_name(&spec.get("attacher"), errors);
 }
 
-fn attachment(spec: &At<'_>, errors: &mut Errors) {
-    spec.get("attacher").need(errors);
+fn validate_attachment(spec: &Field<'_>, errors: &mut ErrorList) {
+    spec.get("attacher").require(errors);
     let source = spec.get("source");
     let (inline, name) = (source.get("inlineVolumeSpec"), source.get("persistentVolumeName"));
     match (inline.is_set(), name.is_set()) {
@@ -165,63 +165,67 @@ fn attachment(spec: &At<'_>, errors: &mut Errors) {
             if name.is_empty() {
                 name.required("must specify non empty persistentVolumeName", errors);
             }
-            name.named(names::dns1123_subdomain, errors);
+            name.check_format(names::dns1123_subdomain, errors);
         }
-        (true, false) => volume::persistent::inline(&inline, errors),
+        (true, false) => volume::persistent::validate_inline(&inline, errors),
     }
-    spec.get("nodeName").named(names::dns1123_subdomain, errors);
+    spec.get("nodeName").check_format(names::dns1123_subdomain, errors);
 }
 
 const MESSAGE_MAX_BYTES: usize = 1024;
 
-/// What is told of an attachment.
-pub(super) fn status(status: &At<'_>, errors: &mut Errors) {
-    small(&status.get("attachmentMetadata"), errors);
+/// Validates an attachment's status.
+pub(super) fn validate_status(status: &Field<'_>, errors: &mut ErrorList) {
+    validate_map_size(&status.get("attachmentMetadata"), errors);
     for failure in ["attachError", "detachError"].map(|key| status.get(key)) {
-        failure.get("message").at_most_bytes(MESSAGE_MAX_BYTES, errors);
-        failure.get("errorCode").within(0, i64::from(i32::MAX), errors);
+        failure.get("message").check_max_bytes(MESSAGE_MAX_BYTES, errors);
+        failure.get("errorCode").check_range(0, i64::from(i32::MAX), errors);
     }
 }
 
-/// What may not change.
-pub(super) fn change(kind: &str, at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
+/// Validates immutable fields.
+pub(super) fn validate_update(kind: &str, object: &Field<'_>, old_object: &Field<'_>, errors: &mut ErrorList) {
     match kind {
         "StorageClass" => {
-            fixed(at, before, &["parameters", "provisioner", "reclaimPolicy"], errors);
-            at.get("volumeBindingMode").unchanged(&before.get("volumeBindingMode"), errors);
+            forbid_updates(object, old_object, &["parameters", "provisioner", "reclaimPolicy"], errors);
+            object.get("volumeBindingMode").check_immutable(&old_object.get("volumeBindingMode"), errors);
         }
         "VolumeAttributesClass" => {
-            fixed(at, before, &["driverName", "parameters"], errors);
+            forbid_updates(object, old_object, &["driverName", "parameters"], errors);
         }
         "CSIDriver" => {
-            let (now, then) = (at.get("spec"), before.get("spec"));
-            now.get("attachRequired").told_at(now.path.child("attachedRequired")).unchanged(&then.get("attachRequired"), errors);
-            now.get("volumeLifecycleModes").unchanged(&then.get("volumeLifecycleModes"), errors);
+            let (new_spec, old_spec) = (object.get("spec"), old_object.get("spec"));
+            new_spec
+                .get("attachRequired")
+                .with_path(new_spec.path.child("attachedRequired"))
+                .check_immutable(&old_spec.get("attachRequired"), errors);
+            new_spec.get("volumeLifecycleModes").check_immutable(&old_spec.get("volumeLifecycleModes"), errors);
         }
         "CSINode" => {
-            let now = at.at("spec.drivers");
-            let known: HashMap<_, _> = before.at("spec.drivers").items().map(|old| (old.get("name").text(), old)).collect();
-            for driver in now.items() {
-                let differs = |old: &At<'_>| ["nodeID", "topologyKeys"].iter().any(|key| !same(driver.get(key).value, old.get(key).value));
+            let new_spec = object.at("spec.drivers");
+            let known: HashMap<_, _> = old_object.at("spec.drivers").items().map(|old| (old.get("name").text(), old)).collect();
+            for driver in new_spec.items() {
+                let differs =
+                    |old: &Field<'_>| ["nodeID", "topologyKeys"].iter().any(|key| !semantic_eq(driver.get(key).value, old.get(key).value));
                 if known.get(driver.get("name").text()).is_some_and(differs) {
-                    driver.told_at(now.path.clone()).invalid("field is immutable", errors);
+                    driver.with_path(new_spec.path.clone()).invalid("field is immutable", errors);
                 }
             }
         }
         "CSIStorageCapacity" => {
             for key in ["nodeTopology", "storageClassName"] {
-                at.get(key).unchanged(&before.get(key), errors);
+                object.get(key).check_immutable(&old_object.get(key), errors);
             }
         }
-        "VolumeAttachment" => at.get("spec").unchanged(&before.get("spec"), errors),
+        "VolumeAttachment" => object.get("spec").check_immutable(&old_object.get("spec"), errors),
         _ => {}
     }
 }
 
-fn fixed(at: &At<'_>, before: &At<'_>, keys: &[&str], errors: &mut Errors) {
+fn forbid_updates(object: &Field<'_>, old_object: &Field<'_>, keys: &[&str], errors: &mut ErrorList) {
     for key in keys {
-        if !same(at.get(key).value, before.get(key).value) {
-            at.get(key).forbidden(&format!("updates to {key} are forbidden."), errors);
+        if !semantic_eq(object.get(key).value, old_object.get(key).value) {
+            object.get(key).forbidden(&format!("updates to {key} are forbidden."), errors);
         }
     }
 }

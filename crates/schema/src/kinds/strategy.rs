@@ -1,15 +1,15 @@
-//! What a write does to an object before it is judged: parts that the writer has no say in are set or set back, and the
-//! generation counts changes of what is wanted.
+//! Prepares objects for validation and storage, like upstream's `PrepareForCreate` and `PrepareForUpdate`: sets or restores the fields that
+//! the client does not control, and maintains `metadata.generation`.
 
 use serde_json::{Map, Value, json};
 use tricorn_meta::Timestamp;
 use tricorn_meta::json::{ensure_object, equal, get, int, list, remove, set};
 
-use super::check::same;
-use super::{api_service, certificates, core, definition, devices, disabled, job, node, pod, service, volume, workload};
+use super::{api_service, certificates, core, crd, devices, disabled_fields, job, node, pod, service, volume, workload};
+use crate::validation::semantic_eq;
 
-/// Kinds whose status is written through the `status` subresource alone, and the status a new object begins with.
-fn first_status(group: &str, kind: &str) -> Option<Value> {
+/// The initial status of kinds with a `status` subresource; `None` for other kinds.
+fn initial_status(group: &str, kind: &str) -> Option<Value> {
     Some(match (group, kind) {
         ("", "Namespace") => json!({"phase": "Active"}),
         ("", "PersistentVolume" | "PersistentVolumeClaim") => json!({"phase": "Pending"}),
@@ -38,10 +38,10 @@ fn first_status(group: &str, kind: &str) -> Option<Value> {
 
 /// Whether the kind has a `status` subresource.
 pub fn has_status(group: &str, kind: &str) -> bool {
-    first_status(group, kind).is_some()
+    initial_status(group, kind).is_some()
 }
 
-/// Whether `metadata.generation` counts the changes of such objects.
+/// Whether the kind maintains `metadata.generation`.
 pub fn has_generation(group: &str, kind: &str) -> bool {
     match group {
         "apps" => kind != "ControllerRevision",
@@ -59,15 +59,15 @@ pub fn has_generation(group: &str, kind: &str) -> bool {
     }
 }
 
-/// Makes a new object ready to be judged and stored: status, generation, and what the kind itself sets. The name, namespace and UID are
-/// set before; defaults too.
+/// Sets the status, generation and kind-specific fields of a new object. It must already be defaulted, and have its name, namespace and
+/// UID.
 pub fn prepare_for_create(group: &str, kind: &str, object: &mut Value) {
-    disabled::drop_fields(group, kind, object);
+    disabled_fields::drop_fields(group, kind, object);
     match (group, kind) {
         ("", "Node") => {}
         ("", "Pod") => pod::prepare_create(object),
         _ => {
-            if let (Some(status), Some(map)) = (first_status(group, kind), object.as_object_mut()) {
+            if let (Some(status), Some(map)) = (initial_status(group, kind), object.as_object_mut()) {
                 map.insert("status".to_owned(), status);
             }
         }
@@ -76,21 +76,21 @@ pub fn prepare_for_create(group: &str, kind: &str, object: &mut Value) {
         set(object, "metadata.generation", 1);
     }
     match (group, kind) {
-        ("", "Namespace") => core::namespace_finalizer(object),
-        ("", "Secret") => core::string_data(object),
-        ("", "ServiceAccount") => core::secret_names(object),
+        ("", "Namespace") => core::add_namespace_finalizer(object),
+        ("", "Secret") => core::merge_string_data(object),
+        ("", "ServiceAccount") => core::keep_only_secret_names(object),
         ("", "Service") => service::prepare(object),
         ("", "Node") => node::prepare(object),
         ("", "PersistentVolumeClaim") => volume::claim::prepare(object, &Value::Null),
-        ("apps", "DaemonSet") => workload::count_templates(object, None),
+        ("apps", "DaemonSet") => workload::update_template_generation(object, None),
         ("batch", "Job") => job::prepare(object),
-        ("apiextensions.k8s.io", "CustomResourceDefinition") => definition::prepare(object),
+        ("apiextensions.k8s.io", "CustomResourceDefinition") => crd::prepare(object),
         _ => {}
     }
 }
 
-/// Makes a changed object ready to be judged and stored. `subresource` names what it came through; `None` is the object itself. Its
-/// generation stays: [`count_generation`] comes after admission.
+/// Restores the fields that an update through `subresource` (`None` for the main resource) cannot change. The generation is left as it was,
+/// because it is updated after admission.
 pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value, subresource: Option<&str>) {
     match subresource {
         Some("status") => only_status(group, kind, new, old),
@@ -100,49 +100,50 @@ pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value,
         Some("approval") => only_conditions(new, old),
         Some(_) => {}
     }
-    disabled::drop_fields(group, kind, new);
+    disabled_fields::drop_fields(group, kind, new);
     match (group, kind, subresource) {
-        ("", "Secret", None) => core::string_data(new),
-        ("", "ServiceAccount", None) => core::secret_names(new),
+        ("", "Secret", None) => core::merge_string_data(new),
+        ("", "ServiceAccount", None) => core::keep_only_secret_names(new),
         ("", "Service", None) => service::prepare_update(new, old),
         ("", "Service", Some("status")) => service::prepare_status(new),
         ("", "Node", None) => node::prepare(new),
         ("", "PersistentVolumeClaim", None) => volume::claim::prepare(new, old),
-        ("apps", "DaemonSet", _) => workload::count_templates(new, Some(old)),
+        ("apps", "DaemonSet", _) => workload::update_template_generation(new, Some(old)),
         ("", "Namespace", None) => keep(new, old, &["spec", "status"]),
         ("", "Pod", Some("status")) => pod::prepare_status(new, old),
         ("certificates.k8s.io", "CertificateSigningRequest", None) => keep(new, old, &["spec"]),
-        ("certificates.k8s.io", "CertificateSigningRequest", Some("status")) => certificates::keep_decision(new, old),
-        ("apiextensions.k8s.io", _, None) => definition::prepare(new),
-        ("apiextensions.k8s.io", _, Some("status")) if list(new, "status.storedVersions").is_empty() => definition::prepare(new),
+        ("certificates.k8s.io", "CertificateSigningRequest", Some("status")) => certificates::keep_approval(new, old),
+        ("apiextensions.k8s.io", _, None) => crd::prepare(new),
+        ("apiextensions.k8s.io", _, Some("status")) if list(new, "status.storedVersions").is_empty() => crd::prepare(new),
         _ => {}
     }
-    system_metadata(new, old);
+    keep_system_metadata(new, old);
 }
 
-/// Writes down when what an object says came about, where its writer has not said so. Of a new one `old` is null.
+/// Sets timestamps that the client omitted, such as those of conditions and taints. On create, `old` is null.
+// RENAME: set_timestamps
 pub fn date(group: &str, kind: &str, new: &mut Value, old: &Value, subresource: &str, now: Timestamp) {
     match (group, kind, subresource) {
-        ("certificates.k8s.io", "CertificateSigningRequest", "status" | "approval") => certificates::date_conditions(new, old, now),
-        ("", "PersistentVolume", "" | "status") => volume::persistent::date_phase(new, old, now),
-        ("resource.k8s.io", "ResourceSlice", "") => devices::date_taints(new, old, now),
-        ("apiregistration.k8s.io", "APIService", "") if old.is_null() => api_service::date_local(new, now),
+        ("certificates.k8s.io", "CertificateSigningRequest", "status" | "approval") => certificates::set_condition_times(new, old, now),
+        ("", "PersistentVolume", "" | "status") => volume::persistent::set_phase_transition_time(new, old, now),
+        ("resource.k8s.io", "ResourceSlice", "") => devices::set_taint_times(new, old, now),
+        ("apiregistration.k8s.io", "APIService", "") if old.is_null() => api_service::mark_local_available(new, now),
         _ => {}
     }
 }
 
-/// What only the server writes stays; what a client left out of its manifest is filled in.
-fn system_metadata(new: &mut Value, old: &Value) {
-    let before = get(old, "metadata").and_then(Value::as_object);
-    let (Some(before), Some(metadata)) = (before, ensure_object(new, "metadata")) else { return };
+/// Restores server-managed metadata, and fills in the UID and self link if the client omitted them.
+fn keep_system_metadata(new: &mut Value, old: &Value) {
+    let previous = get(old, "metadata").and_then(Value::as_object);
+    let (Some(previous), Some(metadata)) = (previous, ensure_object(new, "metadata")) else { return };
     for key in ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "generation"] {
         let given = metadata.get(key).is_some_and(|v| !v.is_null());
         let fixed = matches!(key, "creationTimestamp" | "deletionTimestamp" | "deletionGracePeriodSeconds" | "generation");
-        match before.get(key).filter(|v| !v.is_null()) {
+        match previous.get(key).filter(|v| !v.is_null()) {
             Some(value) if fixed || !given => {
                 metadata.insert(key.to_owned(), value.clone());
             }
-            // What would begin a deletion is for validation to refuse.
+            // Deletion fields that the client added stay, so that validation rejects them.
             None if fixed && !(given && key.starts_with("deletion")) => {
                 metadata.remove(key);
             }
@@ -151,19 +152,21 @@ fn system_metadata(new: &mut Value, old: &Value) {
     }
 }
 
-/// Gives a changed object the generation of `old`, or the next if it asks for something else. `through_itself`: not through a subresource.
-pub fn count_generation(group: &str, kind: &str, new: &mut Value, old: &Value, through_itself: bool) {
-    let differ = |path: &str| !same(get(new, path).unwrap_or(&Value::Null), get(old, path).unwrap_or(&Value::Null));
-    // A driver has none before its first change.
+/// Sets the generation to that of `old`, plus one if the desired state changed or deletion began. `is_main_resource` is false for a write
+/// to a subresource.
+// RENAME: update_generation
+pub fn count_generation(group: &str, kind: &str, new: &mut Value, old: &Value, is_main_resource: bool) {
+    let differ = |path: &str| !semantic_eq(get(new, path).unwrap_or(&Value::Null), get(old, path).unwrap_or(&Value::Null));
+    // A CSIDriver has no generation until its spec first changes.
     if !(has_generation(group, kind) || ((group, kind) == ("storage.k8s.io", "CSIDriver") && differ("spec"))) {
         return;
     }
     let current = int(old, "metadata.generation").unwrap_or(0);
     let changed = match kind {
-        "Deployment" => differ("spec") || (through_itself && notes(new) != notes(old)),
+        "Deployment" => differ("spec") || (is_main_resource && annotations_without_revision(new) != annotations_without_revision(old)),
         "PodTemplate" => differ("template"),
-        "EndpointSlice" => wanted(new) != wanted(old) || differ("metadata.labels"),
-        "ValidatingWebhookConfiguration" | "MutatingWebhookConfiguration" => wanted(new) != wanted(old),
+        "EndpointSlice" => desired_state(new) != desired_state(old) || differ("metadata.labels"),
+        "ValidatingWebhookConfiguration" | "MutatingWebhookConfiguration" => desired_state(new) != desired_state(old),
         _ => differ("spec"),
     };
     let deleted = get(new, "metadata.deletionTimestamp").is_some() && get(old, "metadata.deletionTimestamp").is_none();
@@ -171,14 +174,14 @@ pub fn count_generation(group: &str, kind: &str, new: &mut Value, old: &Value, t
     set(new, "metadata.generation", next);
 }
 
-/// What a Deployment's annotations ask for: they are handed down to its ReplicaSets. The revision is what was made of it, not what is wanted.
-fn notes(object: &Value) -> Vec<(&String, &Value)> {
-    let notes = get(object, "metadata.annotations").and_then(Value::as_object);
-    notes.into_iter().flatten().filter(|(key, _)| *key != "deployment.kubernetes.io/revision").collect()
+/// A Deployment's annotations are desired state, because its ReplicaSets inherit them. The revision is not: the controller writes it.
+fn annotations_without_revision(object: &Value) -> Vec<(&String, &Value)> {
+    let annotations = get(object, "metadata.annotations").and_then(Value::as_object);
+    annotations.into_iter().flatten().filter(|(key, _)| *key != "deployment.kubernetes.io/revision").collect()
 }
 
-/// All of an object that is not metadata or status.
-fn wanted(object: &Value) -> Map<String, Value> {
+/// The object without its type, metadata and status.
+fn desired_state(object: &Value) -> Map<String, Value> {
     let mut map = object.as_object().cloned().unwrap_or_default();
     for key in ["metadata", "status", "apiVersion", "kind"] {
         map.remove(key);
@@ -186,15 +189,16 @@ fn wanted(object: &Value) -> Map<String, Value> {
     map
 }
 
-/// Older clients know only the first of several: `one` says what the first item of `all` does, and counts where they differ. `item` makes an item of it.
-pub(super) fn in_step(map: &mut Map<String, Value>, one: &str, all: &str, item: fn(&str) -> Value) {
-    let said = map.get(one).and_then(Value::as_str).unwrap_or_default().to_owned();
+/// Keeps the singular field `one` equal to the first item of the list `all`. If they differ, `one` wins, because older clients only know
+/// that field. `item` converts it to a list item.
+pub(super) fn sync_singular_and_plural(map: &mut Map<String, Value>, one: &str, all: &str, item: fn(&str) -> Value) {
+    let given = map.get(one).and_then(Value::as_str).unwrap_or_default().to_owned();
     let first = map.get(all).and_then(|list| list.get(0)).map(|first| first.get("ip").unwrap_or(first));
     let first = first.and_then(Value::as_str).unwrap_or_default().to_owned();
-    if said.is_empty() && !first.is_empty() {
+    if given.is_empty() && !first.is_empty() {
         map.insert(one.to_owned(), first.into());
-    } else if said != first {
-        map.insert(all.to_owned(), json!([item(&said)]));
+    } else if given != first {
+        map.insert(all.to_owned(), json!([item(&given)]));
     }
 }
 
@@ -215,10 +219,10 @@ fn keep_status(group: &str, kind: &str, new: &mut Value, old: &Value) {
     }
 }
 
-/// The metadata that a write through `status` does not change. To the older kinds it may do nearly everything.
-fn fixed_for_status(group: &str, kind: &str) -> &'static [&'static str] {
+/// The metadata that a status write cannot change. In older kinds it can change almost all of it.
+fn metadata_kept_on_status_update(group: &str, kind: &str) -> &'static [&'static str] {
     match (group, kind) {
-        // Kubelets of old corrupted them.
+        // Old kubelets corrupted owner references.
         ("", "Pod") => &["ownerReferences"],
         ("apps", "Deployment") => &["labels"],
         ("apiregistration.k8s.io" | "flowcontrol.apiserver.k8s.io", _)
@@ -230,18 +234,18 @@ fn fixed_for_status(group: &str, kind: &str) -> &'static [&'static str] {
     }
 }
 
-/// Of a write through `status`, only the status counts, and of some kinds metadata.
+/// Reverts everything but the status and, depending on the kind, some metadata.
 fn only_status(group: &str, kind: &str, new: &mut Value, old: &Value) {
     let keys: Vec<String> = new.as_object().into_iter().chain(old.as_object()).flat_map(Map::keys).cloned().collect();
     let others: Vec<&str> =
         keys.iter().map(String::as_str).filter(|k| !matches!(*k, "status" | "metadata" | "apiVersion" | "kind")).collect();
     keep(new, old, &others);
-    if let (Some(metadata), Some(before)) = (new.get_mut("metadata"), old.get("metadata")) {
-        keep(metadata, before, fixed_for_status(group, kind));
+    if let (Some(metadata), Some(previous)) = (new.get_mut("metadata"), old.get("metadata")) {
+        keep(metadata, previous, metadata_kept_on_status_update(group, kind));
     }
 }
 
-/// Of a write through `approval`, only the conditions of the status count.
+/// Reverts the spec and all of the status but its conditions, for the `approval` subresource.
 fn only_conditions(new: &mut Value, old: &Value) {
     let conditions = remove(new, "status.conditions");
     keep(new, old, &["spec", "status"]);

@@ -1,90 +1,89 @@
-//! Webhooks: where they are called, and what they are called for.
+//! Validation of admission webhook configurations.
 
 use std::collections::HashSet;
 
 use tricorn_meta::names;
 
-use super::check::{At, Errors};
-use super::metadata;
+use crate::validation::{ErrorList, Field, metadata};
 
-/// The rules for a configuration of webhooks.
-pub(super) fn rules(at: &At<'_>, errors: &mut Errors) {
+/// Validates a configuration of webhooks.
+pub(super) fn validate(object: &Field<'_>, errors: &mut ErrorList) {
     let mut seen = HashSet::new();
-    for hook in at.get("webhooks").items() {
-        webhook(&hook, errors);
+    for hook in object.get("webhooks").items() {
+        validate_webhook(&hook, errors);
         if !hook.get("name").is_empty() {
-            hook.get("name").unique(&mut seen, errors);
+            hook.get("name").check_unique(&mut seen, errors);
         }
     }
 }
 
-fn webhook(hook: &At<'_>, errors: &mut Errors) {
+fn validate_webhook(hook: &Field<'_>, errors: &mut ErrorList) {
     let name = hook.get("name");
-    if name.need(errors) {
-        let wrong = names::dns1123_subdomain(name.text());
-        if wrong.is_empty() && name.text().split('.').count() < 3 {
+    if name.require(errors) {
+        let problem = names::dns1123_subdomain(name.text());
+        if problem.is_empty() && name.text().split('.').count() < 3 {
             name.invalid("should be a domain with at least three segments separated by dots", errors);
         }
-        wrong.into_iter().for_each(|wrong| name.invalid(wrong, errors));
+        problem.into_iter().for_each(|problem| name.invalid(problem, errors));
     }
-    hook.get("rules").items().for_each(|r| operations(&r, errors));
-    hook.get("failurePolicy").one_of(&["Fail", "Ignore"], errors);
-    hook.get("matchPolicy").one_of(&["Equivalent", "Exact"], errors);
-    hook.get("reinvocationPolicy").one_of(&["IfNeeded", "Never"], errors);
+    hook.get("rules").items().for_each(|r| validate_rule(&r, errors));
+    hook.get("failurePolicy").check_one_of_if_set(&["Fail", "Ignore"], errors);
+    hook.get("matchPolicy").check_one_of_if_set(&["Equivalent", "Exact"], errors);
+    hook.get("reinvocationPolicy").check_one_of_if_set(&["IfNeeded", "Never"], errors);
     let effects = hook.get("sideEffects");
     if !effects.is_set() {
         effects.required("must specify one of None, NoneOnDryRun", errors);
     }
-    effects.one_of(&["None", "NoneOnDryRun"], errors);
+    effects.check_one_of_if_set(&["None", "NoneOnDryRun"], errors);
     let seconds = hook.get("timeoutSeconds");
     if seconds.int().is_some_and(|s| !(1..=30).contains(&s)) {
         seconds.invalid("the timeout value must be between 1 and 30 seconds", errors);
     }
     for key in ["namespaceSelector", "objectSelector"] {
-        metadata::selector(&hook.get(key), errors);
+        metadata::validate_selector(&hook.get(key), errors);
     }
-    client(&hook.get("clientConfig"), errors);
-    conditions(&hook.get("matchConditions"), errors);
-    versions(&hook.get("admissionReviewVersions"), "must specify one of v1, v1beta1", errors);
+    validate_client_config(&hook.get("clientConfig"), errors);
+    validate_match_conditions(&hook.get("matchConditions"), errors);
+    validate_versions(&hook.get("admissionReviewVersions"), "must specify one of v1, v1beta1", errors);
 }
 
-/// Where a webhook is: at a URL or behind a Service.
-pub(super) fn client(config: &At<'_>, errors: &mut Errors) {
+/// Validates a webhook's location: a URL or a Service.
+pub(super) fn validate_client_config(config: &Field<'_>, errors: &mut ErrorList) {
     let (url, service) = (config.get("url"), config.get("service"));
     match (url.is_set(), service.is_set()) {
-        (true, false) => self::url(&url, errors),
-        (false, true) => self::service(&service, errors),
+        (true, false) => self::validate_url(&url, errors),
+        (false, true) => self::validate_service(&service, errors),
         _ => config.required("exactly one of url or service is required", errors),
     }
 }
 
-fn url(at: &At<'_>, errors: &mut Errors) {
+fn validate_url(field: &Field<'_>, errors: &mut ErrorList) {
     const FORM: &str = "; desired format: https://host[/path]";
-    let (scheme, rest) = at.text().split_once("://").unwrap_or(("", at.text()));
+    let (scheme, rest) = field.text().split_once("://").unwrap_or(("", field.text()));
     if scheme != "https" {
-        at.invalid_as(scheme, format!("'https' is the only allowed URL scheme{FORM}"), errors);
+        field.invalid_with_value(scheme, format!("'https' is the only allowed URL scheme{FORM}"), errors);
     }
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let authority = if scheme.is_empty() { "" } else { rest.split('/').next().unwrap_or_default() };
     let (user, host) = authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
     if host.is_empty() {
-        at.invalid_as("", format!("host must be specified{FORM}"), errors);
+        field.invalid_with_value("", format!("host must be specified{FORM}"), errors);
     }
     if let Some(user) = user {
-        at.invalid_as(user, "user information is not permitted in the URL", errors);
+        field.invalid_with_value(user, "user information is not permitted in the URL", errors);
     }
     if !fragment.is_empty() {
-        at.invalid_as(fragment, "fragments are not permitted in the URL", errors);
+        field.invalid_with_value(fragment, "fragments are not permitted in the URL", errors);
     }
     if !query.is_empty() {
-        at.invalid_as(query, "query parameters are not permitted in the URL", errors);
+        field.invalid_with_value(query, "query parameters are not permitted in the URL", errors);
     }
 }
 
-fn service(at: &At<'_>, errors: &mut Errors) {
-    at.needs(&["name", "namespace"], errors);
-    let (port, path) = (at.get("port"), at.get("path"));
+fn validate_service(field: &Field<'_>, errors: &mut ErrorList) {
+    field.require_fields(&["name", "namespace"], errors);
+    let (port, path) = (field.get("port"), field.get("path"));
     if port.int().is_some_and(|n| !names::port_number(n).is_empty()) {
         port.invalid("port is not valid: must be between 1 and 65535, inclusive", errors);
     }
@@ -92,19 +91,19 @@ fn service(at: &At<'_>, errors: &mut Errors) {
         return;
     }
     let Some(inner) = path.text().strip_prefix('/') else { return path.invalid("must start with a '/'", errors) };
-    for (i, step) in inner.strip_suffix('/').unwrap_or(inner).split('/').enumerate() {
-        if step.is_empty() {
+    for (i, segment) in inner.strip_suffix('/').unwrap_or(inner).split('/').enumerate() {
+        if segment.is_empty() {
             path.invalid(format!("segment[{i}] may not be empty"), errors);
             continue;
         }
-        names::dns1123_subdomain(step).into_iter().for_each(|wrong| path.invalid(format!("segment[{i}]: {wrong}"), errors));
+        names::dns1123_subdomain(segment).into_iter().for_each(|problem| path.invalid(format!("segment[{i}]: {problem}"), errors));
     }
 }
 
-/// Versions of the question that a webhook understands.
-pub(super) fn versions(list: &At<'_>, words: &str, errors: &mut Errors) {
+/// Validates the review versions that a webhook accepts.
+pub(super) fn validate_versions(list: &Field<'_>, message: &str, errors: &mut ErrorList) {
     if list.is_empty() {
-        return list.required(words, errors);
+        return list.required(message, errors);
     }
     let mut seen = HashSet::new();
     for version in list.items() {
@@ -112,7 +111,7 @@ pub(super) fn versions(list: &At<'_>, words: &str, errors: &mut Errors) {
             version.invalid("duplicate version", errors);
             continue;
         }
-        version.named(names::dns1035_label, errors);
+        version.check_format(names::dns1035_label, errors);
     }
     if !seen.iter().any(|v| matches!(*v, "v1" | "v1beta1")) {
         list.invalid("must include at least one of v1, v1beta1", errors);
@@ -121,80 +120,80 @@ pub(super) fn versions(list: &At<'_>, words: &str, errors: &mut Errors) {
 
 const CONDITIONS_MAX: usize = 64;
 
-/// Expressions that have to hold before anything else is looked at. What they mean is not looked at here.
-pub(super) fn conditions(list: &At<'_>, errors: &mut Errors) {
-    list.at_most_items(CONDITIONS_MAX, errors);
+/// Validates match conditions. Their CEL expressions are not compiled here.
+pub(super) fn validate_match_conditions(list: &Field<'_>, errors: &mut ErrorList) {
+    list.check_max_items(CONDITIONS_MAX, errors);
     let mut seen = HashSet::new();
     for condition in list.items() {
         let (name, expression) = (condition.get("name"), condition.get("expression"));
         if expression.text().trim().is_empty() {
             expression.required("", errors);
         }
-        name.need_named(names::qualified_name, errors);
+        name.require_format(names::qualified_name, errors);
         if !name.is_empty() {
-            name.unique(&mut seen, errors);
+            name.check_unique(&mut seen, errors);
         }
     }
 }
 
-/// A rule of what is done to what.
-pub(super) fn operations(rule: &At<'_>, errors: &mut Errors) {
-    let star = |list: &At<'_>| list.len() > 1 && list.items().any(|item| item.text() == "*");
+/// Validates a rule of operations and resources.
+pub(super) fn validate_rule(rule: &Field<'_>, errors: &mut ErrorList) {
+    let star = |list: &Field<'_>| list.len() > 1 && list.items().any(|item| item.text() == "*");
     let operations = rule.get("operations");
-    operations.need(errors);
+    operations.require(errors);
     if star(&operations) {
         operations.invalid("if '*' is present, must not specify other operations", errors);
     }
     for operation in operations.items() {
-        operation.always_one_of(&["*", "CONNECT", "CREATE", "DELETE", "UPDATE"], errors);
+        operation.check_one_of(&["*", "CONNECT", "CREATE", "DELETE", "UPDATE"], errors);
     }
     for (key, what) in [("apiGroups", "API groups"), ("apiVersions", "API versions")] {
         let list = rule.get(key);
-        list.need(errors);
+        list.require(errors);
         if star(&list) {
             list.invalid(format!("if '*' is present, must not specify other {what}"), errors);
         }
     }
-    for version in rule.get("apiVersions").items().filter(At::is_empty) {
+    for version in rule.get("apiVersions").items().filter(Field::is_empty) {
         version.required("", errors);
     }
-    resources(&rule.get("resources"), errors);
-    rule.get("scope").one_of(&["*", "Cluster", "Namespaced"], errors);
+    validate_resources(&rule.get("resources"), errors);
+    rule.get("scope").check_one_of_if_set(&["*", "Cluster", "Namespaced"], errors);
 }
 
-/// Resources with their subresources: none may be named that another entry stands for already.
-fn resources(list: &At<'_>, errors: &mut Errors) {
-    list.need(errors);
-    let (mut all_below, mut all_above) = (HashSet::new(), HashSet::new());
-    let mut last_is_whole = false;
+/// Validates resources and subresources. No entry may repeat what a wildcard already covers.
+fn validate_resources(list: &Field<'_>, errors: &mut ErrorList) {
+    list.require(errors);
+    let (mut all_subresources_of, mut all_resources_with) = (HashSet::new(), HashSet::new());
+    let mut last_is_plain_resource = false;
     for item in list.items() {
         let text = item.text();
         if text.is_empty() {
             item.required("", errors);
             continue;
         }
-        let Some((resource, below)) = text.split_once('/') else {
-            last_is_whole = text != "*";
+        let Some((resource, subresource)) = text.split_once('/') else {
+            last_is_plain_resource = text != "*";
             continue;
         };
-        if all_below.contains(&resource) {
+        if all_subresources_of.contains(&resource) {
             item.invalid(format!("if '{resource}/*' is present, must not specify {text}"), errors);
         }
-        if all_above.contains(&below) {
-            item.invalid(format!("if '*/{below}' is present, must not specify {text}"), errors);
+        if all_resources_with.contains(&subresource) {
+            item.invalid(format!("if '*/{subresource}' is present, must not specify {text}"), errors);
         }
-        if below == "*" {
-            all_below.insert(resource);
+        if subresource == "*" {
+            all_subresources_of.insert(resource);
         }
         if resource == "*" {
-            all_above.insert(below);
+            all_resources_with.insert(subresource);
         }
     }
     let has = |text: &str| list.items().any(|item| item.text() == text);
     if list.len() > 1 && has("*/*") {
         list.invalid("if '*/*' is present, must not specify other resources", errors);
     }
-    if has("*") && last_is_whole {
+    if has("*") && last_is_plain_resource {
         list.invalid("if '*' is present, must not specify other resources without subresources", errors);
     }
 }

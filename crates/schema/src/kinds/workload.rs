@@ -1,4 +1,5 @@
-//! Kinds that keep pods running: what they have in common, and those too small for a file of their own.
+//! Validation shared by the workload kinds, and validation of ReplicaSets, StatefulSets, DaemonSets, ReplicationControllers and
+//! ControllerRevisions.
 
 use std::collections::HashSet;
 
@@ -6,20 +7,20 @@ use serde_json::{Value, json};
 use tricorn_meta::json::{ensure_object, get, remove, set};
 use tricorn_meta::{FieldError, names};
 
-use super::check::{At, Errors, at_most_all, int_or_percent, not_negative_int_or_percent, same};
-use super::{metadata, pod, volume};
+use super::{pod, volume};
+use crate::validation::{ErrorList, Field, int_or_percent, metadata, semantic_eq, validate_int_or_percent, validate_max_100_percent};
 
-/// A selector that is there, selects something, and selects the template's own labels.
-pub(super) fn selector(spec: &At<'_>, kind: &str, errors: &mut Errors) {
+/// The selector must be set, non-empty, and match the template's labels.
+pub(super) fn validate_selector(spec: &Field<'_>, kind: &str, errors: &mut ErrorList) {
     let selector = spec.get("selector");
     if !selector.is_set() {
         if kind != "daemonset" {
             selector.required("", errors);
         }
-        // What is not there selects nothing.
-        return mismatch(spec, errors);
+        // A missing selector matches nothing.
+        return report_selector_mismatch(spec, errors);
     }
-    let parsed = metadata::readable(&selector, errors);
+    let parsed = metadata::validate_and_parse_selector(&selector, errors);
     if selector.get("matchLabels").is_empty() && selector.get("matchExpressions").is_empty() {
         selector.invalid(format!("empty selector is invalid for {kind}"), errors);
         return;
@@ -28,21 +29,21 @@ pub(super) fn selector(spec: &At<'_>, kind: &str, errors: &mut Errors) {
         None if kind == "daemonset" => {}
         None if kind == "statefulset" => selector.invalid("", errors),
         None => selector.invalid("invalid label selector", errors),
-        Some(parsed) if !parsed.matches_object(spec.get("template").value) => mismatch(spec, errors),
+        Some(parsed) if !parsed.matches_object(spec.get("template").value) => report_selector_mismatch(spec, errors),
         Some(_) => {}
     }
 }
 
-fn mismatch(spec: &At<'_>, errors: &mut Errors) {
+fn report_selector_mismatch(spec: &Field<'_>, errors: &mut ErrorList) {
     let labels = spec.at("template.metadata.labels");
     let value = if labels.is_set() { labels.value.clone() } else { json!({}) };
     errors.push(FieldError::invalid(&labels.path, value, "`selector` does not match template `labels`"));
 }
 
-/// A template of pods that run for ever. `kind` is what upstream calls their maker.
-pub(super) fn template(spec: &At<'_>, kind: &str, errors: &mut Errors) {
+/// Validates the template of long-running pods. `kind` is the owner's name in upstream's message.
+pub(super) fn validate_template(spec: &Field<'_>, kind: &str, errors: &mut ErrorList) {
     let template = spec.get("template");
-    pod::template(&template, errors);
+    pod::validate_template(&template, errors);
     let policy = template.at("spec.restartPolicy");
     if !policy.is_empty() && policy.text() != "Always" {
         errors.push(FieldError::not_supported(&policy.path, policy.text(), &["Always"]));
@@ -53,20 +54,20 @@ pub(super) fn template(spec: &At<'_>, kind: &str, errors: &mut Errors) {
     }
 }
 
-pub(super) fn replica_set(at: &At<'_>, errors: &mut Errors) {
-    let spec = at.get("spec");
-    spec.get("replicas").not_negative(errors);
-    spec.get("minReadySeconds").not_negative(errors);
-    selector(&spec, "deployment", errors);
-    template(&spec, "ReplicaSet", errors);
+pub(super) fn validate_replica_set(object: &Field<'_>, errors: &mut ErrorList) {
+    let spec = object.get("spec");
+    spec.get("replicas").check_non_negative(errors);
+    spec.get("minReadySeconds").check_non_negative(errors);
+    validate_selector(&spec, "deployment", errors);
+    validate_template(&spec, "ReplicaSet", errors);
 }
 
-pub(super) fn replication_controller(at: &At<'_>, errors: &mut Errors) {
-    let spec = at.get("spec");
-    spec.get("minReadySeconds").not_negative(errors);
-    spec.get("replicas").not_negative(errors);
+pub(super) fn validate_replication_controller(object: &Field<'_>, errors: &mut ErrorList) {
+    let spec = object.get("spec");
+    spec.get("minReadySeconds").check_non_negative(errors);
+    spec.get("replicas").check_non_negative(errors);
     let selector = spec.get("selector");
-    selector.need(errors);
+    selector.require(errors);
     let labels = spec.at("template.metadata.labels");
     let matches = selector.entries().all(|(k, v)| labels.value.get(k) == Some(v.value));
     if !spec.get("template").is_set() {
@@ -74,13 +75,13 @@ pub(super) fn replication_controller(at: &At<'_>, errors: &mut Errors) {
         return;
     }
     if !matches {
-        mismatch(&spec, errors);
+        report_selector_mismatch(&spec, errors);
     }
-    template(&spec, "ReplicationController", errors);
+    validate_template(&spec, "ReplicationController", errors);
 }
 
-pub(super) fn stateful_set(at: &At<'_>, errors: &mut Errors) {
-    let spec = at.get("spec");
+pub(super) fn validate_stateful_set(object: &Field<'_>, errors: &mut ErrorList) {
+    let spec = object.get("spec");
     let management = spec.get("podManagementPolicy");
     match management.text() {
         "" => management.required("", errors),
@@ -93,27 +94,27 @@ pub(super) fn stateful_set(at: &At<'_>, errors: &mut Errors) {
         "" => strategy.required("", errors),
         "OnDelete" if rolling.is_set() => rolling.invalid("only allowed for updateStrategy 'RollingUpdate'", errors),
         "OnDelete" => {}
-        "RollingUpdate" => rolling.get("partition").not_negative(errors),
+        "RollingUpdate" => rolling.get("partition").check_non_negative(errors),
         _ => strategy.invalid("must be 'RollingUpdate' or 'OnDelete'", errors),
     }
     for key in ["whenDeleted", "whenScaled"] {
-        spec.get("persistentVolumeClaimRetentionPolicy").get(key).one_of(&["Retain", "Delete"], errors);
+        spec.get("persistentVolumeClaimRetentionPolicy").get(key).check_one_of_if_set(&["Retain", "Delete"], errors);
     }
-    spec.get("replicas").not_negative(errors);
-    spec.get("minReadySeconds").not_negative(errors);
-    spec.at("ordinals.start").not_negative(errors);
-    selector(&spec, "statefulset", errors);
-    // Containers mount what the claims give as they mount the template's own volumes; a claim goes before a volume of its name.
-    let mut whole = with_claims(&spec);
-    // Pods are called by the set, whatever their template says.
+    spec.get("replicas").check_non_negative(errors);
+    spec.get("minReadySeconds").check_non_negative(errors);
+    spec.at("ordinals.start").check_non_negative(errors);
+    validate_selector(&spec, "statefulset", errors);
+    // Containers can mount claim templates like volumes. A claim replaces a volume of the same name.
+    let mut whole = with_claim_volumes(&spec);
+    // The controller overwrites the hostname and subdomain, so the template's are not validated.
     for key in ["hostname", "subdomain"] {
         remove(&mut whole, &format!("template.spec.{key}"));
     }
-    template(&At { value: &whole, path: spec.path }, "StatefulSet", errors);
+    validate_template(&Field { value: &whole, path: spec.path }, "StatefulSet", errors);
 }
 
 /// The spec with a volume in its template for each of its claims.
-fn with_claims(spec: &At<'_>) -> Value {
+fn with_claim_volumes(spec: &Field<'_>) -> Value {
     let mut whole = spec.value.clone();
     let mut taken = HashSet::new();
     let names = spec.get("volumeClaimTemplates").items().map(|claim| claim.at("metadata.name").text());
@@ -129,48 +130,48 @@ fn with_claims(spec: &At<'_>) -> Value {
     whole
 }
 
-/// What a new set must keep to, and older ones need not have: its pods' names are made of its own, and so are their claims.
-pub(super) fn new_stateful_set(at: &At<'_>, errors: &mut Errors) {
-    let spec = at.get("spec");
-    spec.get("serviceName").maybe_named(names::dns1123_label, errors);
+/// Validates the service name and claim templates of a new StatefulSet. Existing ones can predate these checks.
+pub(super) fn validate_new_stateful_set(object: &Field<'_>, errors: &mut ErrorList) {
+    let spec = object.get("spec");
+    spec.get("serviceName").check_format_if_set(names::dns1123_label, errors);
     for claim in spec.get("volumeClaimTemplates").items() {
-        volume::claim::spec(&claim.get("spec"), errors);
+        volume::claim::validate_spec(&claim.get("spec"), errors);
     }
 }
 
-const TEMPLATES: &str = "deprecated.daemonset.template.generation";
+const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
-/// The templates that a DaemonSet has had are counted in an annotation, which is the server's to write.
-pub(super) fn count_templates(new: &mut Value, old: Option<&Value>) {
-    let count = |of: &Value| get(of, "metadata.annotations")?.get(TEMPLATES)?.as_str()?.parse::<i64>().ok();
-    let before = count(old.unwrap_or(new)).unwrap_or(1).max(1);
+/// Maintains the annotation that counts the changes of a DaemonSet's template.
+pub(super) fn update_template_generation(new: &mut Value, old: Option<&Value>) {
+    let count = |of: &Value| get(of, "metadata.annotations")?.get(TEMPLATE_GENERATION)?.as_str()?.parse::<i64>().ok();
+    let earlier = count(old.unwrap_or(new)).unwrap_or(1).max(1);
     let changed = old.is_some_and(|old| {
-        let [now, then] = [&*new, old].map(|of| get(of, "spec.template").unwrap_or(&Value::Null));
-        !same(now, then)
+        let [current, previous] = [&*new, old].map(|of| get(of, "spec.template").unwrap_or(&Value::Null));
+        !semantic_eq(current, previous)
     });
-    let count = before.saturating_add(i64::from(changed));
-    if let Some(notes) = ensure_object(new, "metadata.annotations") {
-        notes.insert(TEMPLATES.to_owned(), count.to_string().into());
+    let count = earlier.saturating_add(i64::from(changed));
+    if let Some(annotations) = ensure_object(new, "metadata.annotations") {
+        annotations.insert(TEMPLATE_GENERATION.to_owned(), count.to_string().into());
     }
 }
 
-pub(super) fn daemon_set(at: &At<'_>, errors: &mut Errors) {
-    let spec = at.get("spec");
-    selector(&spec, "daemonset", errors);
-    template(&spec, "DaemonSet", errors);
-    spec.get("minReadySeconds").not_negative(errors);
-    spec.get("revisionHistoryLimit").not_negative(errors);
+pub(super) fn validate_daemon_set(object: &Field<'_>, errors: &mut ErrorList) {
+    let spec = object.get("spec");
+    validate_selector(&spec, "daemonset", errors);
+    validate_template(&spec, "DaemonSet", errors);
+    spec.get("minReadySeconds").check_non_negative(errors);
+    spec.get("revisionHistoryLimit").check_non_negative(errors);
     let strategy = spec.get("updateStrategy");
     match strategy.get("type").text() {
         "OnDelete" => {}
         "RollingUpdate" if !strategy.get("rollingUpdate").is_set() => strategy.get("rollingUpdate").required("", errors),
         "RollingUpdate" => {
             let (unavailable, surge) = (strategy.at("rollingUpdate.maxUnavailable"), strategy.at("rollingUpdate.maxSurge"));
-            for at in [&unavailable, &surge] {
-                not_negative_int_or_percent(at, errors);
-                at_most_all(at, errors);
+            for object in [&unavailable, &surge] {
+                validate_int_or_percent(object, errors);
+                validate_max_100_percent(object, errors);
             }
-            let number = |at: &At<'_>| int_or_percent(at.value).map_or(0, |(n, _)| n);
+            let number = |object: &Field<'_>| int_or_percent(object.value).map_or(0, |(n, _)| n);
             match (number(&unavailable) != 0, number(&surge) != 0) {
                 (true, true) => surge.invalid("may not be set when maxUnavailable is non-zero", errors),
                 (false, false) => unavailable.required("cannot be 0 when maxSurge is 0", errors),
@@ -181,22 +182,22 @@ pub(super) fn daemon_set(at: &At<'_>, errors: &mut Errors) {
     }
 }
 
-pub(super) fn controller_revision(at: &At<'_>, errors: &mut Errors) {
-    let data = at.get("data");
+pub(super) fn validate_controller_revision(object: &Field<'_>, errors: &mut ErrorList) {
+    let data = object.get("data");
     match data.value {
         Value::Object(_) => {}
         Value::Null => data.required("data is mandatory", errors),
         _ => data.required("data must be a valid JSON object", errors),
     }
-    at.get("revision").not_negative(errors);
+    object.get("revision").check_non_negative(errors);
 }
 
 const STATEFUL_UPDATE: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
 
-/// What may not change in kinds of the apps group.
-pub(super) fn change(kind: &str, at: &At<'_>, before: &At<'_>, errors: &mut Errors) {
+/// Validates the immutable fields of the `apps` kinds.
+pub(super) fn validate_update(kind: &str, object: &Field<'_>, old_object: &Field<'_>, errors: &mut ErrorList) {
     match kind {
-        "Deployment" | "ReplicaSet" | "DaemonSet" => at.at("spec.selector").unchanged(&before.at("spec.selector"), errors),
+        "Deployment" | "ReplicaSet" | "DaemonSet" => object.at("spec.selector").check_immutable(&old_object.at("spec.selector"), errors),
         "StatefulSet" => {
             let may = [
                 "replicas",
@@ -207,20 +208,20 @@ pub(super) fn change(kind: &str, at: &At<'_>, before: &At<'_>, errors: &mut Erro
                 "persistentVolumeClaimRetentionPolicy",
                 "minReadySeconds",
             ];
-            let (spec, then) = (at.get("spec"), before.get("spec"));
-            let keys = spec.map().into_iter().chain(then.map()).flat_map(serde_json::Map::keys);
-            let fixed = keys.filter(|k| !may.contains(&k.as_str())).all(|k| same(spec.get(k).value, then.get(k).value));
+            let (spec, old_spec) = (object.get("spec"), old_object.get("spec"));
+            let keys = spec.map().into_iter().chain(old_spec.map()).flat_map(serde_json::Map::keys);
+            let fixed = keys.filter(|k| !may.contains(&k.as_str())).all(|k| semantic_eq(spec.get(k).value, old_spec.get(k).value));
             if !fixed {
                 spec.forbidden(STATEFUL_UPDATE, errors);
             }
         }
-        "ControllerRevision" => at.get("data").unchanged(&before.get("data"), errors),
+        "ControllerRevision" => object.get("data").check_immutable(&old_object.get("data"), errors),
         _ => {}
     }
 }
 
-/// What is told of kinds that keep pods running: no number is negative, and no part is more than the whole.
-pub(super) fn status(kind: &str, status: &At<'_>, before: &At<'_>, errors: &mut Errors) {
+/// Validates a workload's status: no count is negative or exceeds the total.
+pub(super) fn validate_status(kind: &str, status: &Field<'_>, old_status: &Field<'_>, errors: &mut ErrorList) {
     const COUNTS: [&str; 16] = [
         "replicas",
         "updatedReplicas",
@@ -239,7 +240,7 @@ pub(super) fn status(kind: &str, status: &At<'_>, before: &At<'_>, errors: &mut 
         "numberAvailable",
         "numberUnavailable",
     ];
-    COUNTS.iter().for_each(|key| status.get(key).not_negative(errors));
+    COUNTS.iter().for_each(|key| status.get(key).check_non_negative(errors));
     let number = |key: &str| status.get(key).int().unwrap_or(0);
     let own: &[&str] = match kind {
         "Deployment" => &["updatedReplicas"],
@@ -248,17 +249,17 @@ pub(super) fn status(kind: &str, status: &At<'_>, before: &At<'_>, errors: &mut 
     };
     for key in own.iter().copied().chain(["readyReplicas", "availableReplicas"]) {
         if number(key) > number("replicas") {
-            status.get(key).invalid_as(number(key), "cannot be greater than status.replicas", errors);
+            status.get(key).invalid_with_value(number(key), "cannot be greater than status.replicas", errors);
         }
     }
     if number("availableReplicas") > number("readyReplicas") {
-        let words =
+        let message =
             if kind == "StatefulSet" { "cannot be greater than status.readyReplicas" } else { "cannot be greater than readyReplicas" };
-        status.get("availableReplicas").invalid_as(number("availableReplicas"), words, errors);
+        status.get("availableReplicas").invalid_with_value(number("availableReplicas"), message, errors);
     }
-    let (collisions, collisions_before) = (status.get("collisionCount"), before.get("collisionCount"));
-    if collisions_before.int().is_some_and(|before| collisions.int().unwrap_or(0) < before) {
+    let (collisions, collisions_before) = (status.get("collisionCount"), old_status.get("collisionCount"));
+    if collisions_before.int().is_some_and(|old_status| collisions.int().unwrap_or(0) < old_status) {
         collisions.invalid("cannot be decremented", errors);
     }
-    collisions.not_negative(errors);
+    collisions.check_non_negative(errors);
 }

@@ -1,33 +1,34 @@
-//! The types of custom kinds. Version 3 can say all that their schemas do. Version 2 cannot, and kubectl checks a `List` by it before any server sees
-//! that: so it says nothing where it would refuse what the server takes.
+//! Publishes CRD schemas. OpenAPI v3 can express all of them, but v2 cannot. kubectl validates a `List` against v2 on the client, so the v2
+//! schema drops every constraint that would reject a valid object.
 
 use serde_json::{Map, Value, json};
 
-use super::paths::Dialect;
-use super::{list_of, named_kind, rewrite};
+use super::paths::OpenApiVersion;
+use super::{gvk_extension, list_of, rewrite};
 use crate::Resource;
-use crate::custom::each;
+use crate::custom::visit_schemas;
 
 pub(super) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
-const OPEN: &str = "x-kubernetes-preserve-unknown-fields";
+const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 
-/// One version of a custom kind.
+/// One version of a custom resource.
 #[derive(Clone, Copy)]
+// RENAME: CustomResourceVersion
 pub struct Custom<'a> {
-    /// Its names.
+    /// The resource's names.
     pub resource: &'a Resource,
     /// The kind of its lists.
     pub list_kind: &'a str,
-    /// Its entry among the `versions` of its definition.
+    /// Its entry in the CRD's `spec.versions`.
     pub version: &'a Value,
 }
 
 impl Custom<'_> {
     /// Adds the type of its objects and that of their lists.
-    pub(super) fn add(self, types: &mut Map<String, Value>, dialect: Dialect) {
-        let mut list = rewrite(&list_of(self.resource, self.list_kind), dialect);
-        let mut object = published(self.version["schema"]["openAPIV3Schema"].clone(), dialect);
-        object["x-kubernetes-group-version-kind"] = named_kind(self.resource, &self.resource.kind);
+    pub(super) fn add(self, types: &mut Map<String, Value>, openapi: OpenApiVersion) {
+        let mut list = rewrite(&list_of(self.resource, self.list_kind), openapi);
+        let mut object = published(self.version["schema"]["openAPIV3Schema"].clone(), openapi);
+        object["x-kubernetes-group-version-kind"] = gvk_extension(self.resource, &self.resource.kind);
         let selectable = self.version["selectableFields"].as_array().into_iter().flatten().filter_map(|one| one["jsonPath"].as_str());
         let selectable: Value = selectable.map(|path| json!({"fieldPath": path.trim_start_matches('.')})).collect();
         if selectable.get(0).is_some() {
@@ -39,39 +40,40 @@ impl Custom<'_> {
     }
 }
 
-fn published(mut schema: Value, dialect: Dialect) -> Value {
-    let has_fields = |schema: &Value| dialect == Dialect::V3 || schema[OPEN] != true;
+fn published(mut schema: Value, openapi: OpenApiVersion) -> Value {
+    let has_fields = |schema: &Value| openapi == OpenApiVersion::V3 || schema[PRESERVE_UNKNOWN] != true;
     if !schema.is_object() || !has_fields(&schema) {
         return json!({"type": "object"});
     }
-    if dialect == Dialect::V2 {
-        each(&mut schema, &require_no_nulls);
+    if openapi == OpenApiVersion::V2 {
+        visit_schemas(&mut schema, &require_no_nulls);
     }
-    each(&mut schema, &|schema: &mut Value| {
+    visit_schemas(&mut schema, &|schema: &mut Value| {
         remove(schema, &["example", "externalDocs"]);
-        match dialect {
-            Dialect::V2 => loosen(schema),
-            Dialect::V3 => spell_out_int_or_string(schema),
+        match openapi {
+            OpenApiVersion::V2 => downgrade_to_v2(schema),
+            OpenApiVersion::V3 => spell_out_int_or_string(schema),
         }
         if schema["x-kubernetes-embedded-resource"] == true && has_fields(schema) {
-            add_own_fields(schema, dialect);
+            add_type_and_object_meta(schema, openapi);
             let mut required = schema["required"].as_array().cloned().unwrap_or_default();
             required.retain(|field| field != "kind" && field != "apiVersion");
             schema["required"] = required.into_iter().chain(["kind", "apiVersion"].map(Value::from)).collect();
         }
     });
-    add_own_fields(&mut schema, dialect);
+    add_type_and_object_meta(&mut schema, openapi);
     schema
 }
 
-fn add_own_fields(schema: &mut Value, dialect: Dialect) {
+fn add_type_and_object_meta(schema: &mut Value, openapi: OpenApiVersion) {
     let fields = &mut schema["properties"];
-    fields["apiVersion"] = json!({"description": "The group and version in which this object is written.", "type": "string"});
-    fields["kind"] = json!({"description": "What this object is, in CamelCase. It never changes.", "type": "string"});
-    fields["metadata"] = rewrite(&json!({"description": "Its name, labels and what else all objects have.", "$ref": OBJECT_META}), dialect);
+    fields["apiVersion"] = json!({"description": "The API group and version of this object.", "type": "string"});
+    fields["kind"] = json!({"description": "The kind of this object, in CamelCase. It is immutable.", "type": "string"});
+    fields["metadata"] =
+        rewrite(&json!({"description": "The standard object metadata, such as name and labels.", "$ref": OBJECT_META}), openapi);
 }
 
-/// To kubectl a field that is null is missing.
+/// Removes nullable fields from `required`, because kubectl treats a null field as missing.
 fn require_no_nulls(schema: &mut Value) {
     let Some(required) = schema["required"].as_array() else { return };
     let of = |field: &str| schema["properties"].get(field).unwrap_or(&schema["additionalProperties"]);
@@ -79,14 +81,16 @@ fn require_no_nulls(schema: &mut Value) {
     if left.is_empty() { remove(schema, &["required"]) } else { schema["required"] = left.into() }
 }
 
-fn loosen(schema: &mut Value) {
-    if schema["nullable"] == true || (schema[OPEN] == true && matches!(schema["type"].as_str(), None | Some("object" | "array"))) {
+fn downgrade_to_v2(schema: &mut Value) {
+    if schema["nullable"] == true
+        || (schema[PRESERVE_UNKNOWN] == true && matches!(schema["type"].as_str(), None | Some("object" | "array")))
+    {
         remove(schema, &["type", "items", "properties"]);
     }
     remove(schema, &["allOf", "anyOf", "oneOf", "not", "nullable", "default"]);
 }
 
-/// For readers that know none of Kubernetes' words.
+/// Adds an `anyOf` for clients that do not know `x-kubernetes-int-or-string`.
 fn spell_out_int_or_string(schema: &mut Value) {
     if schema["x-kubernetes-int-or-string"] != true {
         return;

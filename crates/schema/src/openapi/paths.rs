@@ -1,4 +1,4 @@
-//! The paths of a resource, and their operations. Generators of clients name their methods by `operationId` and sort them by `tags`.
+//! The OpenAPI paths and operations of a resource. Client generators name methods after `operationId` and group them by `tags`.
 
 use serde_json::{Map, Value, json};
 use tricorn_meta::GroupVersionKind;
@@ -12,15 +12,15 @@ pub(super) const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 pub(super) const RESOURCES: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.APIResourceList";
 pub(super) const WATCH_EVENT: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent";
 
-/// Which of the two OpenAPI versions is written.
+/// The OpenAPI version being generated.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Dialect {
+pub(super) enum OpenApiVersion {
     V2,
     V3,
 }
 
-impl Dialect {
-    /// What stands before the name of a type in a reference.
+impl OpenApiVersion {
+    /// The prefix of a `$ref`.
     pub fn prefix(self) -> &'static str {
         if self == Self::V2 { "#/definitions/" } else { "#/components/schemas/" }
     }
@@ -30,18 +30,19 @@ impl Dialect {
         json!({"$ref": format!("{}{definition}", self.prefix())})
     }
 
-    /// The answers of an operation that succeeds with one of these codes.
-    pub fn responses(self, codes: &[&str], media: &str, answer: &Value) -> Value {
+    /// The responses of an operation that succeeds with one of `codes`.
+    pub fn responses(self, codes: &[&str], media: &str, response_type: &Value) -> Value {
         let good = [("200", "OK"), ("201", "Created"), ("202", "Accepted")].into_iter().filter(|(code, _)| codes.contains(code));
         let good = good.map(|(code, description)| match self {
-            Self::V2 => (code, json!({"description": description, "schema": answer})),
-            Self::V3 => (code, json!({"description": description, "content": {media: {"schema": answer}}})),
+            Self::V2 => (code, json!({"description": description, "schema": response_type})),
+            Self::V3 => (code, json!({"description": description, "content": {media: {"schema": response_type}}})),
         });
         good.chain([("401", json!({"description": "Unauthorized"}))]).collect()
     }
 }
 
-/// The patches that there are. The last one needs to know how a type's lists are merged: kubectl sends it wherever it is offered.
+/// The patch media types. Strategic merge is last because only built-in kinds offer it: it needs merge keys, and kubectl uses it whenever
+/// it is offered.
 const PATCHES: [&str; 4] = [
     "application/apply-patch+yaml",
     "application/json-patch+json",
@@ -52,58 +53,61 @@ pub(super) const JSON: &str = "application/json";
 const DOCUMENTS: [&str; 2] = [JSON, "application/yaml"];
 
 /// Query parameters that verbs share.
-const WRITING: &str = "dryRun fieldManager fieldValidation";
-const DELETING: &str = "dryRun gracePeriodSeconds ignoreStoreReadErrorWithClusterBreakingPotential orphanDependents propagationPolicy";
-const SELECTING: &str = "continue fieldSelector labelSelector limit resourceVersion resourceVersionMatch sendInitialEvents timeoutSeconds";
+const WRITE_PARAMETERS: &str = "dryRun fieldManager fieldValidation";
+const DELETE_PARAMETERS: &str =
+    "dryRun gracePeriodSeconds ignoreStoreReadErrorWithClusterBreakingPotential orphanDependents propagationPolicy";
+const LIST_PARAMETERS: &str =
+    "continue fieldSelector labelSelector limit resourceVersion resourceVersionMatch sendInitialEvents timeoutSeconds";
 const BOOLEANS: &str = "allowWatchBookmarks follow force ignoreStoreReadErrorWithClusterBreakingPotential insecureSkipTLSVerifyBackend \
     orphanDependents previous sendInitialEvents stderr stdin stdout timestamps tty watch";
 const INTEGERS: &str = "gracePeriodSeconds limit limitBytes ports sinceSeconds tailLines timeoutSeconds";
 
-const EVERYWHERE: &str = "ForAllNamespaces";
+const ALL_NAMESPACES: &str = "ForAllNamespaces";
 
-/// One path of a resource.
+/// Builds one path of a resource.
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct PathBuilder<'a> {
     resource: &'a Resource,
-    below: Option<&'a Subresource>,
-    /// What the names of its operations end with, to tell them from those of a like path.
+    subresource: Option<&'a Subresource>,
+    /// Appended to operation ids, to distinguish them from those of a similar path.
     suffix: &'a str,
-    dialect: Dialect,
+    openapi: OpenApiVersion,
 }
 
-/// Adds the paths of a resource and of what is below its objects.
-pub(super) fn add_paths(paths: &mut Map<String, Value>, resource: &Resource, dialect: Dialect) {
-    let place = Place { resource, below: None, suffix: "", dialect };
+/// Adds the paths of a resource and its subresources.
+pub(super) fn add_paths(paths: &mut Map<String, Value>, resource: &Resource, openapi: OpenApiVersion) {
+    let builder = PathBuilder { resource, subresource: None, suffix: "", openapi };
     let (base, plural) = (group_version_path(&resource.group, &resource.version), &resource.plural);
     let scoped = format!("{}{plural}", if resource.namespaced { "namespaces/{namespace}/" } else { "" });
-    let mut add = |base: &str, of_all: &[&str], of_one: &[&str]| {
-        place.add(paths, format!("/{base}/{scoped}"), of_all);
+    let mut add = |base: &str, collection_verbs: &[&str], item_verbs: &[&str]| {
+        builder.add(paths, format!("/{base}/{scoped}"), collection_verbs);
         if resource.namespaced {
-            Place { suffix: EVERYWHERE, ..place }.add(paths, format!("/{base}/{plural}"), &of_all[..1]);
+            PathBuilder { suffix: ALL_NAMESPACES, ..builder }.add(paths, format!("/{base}/{plural}"), &collection_verbs[..1]);
         }
-        place.add(paths, format!("/{base}/{scoped}/{{name}}"), of_one);
+        builder.add(paths, format!("/{base}/{scoped}/{{name}}"), item_verbs);
     };
     add(&base, &["list", "create", "deletecollection"], &["get", "update", "patch", "delete"]);
     if resource.schema().is_some() {
         add(&format!("{base}/watch"), &["watchlist"], &["watch"]);
-        paths.entry(format!("/{base}/")).or_insert_with(|| place.discovery());
+        paths.entry(format!("/{base}/")).or_insert_with(|| builder.discovery());
     }
-    for below in &resource.subresources {
-        let (place, path) = (Place { below: Some(below), ..place }, format!("/{base}/{scoped}/{{name}}/{}", below.name));
+    for subresource in &resource.subresources {
+        let (builder, path) =
+            (PathBuilder { subresource: Some(subresource), ..builder }, format!("/{base}/{scoped}/{{name}}/{}", subresource.name));
         let verbs = ["get", "create", "update", "patch", "delete", "head", "options"];
-        if below.name == "proxy" {
-            Place { suffix: "WithPath", ..place }.add(paths, format!("{path}/{{path}}"), &verbs);
+        if subresource.name == "proxy" {
+            PathBuilder { suffix: "WithPath", ..builder }.add(paths, format!("{path}/{{path}}"), &verbs);
         }
-        place.add(paths, path, &verbs);
+        builder.add(paths, path, &verbs);
     }
 }
 
-impl Place<'_> {
-    /// Adds one path with those of `verbs` that there are.
+impl PathBuilder<'_> {
+    /// Adds a path with those of `verbs` that the resource supports.
     fn add(self, paths: &mut Map<String, Value>, path: String, verbs: &[&str]) {
-        let known = self.below.map_or(&self.resource.verbs, |below| &below.verbs);
+        let known = self.subresource.map_or(&self.resource.verbs, |subresource| &subresource.verbs);
         let is_served = |verb: &str| match verb {
-            "head" | "options" => self.name_below() == "proxy",
+            "head" | "options" => self.subresource_name() == "proxy",
             "watchlist" => self.resource.has_verb("watch"),
             _ => known.iter().any(|one| one == verb),
         };
@@ -119,14 +123,14 @@ impl Place<'_> {
         paths.insert(path, item.into());
     }
 
-    fn name_below(&self) -> &str {
-        self.below.map_or("", |below| &below.name)
+    fn subresource_name(&self) -> &str {
+        self.subresource.map_or("", |subresource| &subresource.name)
     }
 
     /// The method of a verb, and its operation.
     fn operation(self, verb: &str) -> (String, Value) {
-        let kind = self.below.map_or_else(|| self.resource.gvk(), |below| below.kind.clone());
-        let (method, deed, codes): (_, _, &[_]) = match verb {
+        let kind = self.subresource.map_or_else(|| self.resource.gvk(), |subresource| subresource.kind.clone());
+        let (method, prefix, codes): (_, _, &[_]) = match verb {
             "create" => ("post", verb, &["200", "201", "202"]),
             "update" => ("put", "replace", &["200", "201"]),
             "patch" => (verb, verb, &["200", "201"]),
@@ -140,36 +144,36 @@ impl Place<'_> {
             _ if kind.kind.ends_with("Options") && self.resource.group.is_empty() => {
                 ("connect", self.id("connect", method, ""), &codes[..1])
             }
-            "deletecollection" => (verb, self.id(deed, "collection", ""), codes),
-            "watchlist" => (verb, self.id(deed, "", "list"), codes),
-            "list" | "watch" => (verb, self.id(deed, "", ""), codes),
-            _ => (method, self.id(deed, "", ""), codes),
+            "deletecollection" => (verb, self.id(prefix, "collection", ""), codes),
+            "watchlist" => (verb, self.id(prefix, "", "list"), codes),
+            "list" | "watch" => (verb, self.id(prefix, "", ""), codes),
+            _ => (method, self.id(prefix, "", ""), codes),
         };
-        let (body, answer) = self.types(action, &kind);
+        let (body, response_type) = self.types(action, &kind);
         let parameters: Vec<Value> = self.query(verb).split_whitespace().map(|name| self.parameter(name, "query")).collect();
         let mut operation = json!({
             "tags": [self.tag()], "operationId": id, "parameters": parameters, "x-kubernetes-action": action,
             "x-kubernetes-group-version-kind": {"group": kind.group, "kind": kind.kind, "version": kind.version},
         });
-        operation["responses"] = self.dialect.responses(codes, JSON, &answer);
-        self.take(&mut operation, method, body);
+        operation["responses"] = self.openapi.responses(codes, JSON, &response_type);
+        self.set_request_body(&mut operation, method, body);
         (method.to_owned(), operation)
     }
 
     /// The path that lists the resources of this version of the group.
     fn discovery(self) -> Value {
         let id = camel_case(&["get", short_group(&self.resource.group), &self.resource.version, "APIResources"]);
-        let responses = self.dialect.responses(&["200"], JSON, &self.dialect.named(RESOURCES));
+        let responses = self.openapi.responses(&["200"], JSON, &self.openapi.named(RESOURCES));
         let mut operation = json!({"tags": [self.tag()], "operationId": id, "responses": responses});
-        self.take(&mut operation, "get", None);
+        self.set_request_body(&mut operation, "get", None);
         json!({"get": operation})
     }
 
-    /// Says what an operation is sent.
-    fn take(self, operation: &mut Value, method: &str, body: Option<Value>) {
+    /// Adds the request body and its media types.
+    fn set_request_body(self, operation: &mut Value, method: &str, body: Option<Value>) {
         let patches = if self.resource.schema().is_some() { &PATCHES[..] } else { &PATCHES[..3] };
         let (media, required) = (if method == "patch" { patches } else { &DOCUMENTS[..] }, method != "delete");
-        if self.dialect == Dialect::V2 {
+        if self.openapi == OpenApiVersion::V2 {
             (operation["consumes"], operation["produces"]) = (json!(media), json!(DOCUMENTS));
             if let Some(parameters) = operation.get_mut("parameters").and_then(Value::as_array_mut) {
                 parameters.extend(body.map(|schema| json!({"in": "body", "name": "body", "required": required, "schema": schema})));
@@ -182,12 +186,12 @@ impl Place<'_> {
         }
     }
 
-    /// The types of what is sent, if anything is, and of the answer.
+    /// The schemas of the request body, if any, and of the response.
     fn types(self, action: &str, kind: &GroupVersionKind) -> (Option<Value>, Value) {
-        let named = |definition: &str| self.dialect.named(definition);
+        let named = |definition: &str| self.openapi.named(definition);
         let is_own = *kind == self.resource.gvk();
         let own = if is_own { self.resource.definition.clone() } else { definition_name(&kind.group, &kind.version, &kind.kind) };
-        match (action, self.name_below()) {
+        match (action, self.subresource_name()) {
             ("connect", _) | (_, "log") => (None, json!({"type": "string"})),
             ("list", _) => (None, named(&format!("{own}List"))),
             ("post" | "put", _) => (Some(named(&own)), named(&own)),
@@ -201,7 +205,7 @@ impl Place<'_> {
 
     /// The query parameters that a verb understands.
     fn query(self, verb: &str) -> String {
-        match (verb, self.name_below()) {
+        match (verb, self.subresource_name()) {
             (_, "attach") => "container stderr stdin stdout tty".to_owned(),
             (_, "exec") => "command container stderr stdin stdout tty".to_owned(),
             (_, "portforward") => "ports".to_owned(),
@@ -210,42 +214,52 @@ impl Place<'_> {
                 "container follow insecureSkipTLSVerifyBackend limitBytes pretty previous sinceSeconds stream tailLines timestamps"
                     .to_owned()
             }
-            ("create" | "update", _) => format!("{WRITING} pretty"),
-            ("patch", _) => format!("{WRITING} force pretty"),
-            ("delete", _) => format!("{DELETING} pretty"),
-            ("deletecollection", _) => format!("{SELECTING} {DELETING} pretty"),
-            ("list" | "watch" | "watchlist", _) => format!("allowWatchBookmarks {SELECTING} watch pretty"),
+            ("create" | "update", _) => format!("{WRITE_PARAMETERS} pretty"),
+            ("patch", _) => format!("{WRITE_PARAMETERS} force pretty"),
+            ("delete", _) => format!("{DELETE_PARAMETERS} pretty"),
+            ("deletecollection", _) => format!("{LIST_PARAMETERS} {DELETE_PARAMETERS} pretty"),
+            ("list" | "watch" | "watchlist", _) => format!("allowWatchBookmarks {LIST_PARAMETERS} watch pretty"),
             _ => "pretty".to_owned(),
         }
     }
 
-    fn parameter(self, name: &str, place: &str) -> Value {
+    fn parameter(self, name: &str, builder: &str) -> Value {
         let typed = [(BOOLEANS, "boolean"), (INTEGERS, "integer")].into_iter().find(|(names, _)| names.split(' ').any(|one| one == name));
         let kind = typed.map_or("string", |(_, kind)| kind);
-        let mut parameter = match self.dialect {
-            Dialect::V2 => json!({"name": name, "in": place, "type": kind, "uniqueItems": true}),
-            Dialect::V3 => json!({"name": name, "in": place, "schema": {"type": kind, "uniqueItems": true}}),
+        let mut parameter = match self.openapi {
+            OpenApiVersion::V2 => json!({"name": name, "in": builder, "type": kind, "uniqueItems": true}),
+            OpenApiVersion::V3 => json!({"name": name, "in": builder, "schema": {"type": kind, "uniqueItems": true}}),
         };
-        if place == "path" {
+        if builder == "path" {
             parameter["required"] = json!(true);
         }
         parameter
     }
 
-    /// `rbacAuthorization_v1`.
+    /// The operation tag, such as `rbacAuthorization_v1`.
     fn tag(self) -> String {
         format!("{}_{}", camel_case(&[short_group(&self.resource.group)]), self.resource.version)
     }
 
-    /// `deleteAppsV1CollectionNamespacedDeployment`.
-    fn id(self, deed: &str, how: &str, form: &str) -> String {
+    /// The operation id, such as `deleteAppsV1CollectionNamespacedDeployment`.
+    fn id(self, prefix: &str, qualifier: &str, form: &str) -> String {
         let Resource { version, kind, namespaced, .. } = self.resource;
-        let scope = if *namespaced && self.suffix != EVERYWHERE { "Namespaced" } else { "" };
-        camel_case(&[deed, short_group(&self.resource.group), version, how, scope, kind, self.name_below(), form, self.suffix])
+        let scope = if *namespaced && self.suffix != ALL_NAMESPACES { "Namespaced" } else { "" };
+        camel_case(&[
+            prefix,
+            short_group(&self.resource.group),
+            version,
+            qualifier,
+            scope,
+            kind,
+            self.subresource_name(),
+            form,
+            self.suffix,
+        ])
     }
 }
 
-/// What stands for a group in names.
+/// The short name of a group in tags and operation ids.
 pub(super) fn short_group(group: &str) -> &str {
     if group.is_empty() { "core" } else { group.trim_end_matches(".k8s.io") }
 }

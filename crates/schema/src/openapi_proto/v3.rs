@@ -1,5 +1,5 @@
-//! The v3 documents (`application/com.github.proto-openapi.spec.v3.v1.0+protobuf`), in which kubectl looks for what a patch understands.
-//! The fields are those of gnostic's `openapiv3/OpenAPIv3.proto`.
+//! Encodes v3 documents (`application/com.github.proto-openapi.spec.v3.v1.0+protobuf`), which kubectl reads to see what a patch supports.
+//! Field numbers are those of gnostic's `openapiv3/OpenAPIv3.proto`.
 
 use serde_json::Value;
 
@@ -59,7 +59,7 @@ fn operation(out: &mut Message, of: &Value) {
     out.extensions(13, of.as_object());
 }
 
-/// What is sent, by its media type.
+/// Writes the schemas of a body by media type.
 fn content(out: &mut Message, field: u32, of: &Value) {
     if of.get("content").is_some() {
         out.message(field, |types| {
@@ -143,7 +143,7 @@ fn schema(out: &mut Message, value: &Value) {
         Some(number @ Value::Number(_)) => out.message(33, |m| m.number(1, Some(number))),
         Some(Value::Bool(flag)) => out.message(33, |m| m.choice(2, *flag)),
         Some(Value::String(text)) => out.message(33, |m| m.raw(3, text.as_bytes())),
-        // The others have no form: it is only said that there is a default.
+        // gnostic cannot represent other defaults, so only their presence is written.
         Some(_) => out.message(33, |_| {}),
         None => {}
     }

@@ -10,14 +10,14 @@ use proptest::test_runner::{RngAlgorithm, TestRng};
 use prost::Message as _;
 use serde_json::{Map, Value, json};
 
-use super::table::{Form, Message, Shape, Type, table};
+use super::table::{Cardinality, Form, Message, Type, table};
 use super::{around_items, decode, encode, encode_raw, open_item, seal, write_event};
 use crate::{Kind, Node, catalog, definitions};
 
-/// Draws values.
-struct Dice(TestRng);
+/// Generates random values.
+struct Generator(TestRng);
 
-impl Dice {
+impl Generator {
     fn new(seed: u8) -> Self {
         Self(TestRng::from_seed(RngAlgorithm::ChaCha, &[seed; 32]))
     }
@@ -30,10 +30,10 @@ impl Dice {
         (0..=self.below(6)).map(|_| ['a', 'Z', '0', '-', '/', 'é', '"', '\n'][self.below(8) as usize]).collect()
     }
 
-    /// An object with about a third of its fields, so many levels deep.
+    /// An object with about a third of its fields set, at most `depth` levels deep.
     fn object(&mut self, message: &Message, depth: u32, out: &mut Map<String, Value>) {
         for field in message.fields() {
-            if field.shape == Shape::Inline {
+            if field.cardinality == Cardinality::Inline {
                 if let Type::Message(at) = field.of {
                     self.object(table().message(at).unwrap(), depth, out);
                 }
@@ -42,11 +42,11 @@ impl Dice {
             if self.below(3) > 0 {
                 continue;
             }
-            let value = match field.shape {
-                Shape::List => Some((0..=self.below(3)).filter_map(|_| self.value(field.of, depth)).collect::<Vec<_>>())
+            let value = match field.cardinality {
+                Cardinality::List => Some((0..=self.below(3)).filter_map(|_| self.value(field.of, depth)).collect::<Vec<_>>())
                     .filter(|items| !items.is_empty())
                     .map(Value::Array),
-                Shape::Map => {
+                Cardinality::Map => {
                     let entries: Map<String, Value> =
                         (0..=self.below(3)).filter_map(|_| Some((self.word(), self.value(field.of, depth)?))).collect();
                     (!entries.is_empty()).then_some(Value::Object(entries))
@@ -59,7 +59,7 @@ impl Dice {
         }
     }
 
-    /// A value that is not zero: zeros may be left out.
+    /// A non-zero value, because zeros can be omitted.
     fn value(&mut self, of: Type, depth: u32) -> Option<Value> {
         Some(match of {
             Type::String => json!(self.word()),
@@ -82,7 +82,7 @@ impl Dice {
                             return None;
                         }
                         let value = self.value(field.of, depth.saturating_sub(1))?;
-                        if field.shape == Shape::List { json!([value]) } else { value }
+                        if field.cardinality == Cardinality::List { json!([value]) } else { value }
                     }
                     Form::Object => {
                         let mut inner = Map::new();
@@ -99,26 +99,26 @@ impl Dice {
 }
 
 #[test]
-fn every_kind_comes_back_as_it_was() {
+fn every_kind_round_trips() {
     for seed in 0..40 {
-        let mut dice = Dice::new(seed);
+        let mut generator = Generator::new(seed);
         for resource in catalog().resources() {
             let message = table().kind(&resource.api_version(), &resource.kind).unwrap();
             let mut object = Map::new();
             object.insert("apiVersion".to_owned(), json!(resource.api_version()));
             object.insert("kind".to_owned(), json!(resource.kind));
-            dice.object(message, 7, &mut object);
+            generator.object(message, 7, &mut object);
             let object = Value::Object(object);
             let body = encode(&object).unwrap();
             let back = decode(&body).unwrap();
             assert_eq!(back, object, "{}", resource.kind);
-            // The order of an object's fields is not part of it.
+            // The order of fields does not affect the encoding.
             assert_eq!(encode(&back).unwrap(), body, "{}", resource.kind);
         }
     }
 }
 
-/// What a client that knows the type sees.
+/// Encodes `object` and decodes it with a typed client's message.
 fn read<T: prost::Message + Default>(object: &Value) -> T {
     let body = encode(object).unwrap();
     let unknown = Unknown::decode(body.strip_prefix(b"k8s\0").unwrap()).unwrap();
@@ -137,7 +137,7 @@ fn embedded_json_is_escaped_as_go_escapes_it() {
 }
 
 #[test]
-fn a_pod_is_what_clients_know_it_as() {
+fn pod_decodes_with_the_typed_message() {
     let pod: core::v1::Pod = read(&json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": "p", "creationTimestamp": "2026-01-02T03:04:05Z", "labels": {"b": "2", "a": "1"}, "generation": 3,
@@ -175,7 +175,7 @@ fn a_pod_is_what_clients_know_it_as() {
 }
 
 #[test]
-fn schemas_of_definitions_keep_their_forms() {
+fn crd_schema_unions_are_encoded() {
     let definition: crd::CustomResourceDefinition = read(&json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "spec": {"versions": [{"name": "v1", "schema": {"openAPIV3Schema": {
@@ -195,7 +195,7 @@ fn schemas_of_definitions_keep_their_forms() {
 }
 
 #[test]
-fn what_is_answered_beside_objects_has_messages_too() {
+fn status_and_discovery_responses_are_encoded() {
     let status: meta::Status = read(&json!({
         "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "message": "m", "reason": "Invalid", "code": 422,
         "details": {"name": "web", "retryAfterSeconds": 3, "causes": [{"reason": "r", "message": "m", "field": "f"}]},
@@ -222,18 +222,18 @@ fn what_is_answered_beside_objects_has_messages_too() {
 }
 
 #[test]
-fn lists_and_events_are_put_around_what_is_there() {
+fn lists_and_watch_events_wrap_encoded_items() {
     let items: Vec<Vec<u8>> = ["a", "b"]
         .iter()
         .map(|name| encode_raw(&json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}})).unwrap())
         .collect();
     let metadata = json!({"resourceVersion": "7", "continue": "c", "remainingItemCount": 300});
-    let [mut body, behind] = around_items("apps/v1", "DeploymentList", &metadata, items.iter().map(Vec::len)).unwrap();
+    let [mut body, suffix] = around_items("apps/v1", "DeploymentList", &metadata, items.iter().map(Vec::len)).unwrap();
     for item in &items {
         open_item(item.len(), &mut body);
         body.extend(item);
     }
-    body.extend(behind);
+    body.extend(suffix);
     let unknown = Unknown::decode(&body[4..]).unwrap();
     assert_eq!(unknown.type_meta.unwrap().kind.as_deref(), Some("DeploymentList"));
     let list = apps::v1::DeploymentList::decode(unknown.raw.unwrap().as_slice()).unwrap();
@@ -258,7 +258,7 @@ fn lists_and_events_are_put_around_what_is_there() {
 }
 
 #[test]
-fn long_messages_have_long_lengths() {
+fn long_messages_get_multi_byte_lengths() {
     for length in [0, 126, 127, 128, 200, 16_383, 16_384, 70_000] {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"k": "x".repeat(length)}});
         assert_eq!(decode(&encode(&object).unwrap()).unwrap(), object, "{length}");
@@ -266,15 +266,15 @@ fn long_messages_have_long_lengths() {
 }
 
 #[test]
-fn what_does_not_fit_is_said_by_name() {
+fn encode_errors_name_the_field() {
     let pod = |spec: Value| json!({"apiVersion": "v1", "kind": "Pod", "spec": spec});
     let cases = [
         (pod(json!([])), "Pod.spec: an object is expected"),
-        (pod(json!({"nodeName": 1})), "PodSpec.nodeName: a text is expected"),
+        (pod(json!({"nodeName": 1})), "PodSpec.nodeName: a string is expected"),
         (pod(json!({"containers": {}})), "PodSpec.containers: a list is expected"),
         (pod(json!({"nodeSelector": []})), "PodSpec.nodeSelector: a map is expected"),
         (pod(json!({"priority": 1_i64 << 40})), "PodSpec.priority: the number is out of range"),
-        (pod(json!({"priority": 1.5})), "PodSpec.priority: a whole number is expected"),
+        (pod(json!({"priority": 1.5})), "PodSpec.priority: an integer is expected"),
         (pod(json!({"hostNetwork": "yes"})), "PodSpec.hostNetwork: a boolean is expected"),
         (json!({"apiVersion": "v1", "kind": "Secret", "data": {"a": "*"}}), "Secret.data: base64 is expected"),
         (
@@ -295,7 +295,7 @@ fn what_does_not_fit_is_said_by_name() {
 fn names_of(message: &Message, out: &mut Vec<&'static str>) {
     for field in message.fields() {
         match field.of {
-            Type::Message(at) if field.shape == Shape::Inline => names_of(table().message(at).unwrap(), out),
+            Type::Message(at) if field.cardinality == Cardinality::Inline => names_of(table().message(at).unwrap(), out),
             _ => out.push(field.name),
         }
     }
@@ -322,8 +322,8 @@ proptest! {
         for (at, resource) in catalog().resources().enumerate() {
             let message = table().kind(&resource.api_version(), &resource.kind).unwrap();
             let mut object = json!({"apiVersion": resource.api_version(), "kind": resource.kind});
-            for (field, place) in message.fields().iter().zip(0usize..) {
-                let draw = seed.rotate_left((at + place) as u32 % 64) as usize;
+            for (field, context) in message.fields().iter().zip(0usize..) {
+                let draw = seed.rotate_left((at + context) as u32 % 64) as usize;
                 object[field.name] = values[draw % values.len()].clone();
             }
             let _ = encode(&object);

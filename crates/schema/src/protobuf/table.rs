@@ -1,4 +1,4 @@
-//! The messages: which tag is which field of the JSON, and of what type. Read from `tables/protobuf`, which `cargo xtask schema-tables`
+//! The protobuf message definitions: the JSON name and type of each tag. Parsed from `tables/protobuf`, which `cargo xtask schema-tables`
 //! generates.
 
 use std::collections::HashMap;
@@ -11,11 +11,11 @@ use crate::catalog::definition_name;
 pub(super) enum Form {
     /// As an object of its fields.
     Object,
-    /// As the value of the last of its fields that is there: Go types that write themselves as something simpler.
+    /// As the value of its last present field, for Go types with custom JSON marshalling.
     Bare,
-    /// `{1: seconds, 2: nanos}`, as text of whole seconds.
+    /// `{1: seconds, 2: nanos}`, as a timestamp with whole seconds.
     Time,
-    /// The same, with microseconds.
+    /// Like `Time`, with microseconds.
     MicroTime,
     /// `{1: which, 2: number, 3: text}`.
     IntOrString,
@@ -33,13 +33,13 @@ pub(super) enum Type {
     Int32,
     Int64,
     Double,
-    /// By its place in the table.
+    /// An index into the table.
     Message(usize),
 }
 
-/// How often a value is there, and where it goes.
+/// Whether a field is singular, repeated, a map or inlined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shape {
+pub(super) enum Cardinality {
     One,
     List,
     Map,
@@ -51,9 +51,9 @@ pub(super) enum Shape {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Field {
     pub(super) tag: u32,
-    /// What JSON calls it.
+    /// The JSON name.
     pub(super) name: &'static str,
-    pub(super) shape: Shape,
+    pub(super) cardinality: Cardinality,
     pub(super) of: Type,
     /// Whether JSON leaves it out when it is empty, false or 0.
     pub(super) omit_zero: bool,
@@ -62,10 +62,10 @@ pub(super) struct Field {
 /// One type of message.
 #[derive(Debug)]
 pub(super) struct Message {
-    /// As OpenAPI calls it.
+    /// The OpenAPI definition name.
     pub(super) name: &'static str,
     pub(super) form: Form,
-    /// By tag.
+    /// Sorted by tag.
     fields: Box<[Field]>,
 }
 
@@ -84,8 +84,8 @@ impl Message {
     }
 }
 
-/// What is answered in the place of objects; none of it is ever a request's body.
-const BESIDE_OBJECTS: [&str; 7] =
+/// Meta kinds that occur in responses but never in requests.
+const RESPONSE_ONLY_KINDS: [&str; 7] =
     ["APIGroup", "APIGroupList", "APIResourceList", "APIVersions", "PartialObjectMetadata", "PartialObjectMetadataList", "Status"];
 
 /// All messages.
@@ -115,12 +115,12 @@ impl Table {
         whole.then_some(message)
     }
 
-    /// The message of a kind that can be an answer: an object, or what is answered in the place of one, whatever its version is.
-    pub(super) fn answer(&self, api_version: &str, kind: &str) -> Option<&Message> {
+    /// The message of a kind that can be a response: an object, or a meta kind in any version.
+    pub(super) fn response_kind(&self, api_version: &str, kind: &str) -> Option<&Message> {
         if let Some(message) = self.kind(api_version, kind) {
             return Some(message);
         }
-        if !BESIDE_OBJECTS.contains(&kind) {
+        if !RESPONSE_ONLY_KINDS.contains(&kind) {
             return None;
         }
         let name = format!("io.k8s.apimachinery.pkg.apis.meta.v1.{kind}");
@@ -141,7 +141,7 @@ impl Table {
         &self.messages
     }
 
-    /// Reads the table. Lines that cannot be read are passed over: a test shows that there are none.
+    /// Parses the table. Invalid lines are skipped, and a test checks that there are none.
     fn read(text: &'static str) -> Self {
         let lines = || text.lines().filter(|line| !line.starts_with('#'));
         let heads = || lines().filter(|line| !line.starts_with(' '));
@@ -185,16 +185,16 @@ fn read_form(word: &str) -> Form {
     }
 }
 
-/// Reads `TAG NAME TYPE`, as the head of the table explains them.
+/// Parses `TAG NAME TYPE`, as explained in the table's header.
 fn read_field(line: &'static str, package: &str, by_name: &HashMap<&str, usize>) -> Option<Field> {
     let mut words = line.split(' ');
     let (tag, name, word) = (words.next()?.parse().ok()?, words.next()?, words.next()?);
     let between = |open, close| word.strip_prefix(open).and_then(|word| word.strip_suffix(close));
-    let (shape, word) = match (between('[', ']'), between('{', '}')) {
-        (Some(word), _) => (Shape::List, word),
-        (_, Some(word)) => (Shape::Map, word),
-        _ if name == "=" => (Shape::Inline, word),
-        _ => (Shape::One, word),
+    let (cardinality, word) = match (between('[', ']'), between('{', '}')) {
+        (Some(word), _) => (Cardinality::List, word),
+        (_, Some(word)) => (Cardinality::Map, word),
+        _ if name == "=" => (Cardinality::Inline, word),
+        _ => (Cardinality::One, word),
     };
     let (word, omit_zero) = word.strip_suffix('?').map_or((word, false), |word| (word, true));
     let of = match word {
@@ -205,8 +205,8 @@ fn read_field(line: &'static str, package: &str, by_name: &HashMap<&str, usize>)
         "int32" => Type::Int32,
         "int64" => Type::Int64,
         "double" => Type::Double,
-        near if near.starts_with('.') => Type::Message(*by_name.get(format!("{package}{near}").as_str())?),
-        far => Type::Message(*by_name.get(far)?),
+        relative if relative.starts_with('.') => Type::Message(*by_name.get(format!("{package}{relative}").as_str())?),
+        absolute => Type::Message(*by_name.get(absolute)?),
     };
-    Some(Field { tag, name, shape, of, omit_zero })
+    Some(Field { tag, name, cardinality, of, omit_zero })
 }

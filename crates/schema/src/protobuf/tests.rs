@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use prost::Message;
 use serde_json::{Value, json};
 
-use super::table::{Form, Shape, Type, table};
+use super::table::{Cardinality, Form, Type, table};
 use super::{DecodeError, decode};
 use crate::{Resource, catalog, definition_name};
 
@@ -19,12 +19,12 @@ fn s(text: &str) -> Option<String> {
 
 fn body_of(api_version: &str, kind: &str, raw: Vec<u8>) -> Vec<u8> {
     let type_meta = Some(TypeMeta { api_version: s(api_version), kind: s(kind) });
-    // Go writes both of the last two, and writes them empty.
+    // Go writes the last two fields, both empty.
     let unknown = Unknown { type_meta, raw: Some(raw), content_encoding: s(""), content_type: s("") };
     [b"k8s\0".as_slice(), &unknown.encode_to_vec()].concat()
 }
 
-/// Decodes a message that is sent as a kind; without the type, which is checked here.
+/// Decodes `message` as a request body. Checks and removes `apiVersion` and `kind`.
 fn sent(api_version: &str, kind: &str, message: &impl Message) -> Value {
     let mut value = decode(&body_of(api_version, kind, message.encode_to_vec())).unwrap();
     let fields = value.as_object_mut().unwrap();
@@ -93,7 +93,7 @@ fn a_deployment_as_kubectl_sends_it() {
 }
 
 #[test]
-fn embedded_structures_are_part_of_the_object_around_them() {
+fn embedded_structs_are_inlined() {
     let volume = |name: &str, source: core::v1::VolumeSource| core::v1::Volume { name: s(name), volume_source: Some(source) };
     let config = core::v1::ConfigMapVolumeSource {
         local_object_reference: Some(core::v1::LocalObjectReference { name: s("c") }),
@@ -152,7 +152,7 @@ fn embedded_structures_are_part_of_the_object_around_them() {
 }
 
 #[test]
-fn ports_are_numbers_or_words() {
+fn ports_are_integers_or_strings() {
     let port = |number, target| core::v1::ServicePort { port: Some(number), target_port: target, node_port: Some(0), ..Default::default() };
     let spec = core::v1::ServiceSpec {
         ports: vec![port(80, number(8080)), port(81, word("web"))],
@@ -181,7 +181,7 @@ fn bytes_are_base64() {
 }
 
 #[test]
-fn moments_are_texts() {
+fn times_become_rfc3339_strings() {
     let time = Some(meta::Time { seconds: Some(1_767_323_045), nanos: Some(5) });
     let micro = Some(meta::MicroTime { seconds: Some(1_767_323_045), nanos: Some(123_456_789) });
     let event = core::v1::Event {
@@ -205,7 +205,7 @@ fn moments_are_texts() {
 }
 
 #[test]
-fn empty_texts_that_mean_something_stay() {
+fn meaningful_zero_values_are_kept() {
     let spec = core::v1::PersistentVolumeClaimSpec { storage_class_name: s(""), volume_name: s(""), ..Default::default() };
     let claim = core::v1::PersistentVolumeClaim { metadata: named("c"), spec: Some(spec), status: None };
     assert_eq!(sent("v1", "PersistentVolumeClaim", &claim)["spec"], json!({"storageClassName": ""}));
@@ -229,7 +229,7 @@ fn empty_texts_that_mean_something_stay() {
 }
 
 #[test]
-fn schemas_take_their_simpler_forms() {
+fn crd_schema_unions_are_decoded() {
     let raw = |text: &str| Some(crd::Json { raw: Some(text.as_bytes().to_vec()) });
     let leaf = || crd::JsonSchemaProps { r#type: s("string"), ..Default::default() };
     let allowed = |allows, schema: Option<crd::JsonSchemaProps>| {
@@ -271,7 +271,7 @@ fn schemas_take_their_simpler_forms() {
 }
 
 #[test]
-fn what_is_posted_beside_objects() {
+fn options_reviews_and_subresource_kinds_are_decoded() {
     let options = meta::DeleteOptions {
         grace_period_seconds: Some(0),
         propagation_policy: s("Foreground"),
@@ -312,7 +312,7 @@ fn what_is_posted_beside_objects() {
 }
 
 #[test]
-fn structures_two_levels_in_are_inlined_too() {
+fn nested_embedded_structs_are_inlined() {
     let rule = admissionregistration::v1::Rule { api_groups: vec!["apps".into()], ..Default::default() };
     let operations = admissionregistration::v1::RuleWithOperations { operations: vec!["CREATE".into()], rule: Some(rule) };
     let named_rule =
@@ -327,29 +327,29 @@ fn structures_two_levels_in_are_inlined_too() {
 }
 
 #[test]
-fn a_message_in_two_parts_is_merged_and_unknown_tags_are_passed_over() {
+fn repeated_message_is_merged_and_unknown_tags_are_skipped() {
     let part = |spec| apps::v1::Deployment { metadata: None, spec: Some(spec), status: None }.encode_to_vec();
     let first = part(apps::v1::DeploymentSpec { replicas: Some(3), min_ready_seconds: Some(7), ..Default::default() });
     let second = part(apps::v1::DeploymentSpec { paused: Some(true), min_ready_seconds: Some(0), ..Default::default() });
-    // Tag 1000 in each of the wire's forms.
+    // Tag 1000 with each wire type.
     let unknown = [&[0xc0, 0x3e, 1][..], &[0xc1, 0x3e, 0, 0, 0, 0, 0, 0, 0, 0], &[0xc2, 0x3e, 1, 9], &[0xc5, 0x3e, 0, 0, 0, 0]].concat();
     let value = decode(&body_of("apps/v1", "Deployment", [first, unknown, second].concat())).unwrap();
     assert_eq!(value["spec"], json!({"replicas": 3, "paused": true}));
 }
 
 #[test]
-fn what_is_wrong_is_said_by_name() {
+fn decode_errors_name_the_field() {
     let cases: &[(&[u8], &str)] = &[
-        // spec with a length beyond the end; far beyond it; a number in its place; a group.
-        (&[0x12, 0x05, 0x08], "Deployment.spec: the message ends too early"),
-        (&[0x12, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01], "Deployment.spec: the message ends too early"),
+        // `spec` with a length past the end, with a huge length, as a varint, and as a group.
+        (&[0x12, 0x05, 0x08], "Deployment.spec: the message is truncated"),
+        (&[0x12, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01], "Deployment.spec: the message is truncated"),
         (&[0x10, 0x01], "Deployment.spec: unexpected wire type 0"),
         (&[0x13], "Deployment.spec: unexpected wire type 3"),
         (&[0x12, 0x02, 0x0a, 0x00], "DeploymentSpec.replicas: unexpected wire type 2"),
-        (&[0x12, 0x01, 0x08], "DeploymentSpec.replicas: the message ends too early"),
-        (&[0x0a, 0x03, 0x0a, 0x01, 0xff], "ObjectMeta.name: the text is not valid UTF-8"),
-        (&[0x0a, 0x03, 0x0a, 0x09, b'a'], "ObjectMeta.name: the message ends too early"),
-        (&[0x0a, 0x06, 0x5a, 0x04, 0x0a, 0x02, 0xff, 0xff], "ObjectMeta.labels: the text is not valid UTF-8"),
+        (&[0x12, 0x01, 0x08], "DeploymentSpec.replicas: the message is truncated"),
+        (&[0x0a, 0x03, 0x0a, 0x01, 0xff], "ObjectMeta.name: the string is not valid UTF-8"),
+        (&[0x0a, 0x03, 0x0a, 0x09, b'a'], "ObjectMeta.name: the message is truncated"),
+        (&[0x0a, 0x06, 0x5a, 0x04, 0x0a, 0x02, 0xff, 0xff], "ObjectMeta.labels: the string is not valid UTF-8"),
         (&[0x00], "Deployment: a tag is out of range"),
         (&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f], "Deployment: a number is longer than 64 bits"),
     ];
@@ -363,11 +363,11 @@ fn what_is_wrong_is_said_by_name() {
         "RawExtension.raw: the embedded object is not valid JSON"
     );
     assert_eq!(error(&body_of("example.com/v1", "Thing", Vec::new())), r#"no kind "Thing" is registered for version "example.com/v1""#);
-    // A part of an object is not a body.
+    // A nested type is not a valid body.
     assert_eq!(error(&body_of("v1", "PodSpec", Vec::new())), r#"no kind "PodSpec" is registered for version "v1""#);
     assert!(error(b"{}").contains("expected prefix [107 56 115 0]"));
     assert!(error(&body_of("", "", Vec::new())).contains("missing"));
-    assert_eq!(error(b"k8s\0\x12\x7f"), "runtime.Unknown: the message ends too early");
+    assert_eq!(error(b"k8s\0\x12\x7f"), "runtime.Unknown: the message is truncated");
     assert_eq!(error(b"k8s\0\x1a\x04gzip"), "runtime.Unknown.contentEncoding: content encodings are not supported");
 }
 
@@ -407,7 +407,7 @@ fn every_kind_that_is_sent_has_a_message() {
     for resource in catalog().resources() {
         let own = [resource.gvk()];
         let subresources = resource.subresources.iter().filter(|sub| sub.verbs.iter().any(|verb| verb == "create" || verb == "update"));
-        // Options of streams are in the query.
+        // Connect options are sent in the query string.
         let others = subresources.map(|sub| sub.kind.clone()).filter(|kind| !kind.kind.ends_with("Options"));
         for kind in own.into_iter().chain(others) {
             assert!(table().kind(&kind.api_version(), &kind.kind).is_some(), "{kind:?}");
@@ -423,7 +423,7 @@ fn every_line_of_the_table_is_read() {
     for message in table().messages() {
         for field in message.fields() {
             let inner = if let Type::Message(at) = field.of { table().message(at) } else { None };
-            let inlined = field.shape != Shape::Inline || inner.is_some_and(|inner| inner.form == Form::Object);
+            let inlined = field.cardinality != Cardinality::Inline || inner.is_some_and(|inner| inner.form == Form::Object);
             assert!(inlined, "{}.{}", message.name, field.tag);
         }
         assert!(message.fields().is_sorted_by(|a, b| a.tag < b.tag), "{} has a tag twice", message.name);
@@ -440,7 +440,7 @@ fn every_field_of_a_message_is_a_field_of_the_kind() {
     }
 }
 
-/// Bytes that often are messages, so that more than their beginning is read.
+/// Mostly well-formed messages, so that the decoder gets past the first bytes.
 fn almost_messages() -> impl Strategy<Value = Vec<u8>> {
     let leaf = prop_oneof![
         (1u8..16, any::<u8>()).prop_map(|(tag, value)| vec![tag << 3, value & 0x7f]),
@@ -469,7 +469,7 @@ proptest! {
     }
 
     #[test]
-    fn cut_bodies_never_panic(cut in 0usize..200) {
+    fn truncated_bodies_never_panic(cut in 0usize..200) {
         let spec = core::v1::PodSpec { containers: vec![core::v1::Container { name: s("c"), ..Default::default() }], ..Default::default() };
         let body = body_of("v1", "Pod", core::v1::Pod { metadata: named("p"), spec: Some(spec), status: None }.encode_to_vec());
         let _ = decode(&body[..cut.min(body.len())]);

@@ -1,19 +1,19 @@
-//! Protobuf's wire format: tags, varints and lengths, read and written. Nothing of Kubernetes is known here, and reading allocates nothing.
+//! The protobuf wire format: tags, varints and lengths. This module is independent of Kubernetes, and reading does not allocate.
 
-/// What is wrong with bytes.
+/// A wire format error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Malformed {
-    /// They end in the middle of something, or a length says more than there is.
+    /// The input ends inside a value, or a length exceeds the input.
     Truncated,
     /// A varint that is longer than 64 bits.
     Varint,
-    /// A tag that is no tag: 0, or beyond 29 bits.
+    /// A field number of 0, or of more than 29 bits.
     Tag,
-    /// A wire type that is not used, or not the one of the field.
+    /// An unsupported wire type, or the wrong one for the field.
     WireType(u8),
 }
 
-/// A value as it stands on the wire.
+/// An undecoded value.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Raw<'a> {
     Varint(u64),
@@ -48,7 +48,7 @@ impl<'a> Raw<'a> {
     }
 }
 
-/// What is left to read of a message.
+/// Reads the fields of a message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
@@ -71,7 +71,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The value after a tag. Groups are refused: nothing of Kubernetes has them.
+    /// Reads the value after a tag. Groups are rejected, because Kubernetes does not use them.
     pub(super) fn value(&mut self, tag: Tag) -> Result<Raw<'a>, Malformed> {
         Ok(match tag.wire {
             0 => Raw::Varint(self.varint()?),
@@ -105,7 +105,7 @@ impl<'a> Reader<'a> {
         for shift in (0..64).step_by(7) {
             let (byte, rest) = self.rest.split_first().ok_or(Malformed::Truncated)?;
             self.rest = rest;
-            // The tenth byte has room for one bit only.
+            // The tenth byte can only contribute one bit.
             if shift == 63 && *byte > 1 {
                 return Err(Malformed::Varint);
             }
@@ -118,7 +118,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Which field follows, and in which of the wire's forms.
+/// A field number and wire type.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tag {
     pub(super) number: u32,
@@ -146,18 +146,18 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) fn bytes(&mut self, tag: u32, bytes: &[u8]) {
-        self.open(tag, bytes.len());
+        self.length_prefix(tag, bytes.len());
         self.out.extend_from_slice(bytes);
     }
 
-    /// The head of a field of so many bytes, which the caller appends.
-    pub(super) fn open(&mut self, tag: u32, length: usize) {
+    /// Writes the tag and length of a field, whose content the caller appends.
+    pub(super) fn length_prefix(&mut self, tag: u32, length: usize) {
         self.head(tag, 2);
         put_varint(self.out, length as u64);
     }
 
-    /// A field that is a message, written by `with`. One byte is kept for its length; a longer one is made room for afterwards, which
-    /// moves the message once, and is cheaper than to measure everything before.
+    /// Writes a nested message with `with`. One byte is reserved for its length. A longer length is spliced in afterwards, which moves the
+    /// message once and is cheaper than computing all sizes first.
     pub(super) fn message<E>(&mut self, tag: u32, with: impl FnOnce(&mut Writer<'_>) -> Result<(), E>) -> Result<(), E> {
         self.head(tag, 2);
         let at = self.out.len();
@@ -180,7 +180,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// 64 bits by seven.
+/// 64 bits at seven per byte.
 const MAX_VARINT_BYTES: usize = 10;
 
 fn put_varint(out: &mut Vec<u8>, mut value: u64) {
@@ -191,7 +191,7 @@ fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// The length of a field of so many bytes, its head included.
+/// The encoded size of a field with `length` bytes of content.
 pub(super) fn field_length(tag: u32, length: usize) -> usize {
     varint_length(u64::from(tag) << 3) + varint_length(length as u64) + length
 }

@@ -1,16 +1,17 @@
-//! Which objects a quota with scopes is about.
+//! Matches objects against the scopes of a ResourceQuota.
 
 use serde_json::Value;
 use tricorn_meta::json::{list, text};
 
-use crate::kinds::qos_class;
+use super::qos_class;
 
-/// Whether the quota is about the object. One without scopes is about everything.
+/// Whether the quota's scopes match the object. A quota without scopes matches everything.
+// RENAME: matches_scopes
 pub fn matches(quota: &Value, group: &str, plural: &str, object: &Value) -> bool {
     let is = |resource: &str| group.is_empty() && plural == resource;
     let holds = |scope: &str, operator: &str, values: &[&str]| match scope {
-        "VolumeAttributesClass" => is("persistentvolumeclaims") && is_named(&attributes_classes(object), operator, values),
-        _ => is("pods") && of_pod(object, scope, operator, values),
+        "VolumeAttributesClass" => is("persistentvolumeclaims") && matches_names(&attributes_classes(object), operator, values),
+        _ => is("pods") && pod_matches_scope(object, scope, operator, values),
     };
     let of_expression = |e: &Value| {
         let values: Vec<&str> = list(e, "values").iter().filter_map(Value::as_str).collect();
@@ -20,18 +21,18 @@ pub fn matches(quota: &Value, group: &str, plural: &str, object: &Value) -> bool
         && list(quota, "spec.scopeSelector.matchExpressions").iter().all(of_expression)
 }
 
-/// The classes that a claim has, has had or will have.
+/// The requested, current and target volume attributes classes of a claim.
 fn attributes_classes(claim: &Value) -> Vec<&str> {
-    let places = [
+    let paths = [
         "spec.volumeAttributesClassName",
         "status.currentVolumeAttributesClassName",
         "status.modifyVolumeStatus.targetVolumeAttributesClassName",
     ];
-    places.iter().map(|place| text(claim, place)).filter(|name| !name.is_empty()).collect()
+    paths.iter().map(|path| text(claim, path)).filter(|name| !name.is_empty()).collect()
 }
 
-/// Whether one of the names satisfies the selector; what has no name at all is selected where names are left out.
-fn is_named(names: &[&str], operator: &str, values: &[&str]) -> bool {
+/// Whether any of `names` satisfies the selector. No names at all satisfy `NotIn` and `DoesNotExist`.
+fn matches_names(names: &[&str], operator: &str, values: &[&str]) -> bool {
     match operator {
         "In" => names.iter().any(|name| values.contains(name)),
         "NotIn" => names.is_empty() || names.iter().any(|name| !values.contains(name)),
@@ -41,7 +42,7 @@ fn is_named(names: &[&str], operator: &str, values: &[&str]) -> bool {
     }
 }
 
-fn of_pod(pod: &Value, scope: &str, operator: &str, values: &[&str]) -> bool {
+fn pod_matches_scope(pod: &Value, scope: &str, operator: &str, values: &[&str]) -> bool {
     let terminating = || pod.pointer("/spec/activeDeadlineSeconds").and_then(Value::as_i64).is_some_and(|seconds| seconds >= 0);
     match scope {
         "Terminating" => terminating(),
@@ -50,14 +51,14 @@ fn of_pod(pod: &Value, scope: &str, operator: &str, values: &[&str]) -> bool {
         "NotBestEffort" => !is_best_effort(pod),
         "PriorityClass" => {
             let class = text(pod, "spec.priorityClassName");
-            is_named(Some(class).filter(|class| !class.is_empty()).as_slice(), operator, values)
+            matches_names(Some(class).filter(|class| !class.is_empty()).as_slice(), operator, values)
         }
         "CrossNamespacePodAffinity" => crosses_namespaces(pod),
         _ => false,
     }
 }
 
-/// Whether the pod asks for nothing. What its status says goes, as long as it has one.
+/// Whether the pod is BestEffort, by its status if that has a QoS class.
 fn is_best_effort(pod: &Value) -> bool {
     match text(pod, "status.qosClass") {
         "" => qos_class(pod) == "BestEffort",

@@ -1,20 +1,20 @@
-//! Containers: names, images, ports, and what distinguishes the three sorts of them.
+//! Validation of regular, init and ephemeral containers.
 
 use std::collections::HashSet;
 
 use tricorn_meta::{FieldError, names};
 
-use super::spec::Around;
+use super::spec::PodContext;
 use super::{env, mounts, probe, resources, security};
-use crate::kinds::check::{At, Errors};
+use crate::validation::{ErrorList, Field};
 
-/// The ports taken on the host by the containers seen so far.
+/// The host ports of the containers seen so far.
 #[derive(Default)]
-pub(super) struct Ports(HashSet<String>);
+pub(super) struct HostPorts(HashSet<String>);
 
-impl Ports {
-    /// Takes the ports of one container.
-    pub fn take(&mut self, ports: &At<'_>, errors: &mut Errors) {
+impl HostPorts {
+    /// Adds the host ports of one container, and reports duplicates.
+    pub fn take(&mut self, ports: &Field<'_>, errors: &mut ErrorList) {
         for port in ports.items() {
             let host = port.get("hostPort");
             let Some(number) = host.int().filter(|n| *n != 0) else { continue };
@@ -28,39 +28,39 @@ impl Ports {
     }
 }
 
-const RESTARTS: [&str; 3] = ["Always", "Never", "OnFailure"];
+const RESTART_POLICIES: [&str; 3] = ["Always", "Never", "OnFailure"];
 
-/// The rules for an ordinary container.
-pub(super) fn ordinary<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut HashSet<&'a str>, errors: &mut Errors) {
-    common(at, around, seen, errors);
-    probe::all(at, around, errors);
-    restart(at, errors);
+/// Validates a regular container.
+pub(super) fn validate_regular<'a>(field: &Field<'a>, context: &PodContext<'a>, seen: &mut HashSet<&'a str>, errors: &mut ErrorList) {
+    validate_common(field, context, seen, errors);
+    probe::validate_probes_and_hooks(field, context, errors);
+    validate_restart(field, errors);
 }
 
-/// The rules for a container that runs before the others, or beside them if it restarts always.
-pub(super) fn init<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut HashSet<&'a str>, errors: &mut Errors) {
-    common(at, around, seen, errors);
-    restart(at, errors);
-    if at.get("restartPolicy").text() == "Always" {
-        probe::all(at, around, errors);
+/// Validates an init container, which is a sidecar if its restart policy is `Always`.
+pub(super) fn validate_init<'a>(field: &Field<'a>, context: &PodContext<'a>, seen: &mut HashSet<&'a str>, errors: &mut ErrorList) {
+    validate_common(field, context, seen, errors);
+    validate_restart(field, errors);
+    if field.get("restartPolicy").text() == "Always" {
+        probe::validate_probes_and_hooks(field, context, errors);
         return;
     }
     for key in ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"] {
-        if at.get(key).is_set() {
-            at.get(key).forbidden("may not be set for init containers without restartPolicy=Always", errors);
+        if field.get(key).is_set() {
+            field.get(key).forbidden("may not be set for init containers without restartPolicy=Always", errors);
         }
     }
-    for policy in at.get("resizePolicy").items().map(|item| item.get("restartPolicy")) {
+    for policy in field.get("resizePolicy").items().map(|item| item.get("restartPolicy")) {
         if policy.text() == "RestartContainer" {
             policy.invalid("must not be set to 'RestartContainer' for non-sidecar initContainers", errors);
         }
     }
 }
 
-/// The rules for a container that is added for debugging.
-pub(super) fn ephemeral<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut HashSet<&'a str>, errors: &mut Errors) {
-    common(at, around, seen, errors);
-    let not_here = [
+/// Validates an ephemeral container.
+pub(super) fn validate_ephemeral<'a>(field: &Field<'a>, context: &PodContext<'a>, seen: &mut HashSet<&'a str>, errors: &mut ErrorList) {
+    validate_common(field, context, seen, errors);
+    let forbidden_fields = [
         "ports",
         "resources",
         "resizePolicy",
@@ -71,19 +71,19 @@ pub(super) fn ephemeral<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut HashSet
         "startupProbe",
         "lifecycle",
     ];
-    for key in not_here {
-        // Every container has resources, if only none.
-        if at.get(key).is_set() && !(key == "resources" && at.get(key).is_empty()) {
-            at.get(key).forbidden("cannot be set for an Ephemeral Container", errors);
+    for key in forbidden_fields {
+        // `resources` is always serialized, so an empty one counts as unset.
+        if field.get(key).is_set() && !(key == "resources" && field.get(key).is_empty()) {
+            field.get(key).forbidden("cannot be set for an Ephemeral Container", errors);
         }
     }
 }
 
-/// When a container restarts on its own, whatever its pod says.
-fn restart(at: &At<'_>, errors: &mut Errors) {
-    let (policy, rules) = (at.get("restartPolicy"), at.get("restartPolicyRules"));
-    if policy.is_set() && !RESTARTS.contains(&policy.text()) {
-        policy.unsupported(&RESTARTS, errors);
+/// Validates a container's own restart policy and rules.
+fn validate_restart(field: &Field<'_>, errors: &mut ErrorList) {
+    let (policy, rules) = (field.get("restartPolicy"), field.get("restartPolicyRules"));
+    if policy.is_set() && !RESTART_POLICIES.contains(&policy.text()) {
+        policy.unsupported(&RESTART_POLICIES, errors);
     }
     if !rules.is_empty() && !policy.is_set() {
         policy.required("must specify restartPolicy when restart rules are used", errors);
@@ -92,82 +92,82 @@ fn restart(at: &At<'_>, errors: &mut Errors) {
         errors.push(FieldError::too_many(&rules.path, rules.len(), 20));
     }
     for rule in rules.items() {
-        rule.get("action").always_one_of(&["Restart", "RestartAllContainers"], errors);
+        rule.get("action").check_one_of(&["Restart", "RestartAllContainers"], errors);
         let codes = rule.get("exitCodes");
         if !codes.is_set() {
             codes.required("must be specified", errors);
             continue;
         }
-        codes.get("operator").always_one_of(&["In", "NotIn"], errors);
-        codes.get("values").at_most_items(255, errors);
+        codes.get("operator").check_one_of(&["In", "NotIn"], errors);
+        codes.get("values").check_max_items(255, errors);
     }
 }
 
-fn common<'a>(at: &At<'a>, around: &Around<'a>, seen: &mut HashSet<&'a str>, errors: &mut Errors) {
-    let name = at.get("name");
-    name.need_named(names::dns1123_label, errors);
+fn validate_common<'a>(field: &Field<'a>, context: &PodContext<'a>, seen: &mut HashSet<&'a str>, errors: &mut ErrorList) {
+    let name = field.get("name");
+    name.require_format(names::dns1123_label, errors);
     if !name.is_empty() {
-        name.unique(seen, errors);
+        name.check_unique(seen, errors);
     }
-    let image = at.get("image");
+    let image = field.get("image");
     if image.is_empty() {
         image.required("", errors);
-    } else if around.is_pod {
-        trimmed(&image, errors);
+    } else if context.is_pod {
+        validate_image_whitespace(&image, errors);
     }
-    at.get("terminationMessagePolicy").required_one_of(&["File", "FallbackToLogsOnError"], errors);
-    ports(&at.get("ports"), errors);
-    env::variables(&at.get("env"), errors);
-    env::sources(&at.get("envFrom"), errors);
-    mounts::mounts(at, around, errors);
-    mounts::devices(at, around, errors);
-    at.get("imagePullPolicy").required_one_of(&["Always", "IfNotPresent", "Never"], errors);
-    resources::of_container(&at.get("resources"), &around.claims, errors);
-    resize_policy(&at.get("resizePolicy"), around, errors);
-    security::container(&at.get("securityContext"), around.host_users, errors);
+    field.get("terminationMessagePolicy").require_one_of(&["File", "FallbackToLogsOnError"], errors);
+    validate_ports(&field.get("ports"), errors);
+    env::validate_env(&field.get("env"), errors);
+    env::validate_env_from(&field.get("envFrom"), errors);
+    mounts::validate_mounts(field, context, errors);
+    mounts::validate_devices(field, context, errors);
+    field.get("imagePullPolicy").require_one_of(&["Always", "IfNotPresent", "Never"], errors);
+    resources::validate_container_resources(&field.get("resources"), &context.claims, errors);
+    validate_resize_policy(&field.get("resizePolicy"), context, errors);
+    security::validate_container(&field.get("securityContext"), context.host_users, errors);
 }
 
-/// The name of an image has no blanks around it. Templates were always let be.
-pub(super) fn trimmed(image: &At<'_>, errors: &mut Errors) {
+/// An image name must not have surrounding whitespace. Upstream does not check this in templates.
+pub(super) fn validate_image_whitespace(image: &Field<'_>, errors: &mut ErrorList) {
     if image.text().trim() != image.text() {
         image.invalid("must not have leading or trailing whitespace", errors);
     }
 }
 
-fn ports(ports: &At<'_>, errors: &mut Errors) {
+fn validate_ports(ports: &Field<'_>, errors: &mut ErrorList) {
     let mut seen = HashSet::new();
     for port in ports.items() {
         let name = port.get("name");
         if !name.is_empty() {
-            let wrong = names::port_name(name.text());
-            if wrong.is_empty() {
-                name.unique(&mut seen, errors);
+            let problem = names::port_name(name.text());
+            if problem.is_empty() {
+                name.check_unique(&mut seen, errors);
             }
-            wrong.into_iter().for_each(|wrong| name.invalid(wrong, errors));
+            problem.into_iter().for_each(|problem| name.invalid(problem, errors));
         }
         let number = port.get("containerPort");
         match number.int().unwrap_or(0) {
             0 => number.required("", errors),
-            n => names::port_number(n).into_iter().for_each(|wrong| number.invalid(wrong, errors)),
+            n => names::port_number(n).into_iter().for_each(|problem| number.invalid(problem, errors)),
         }
         let host = port.get("hostPort");
         if let Some(n) = host.int().filter(|n| *n != 0) {
-            names::port_number(n).into_iter().for_each(|wrong| host.invalid(wrong, errors));
+            names::port_number(n).into_iter().for_each(|problem| host.invalid(problem, errors));
         }
-        port.get("protocol").required_one_of(&["SCTP", "TCP", "UDP"], errors);
+        port.get("protocol").require_one_of(&["SCTP", "TCP", "UDP"], errors);
     }
 }
 
-fn resize_policy(list: &At<'_>, around: &Around<'_>, errors: &mut Errors) {
+fn validate_resize_policy(list: &Field<'_>, context: &PodContext<'_>, errors: &mut ErrorList) {
     let mut seen = HashSet::new();
     for item in list.items() {
         let (name, policy) = (item.get("resourceName"), item.get("restartPolicy"));
-        name.told_at(item.path.clone()).unique(&mut seen, errors);
-        name.told_at(list.path.clone()).required_one_of(&["cpu", "memory"], errors);
-        let policy = policy.told_at(list.path.clone());
-        policy.required_one_of(&["NotRequired", "RestartContainer"], errors);
-        if around.restart == "Never" && policy.text() != "NotRequired" {
-            policy.invalid_as(policy.text(), "must be 'NotRequired' when pod `restartPolicy` is 'Never'", errors);
+        name.with_path(item.path.clone()).check_unique(&mut seen, errors);
+        name.with_path(list.path.clone()).require_one_of(&["cpu", "memory"], errors);
+        let policy = policy.with_path(list.path.clone());
+        policy.require_one_of(&["NotRequired", "RestartContainer"], errors);
+        if context.restart == "Never" && policy.text() != "NotRequired" {
+            policy.invalid_with_value(policy.text(), "must be 'NotRequired' when pod `restartPolicy` is 'Never'", errors);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Environment variables and where they come from; files and variables that tell a container of itself.
+//! Validation of environment variables and downward API references.
 
 use std::cell::LazyCell;
 use std::collections::HashMap;
@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use tricorn_meta::{FieldError, Quantity, names};
 
 use super::all_containers;
-use crate::kinds::check::{At, Errors};
 use crate::kinds::volume;
+use crate::validation::{ErrorList, Field};
 
 const VARIABLE_FIELDS: [&str; 9] = [
     "metadata.name",
@@ -21,57 +21,57 @@ const VARIABLE_FIELDS: [&str; 9] = [
     "status.podIPs",
 ];
 
-/// What a downward API volume can hold.
+/// The pod fields that a downward API volume can expose.
 pub(crate) const FILE_FIELDS: [&str; 5] =
     ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
 
-/// The rules for `env`.
-pub(super) fn variables(env: &At<'_>, errors: &mut Errors) {
+/// Validates `env`.
+pub(super) fn validate_env(env: &Field<'_>, errors: &mut ErrorList) {
     for variable in env.items() {
-        variable.get("name").need_named(names::env_var_name, errors);
+        variable.get("name").require_format(names::env_var_name, errors);
         let source = variable.get("valueFrom");
         if source.is_set() {
-            value_from(&source, &variable.get("value"), errors);
+            validate_value_from(&source, &variable.get("value"), errors);
         }
     }
 }
 
-fn value_from(source: &At<'_>, value: &At<'_>, errors: &mut Errors) {
+fn validate_value_from(source: &Field<'_>, value: &Field<'_>, errors: &mut ErrorList) {
     let [field, resource, map, secret, file] =
         ["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef"].map(|key| source.get(key));
     if field.is_set() {
-        field_ref(&field, &VARIABLE_FIELDS, errors);
+        validate_field_ref(&field, &VARIABLE_FIELDS, errors);
     }
     if resource.is_set() {
-        resource_ref(&resource, false, errors);
+        validate_resource_ref(&resource, false, errors);
     }
     for reference in [&map, &secret].into_iter().filter(|r| r.is_set()) {
-        reference.get("name").named(names::dns1123_subdomain, errors);
-        reference.get("key").need_named(names::config_map_key, errors);
+        reference.get("name").check_format(names::dns1123_subdomain, errors);
+        reference.get("key").require_format(names::config_map_key, errors);
     }
     if file.is_set() {
-        file_ref(&file, errors);
+        validate_file_ref(&file, errors);
     }
-    let wrong = match [&field, &resource, &map, &secret, &file].iter().filter(|s| s.is_set()).count() {
+    let problem = match [&field, &resource, &map, &secret, &file].iter().filter(|s| s.is_set()).count() {
         0 => "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`",
         _ if !value.is_empty() => "may not be specified when `value` is not empty",
         1 => return,
         _ => "may not have more than one field specified at a time",
     };
-    source.invalid_as("", wrong, errors);
+    source.invalid_with_value("", problem, errors);
 }
 
-fn file_ref(file: &At<'_>, errors: &mut Errors) {
-    file.get("key").need_named(names::env_var_name, errors);
-    file.get("volumeName").need_named(names::dns1123_label, errors);
+fn validate_file_ref(file: &Field<'_>, errors: &mut ErrorList) {
+    file.get("key").require_format(names::env_var_name, errors);
+    file.get("volumeName").require_format(names::dns1123_label, errors);
     let path = file.get("path");
-    if path.need(errors) {
-        volume::no_up(&path, errors);
+    if path.require(errors) {
+        volume::validate_no_backsteps(&path, errors);
     }
 }
 
-/// Files that hold variables are written by the pod itself, so they are in a volume that begins empty.
-pub(super) fn files(spec: &At<'_>, errors: &mut Errors) {
+/// A `fileKeyRef` must refer to an `emptyDir` volume, because the pod writes the file itself.
+pub(super) fn validate_file_key_refs(spec: &Field<'_>, errors: &mut ErrorList) {
     let volumes = LazyCell::new(|| {
         let mut is_empty_dir = HashMap::new();
         for volume in spec.get("volumes").items() {
@@ -80,7 +80,7 @@ pub(super) fn files(spec: &At<'_>, errors: &mut Errors) {
         is_empty_dir
     });
     let variables = all_containers(spec).flat_map(|container| container.get("env").items());
-    for file in variables.map(|variable| variable.at("valueFrom.fileKeyRef")).filter(At::is_set) {
+    for file in variables.map(|variable| variable.at("valueFrom.fileKeyRef")).filter(Field::is_set) {
         let name = file.get("volumeName");
         match volumes.get(name.text()) {
             None => name.not_found(errors),
@@ -90,8 +90,8 @@ pub(super) fn files(spec: &At<'_>, errors: &mut Errors) {
     }
 }
 
-/// A field of the pod, by its path; maps are asked for one key with `['key']`.
-pub(crate) fn field_ref(at: &At<'_>, allowed: &[&str], errors: &mut Errors) {
+/// Validates a reference to a pod field. One label or annotation is selected with `['key']`.
+pub(crate) fn validate_field_ref(field: &Field<'_>, allowed: &[&str], errors: &mut ErrorList) {
     const KNOWN: [&str; 7] = [
         "metadata.annotations",
         "metadata.labels",
@@ -101,8 +101,8 @@ pub(crate) fn field_ref(at: &At<'_>, allowed: &[&str], errors: &mut Errors) {
         "spec.nodeName",
         "spec.serviceAccountName",
     ];
-    let (version, path) = (at.get("apiVersion"), at.get("fieldPath"));
-    if !version.need(errors) || !path.need(errors) {
+    let (version, path) = (field.get("apiVersion"), field.get("fieldPath"));
+    if !version.require(errors) || !path.require(errors) {
         return;
     }
     let no = |what: &str| format!("error converting fieldPath: {what}");
@@ -110,8 +110,8 @@ pub(crate) fn field_ref(at: &At<'_>, allowed: &[&str], errors: &mut Errors) {
         return path.invalid(no(&format!("unsupported pod version: {}", version.text())), errors);
     }
     match path.text().strip_suffix("']").and_then(|p| p.split_once("['")) {
-        Some(("metadata.annotations", key)) => complain(at, key, &key.to_lowercase(), errors),
-        Some(("metadata.labels", key)) => complain(at, key, key, errors),
+        Some(("metadata.annotations", key)) => validate_subscript(field, key, &key.to_lowercase(), errors),
+        Some(("metadata.labels", key)) => validate_subscript(field, key, key, errors),
         Some((before, _)) if !before.is_empty() => {
             path.invalid(no(&format!("field label does not support subscript: {}", path.text())), errors);
         }
@@ -121,24 +121,24 @@ pub(crate) fn field_ref(at: &At<'_>, allowed: &[&str], errors: &mut Errors) {
     }
 }
 
-fn complain(at: &At<'_>, key: &str, judged: &str, errors: &mut Errors) {
-    names::qualified_name(judged).into_iter().for_each(|wrong| at.invalid_as(key, wrong, errors));
+fn validate_subscript(field: &Field<'_>, key: &str, checked_key: &str, errors: &mut ErrorList) {
+    names::qualified_name(checked_key).into_iter().for_each(|problem| field.invalid_with_value(key, problem, errors));
 }
 
 const RESOURCES: [&str; 6] =
     ["limits.cpu", "limits.ephemeral-storage", "limits.memory", "requests.cpu", "requests.ephemeral-storage", "requests.memory"];
 const DIVISORS: [&str; 13] = ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 
-/// An amount that a container asks for or is limited to. A volume has to say of which container.
-pub(crate) fn resource_ref(at: &At<'_>, in_volume: bool, errors: &mut Errors) {
-    let name = at.get("resource");
+/// Validates a reference to a container's request or limit. In a volume, it must name the container.
+pub(crate) fn validate_resource_ref(field: &Field<'_>, in_volume: bool, errors: &mut ErrorList) {
+    let name = field.get("resource");
     let huge = ["limits.hugepages-", "requests.hugepages-"].iter().any(|p| name.text().starts_with(p));
-    if in_volume && at.get("containerName").is_empty() {
-        at.get("containerName").required("", errors);
-    } else if name.need(errors) && !huge && !RESOURCES.contains(&name.text()) {
+    if in_volume && field.get("containerName").is_empty() {
+        field.get("containerName").required("", errors);
+    } else if name.require(errors) && !huge && !RESOURCES.contains(&name.text()) {
         name.unsupported(&RESOURCES, errors);
     }
-    let divisor = at.get("divisor");
+    let divisor = field.get("divisor");
     let Some(amount) = Quantity::from_json(divisor.value).filter(|q| !q.is_zero()) else { return };
     let written = amount.to_string();
     let (allowed, what): (&[&str], &str) = match name.text() {
@@ -150,23 +150,23 @@ pub(crate) fn resource_ref(at: &At<'_>, in_volume: bool, errors: &mut Errors) {
     };
     if !allowed.contains(&written.as_str()) {
         let list = if what == "cpu" { "1m and 1".to_owned() } else { DIVISORS.join(", ") };
-        divisor.invalid_as(name.text(), format!("only divisor's values {list} are supported with the {what} resource"), errors);
+        divisor.invalid_with_value(name.text(), format!("only divisor's values {list} are supported with the {what} resource"), errors);
     }
 }
 
-/// The rules for `envFrom`.
-pub(super) fn sources(sources: &At<'_>, errors: &mut Errors) {
+/// Validates `envFrom`.
+pub(super) fn validate_env_from(sources: &Field<'_>, errors: &mut ErrorList) {
     for source in sources.items() {
-        source.get("prefix").maybe_named(names::env_var_name, errors);
+        source.get("prefix").check_format_if_set(names::env_var_name, errors);
         let both = ["configMapRef", "secretRef"].map(|key| source.get(key));
         for reference in both.iter().filter(|r| r.is_set()) {
-            reference.get("name").need_named(names::dns1123_subdomain, errors);
+            reference.get("name").require_format(names::dns1123_subdomain, errors);
         }
-        let wrong = match both.iter().filter(|r| r.is_set()).count() {
+        let problem = match both.iter().filter(|r| r.is_set()).count() {
             0 => "must specify one of: `configMapRef` or `secretRef`",
             1 => continue,
             _ => "may not have more than one field specified at a time",
         };
-        errors.push(FieldError::invalid(&sources.path, "", wrong));
+        errors.push(FieldError::invalid(&sources.path, "", problem));
     }
 }

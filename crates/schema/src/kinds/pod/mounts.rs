@@ -1,24 +1,24 @@
-//! Where volumes are mounted in a container, and block devices.
+//! Validation of volume mounts and block devices.
 
 use std::collections::HashSet;
 
-use super::spec::Around;
-use crate::kinds::check::{At, Errors};
-use crate::kinds::volume::{descending_path, no_backsteps};
+use super::spec::PodContext;
+use crate::kinds::volume::{has_no_backsteps, validate_descending_path};
+use crate::validation::{ErrorList, Field};
 
-/// The rules for `volumeMounts`.
-pub(super) fn mounts(container: &At<'_>, around: &Around<'_>, errors: &mut Errors) {
+/// Validates `volumeMounts`.
+pub(super) fn validate_mounts(container: &Field<'_>, context: &PodContext<'_>, errors: &mut ErrorList) {
     let (list, devices) = (container.get("volumeMounts"), container.get("volumeDevices"));
     let privileged = container.at("securityContext.privileged").flag();
-    let (device_names, device_paths) = (devices.texts("name"), devices.texts("devicePath"));
+    let (device_names, device_paths) = (devices.item_texts("name"), devices.item_texts("devicePath"));
     let mut seen = HashSet::new();
     for mount in list.items() {
         let (name, path) = (mount.get("name"), mount.get("mountPath"));
-        name.need(errors);
-        if !around.volumes.contains_key(name.text()) {
+        name.require(errors);
+        if !context.volumes.contains_key(name.text()) {
             name.not_found(errors);
         }
-        path.need(errors);
+        path.require(errors);
         if !seen.insert(path.text()) {
             path.invalid("must be unique", errors);
         }
@@ -28,28 +28,28 @@ pub(super) fn mounts(container: &At<'_>, around: &Around<'_>, errors: &mut Error
         if device_paths.contains(path.text()) {
             path.invalid("must not already exist as a path in volumeDevices", errors);
         }
-        parts(&list, &mount, errors);
-        propagation(&list, &mount, privileged, errors);
+        validate_sub_path(&list, &mount, errors);
+        validate_propagation(&list, &mount, privileged, errors);
     }
 }
 
-/// A part of the volume instead of all of it. Upstream tells of these as if they were fields of the list.
-fn parts(list: &At<'_>, mount: &At<'_>, errors: &mut Errors) {
+/// Validates `subPath` and `subPathExpr`. Upstream reports them without the item's index.
+fn validate_sub_path(list: &Field<'_>, mount: &Field<'_>, errors: &mut ErrorList) {
     let (part, expression) = (mount.get("subPath"), mount.get("subPathExpr"));
-    descending_path(&part.told_at(list.path.child("subPath")), errors);
+    validate_descending_path(&part.with_path(list.path.child("subPath")), errors);
     if !part.is_empty() && !expression.is_empty() {
         expression.invalid("subPathExpr and subPath are mutually exclusive", errors);
     }
-    descending_path(&expression.told_at(list.path.child("subPathExpr")), errors);
+    validate_descending_path(&expression.with_path(list.path.child("subPathExpr")), errors);
 }
 
-fn propagation(list: &At<'_>, mount: &At<'_>, privileged: bool, errors: &mut Errors) {
-    let propagation = mount.get("mountPropagation").told_at(list.path.child("mountPropagation"));
-    propagation.one_of(&["Bidirectional", "HostToContainer", "None"], errors);
+fn validate_propagation(list: &Field<'_>, mount: &Field<'_>, privileged: bool, errors: &mut ErrorList) {
+    let propagation = mount.get("mountPropagation").with_path(list.path.child("mountPropagation"));
+    propagation.check_one_of_if_set(&["Bidirectional", "HostToContainer", "None"], errors);
     if propagation.text() == "Bidirectional" && !privileged {
         propagation.forbidden("Bidirectional mount propagation is available only to privileged containers", errors);
     }
-    let recursive = mount.get("recursiveReadOnly").told_at(list.path.child("recursiveReadOnly"));
+    let recursive = mount.get("recursiveReadOnly").with_path(list.path.child("recursiveReadOnly"));
     match recursive.text() {
         "Enabled" | "IfPossible" => {
             if !mount.get("readOnly").flag() {
@@ -59,33 +59,33 @@ fn propagation(list: &At<'_>, mount: &At<'_>, privileged: bool, errors: &mut Err
                 recursive.forbidden("may only be specified when mountPropagation is None or not specified", errors);
             }
         }
-        _ => recursive.one_of(&["Disabled", "Enabled", "IfPossible"], errors),
+        _ => recursive.check_one_of_if_set(&["Disabled", "Enabled", "IfPossible"], errors),
     }
 }
 
-/// The rules for `volumeDevices`: they come from claims alone.
-pub(super) fn devices(container: &At<'_>, around: &Around<'_>, errors: &mut Errors) {
+/// Validates `volumeDevices`, which must come from claims.
+pub(super) fn validate_devices(container: &Field<'_>, context: &PodContext<'_>, errors: &mut ErrorList) {
     let (list, mounts) = (container.get("volumeDevices"), container.get("volumeMounts"));
-    let (mount_names, mount_paths) = (mounts.texts("name"), mounts.texts("mountPath"));
+    let (mount_names, mount_paths) = (mounts.item_texts("name"), mounts.item_texts("mountPath"));
     let (mut names, mut paths) = (HashSet::new(), HashSet::new());
     for device in list.items() {
         let (name, path) = (device.get("name"), device.get("devicePath"));
-        name.need(errors);
+        name.require(errors);
         if names.contains(&name.text()) {
             name.invalid("must be unique", errors);
         }
-        match around.volumes.get(name.text()) {
+        match context.volumes.get(name.text()) {
             Some(volume) if !volume.get("persistentVolumeClaim").is_set() && !volume.get("ephemeral").is_set() => {
                 name.invalid("can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode", errors);
             }
             Some(_) => {}
             None => name.not_found(errors),
         }
-        path.need(errors);
+        path.require(errors);
         if paths.contains(&path.text()) {
             path.invalid("must be unique", errors);
         }
-        if !no_backsteps(path.text()) {
+        if !has_no_backsteps(path.text()) {
             path.invalid("can not contain backsteps ('..')", errors);
         } else {
             paths.insert(path.text());
@@ -102,8 +102,8 @@ pub(super) fn devices(container: &At<'_>, around: &Around<'_>, errors: &mut Erro
     }
 }
 
-/// Mounts of containers for debugging: parts of volumes would be left behind when the container ends.
-pub(super) fn without_parts(mounts: &At<'_>, errors: &mut Errors) {
+/// Ephemeral containers cannot use subpaths, whose mounts would leak when the container exits.
+pub(super) fn validate_no_sub_path(mounts: &Field<'_>, errors: &mut ErrorList) {
     for part in mounts.items().flat_map(|m| ["subPath", "subPathExpr"].map(|key| m.get(key))) {
         if !part.is_empty() {
             part.forbidden("cannot be set for an Ephemeral Container", errors);

@@ -1,46 +1,46 @@
-//! Probes, hooks, and what both of them do.
+//! Validation of probes and lifecycle hooks.
 
-use super::spec::Around;
-use crate::kinds::check::{At, Errors};
+use super::spec::PodContext;
+use crate::validation::{ErrorList, Field};
 
-/// The probes and hooks of a container that goes on running.
-pub(super) fn all(container: &At<'_>, around: &Around<'_>, errors: &mut Errors) {
+/// Validates the probes and hooks of a regular or sidecar container.
+pub(super) fn validate_probes_and_hooks(container: &Field<'_>, context: &PodContext<'_>, errors: &mut ErrorList) {
     let hooks = container.get("lifecycle");
     for hook in ["postStart", "preStop"].map(|key| hooks.get(key)).iter().filter(|h| h.is_set()) {
-        handler(hook, &["exec", "httpGet", "tcpSocket", "sleep"], around, errors);
+        validate_handler(hook, &["exec", "httpGet", "tcpSocket", "sleep"], context, errors);
     }
     for key in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        let at = container.get(key);
-        if !at.is_set() {
+        let field = container.get(key);
+        if !field.is_set() {
             continue;
         }
-        probe(&at, around, errors);
+        validate_probe(&field, context, errors);
         if key == "readinessProbe" {
-            let grace = at.get("terminationGracePeriodSeconds");
+            let grace = field.get("terminationGracePeriodSeconds");
             if grace.is_set() {
                 grace.invalid("must not be set for readinessProbes", errors);
             }
-        } else if at.get("successThreshold").int().unwrap_or(0) != 1 {
-            at.get("successThreshold").invalid_as(at.get("successThreshold").int().unwrap_or(0), "must be 1", errors);
+        } else if field.get("successThreshold").int().unwrap_or(0) != 1 {
+            field.get("successThreshold").invalid_with_value(field.get("successThreshold").int().unwrap_or(0), "must be 1", errors);
         }
     }
 }
 
-fn probe(at: &At<'_>, around: &Around<'_>, errors: &mut Errors) {
-    handler(at, &["exec", "httpGet", "tcpSocket", "grpc"], around, errors);
+fn validate_probe(field: &Field<'_>, context: &PodContext<'_>, errors: &mut ErrorList) {
+    validate_handler(field, &["exec", "httpGet", "tcpSocket", "grpc"], context, errors);
     for key in ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"] {
-        at.get(key).not_negative(errors);
+        field.get(key).check_non_negative(errors);
     }
-    let grace = at.get("terminationGracePeriodSeconds");
+    let grace = field.get("terminationGracePeriodSeconds");
     if grace.int().is_some_and(|n| n <= 0) {
         grace.invalid("must be greater than 0", errors);
     }
 }
 
-fn handler(at: &At<'_>, kinds: &[&str], around: &Around<'_>, errors: &mut Errors) {
+fn validate_handler(field: &Field<'_>, kinds: &[&str], context: &PodContext<'_>, errors: &mut ErrorList) {
     let mut found = false;
     for kind in kinds {
-        let handler = at.get(kind);
+        let handler = field.get(kind);
         if !handler.is_set() {
             continue;
         }
@@ -49,24 +49,24 @@ fn handler(at: &At<'_>, kinds: &[&str], around: &Around<'_>, errors: &mut Errors
             continue;
         }
         match *kind {
-            "exec" => handler.needs(&["command"], errors),
-            "httpGet" => http(&handler, errors),
-            "sleep" => sleep(&handler, around, errors),
-            _ => handler.get("port").port(errors),
+            "exec" => handler.require_fields(&["command"], errors),
+            "httpGet" => validate_http(&handler, errors),
+            "sleep" => validate_sleep(&handler, context, errors),
+            _ => handler.get("port").check_port(errors),
         }
     }
     if !found {
-        at.required("must specify a handler type", errors);
+        field.required("must specify a handler type", errors);
     }
 }
 
-fn http(at: &At<'_>, errors: &mut Errors) {
-    at.get("path").need(errors);
-    at.get("port").port(errors);
-    at.get("scheme").always_one_of(&["HTTP", "HTTPS"], errors);
-    let headers = at.get("httpHeaders");
-    for name in headers.items().map(|h| h.get("name").told_at(headers.path.clone())) {
-        name.named(header_name, errors);
+fn validate_http(field: &Field<'_>, errors: &mut ErrorList) {
+    field.get("path").require(errors);
+    field.get("port").check_port(errors);
+    field.get("scheme").check_one_of(&["HTTP", "HTTPS"], errors);
+    let headers = field.get("httpHeaders");
+    for name in headers.items().map(|h| h.get("name").with_path(headers.path.clone())) {
+        name.check_format(header_name, errors);
     }
 }
 
@@ -76,11 +76,11 @@ fn header_name(name: &str) -> Vec<String> {
     if !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') { Vec::new() } else { vec![HEADER.to_owned()] }
 }
 
-fn sleep(at: &At<'_>, around: &Around<'_>, errors: &mut Errors) {
-    let seconds = at.get("seconds").int().unwrap_or(0);
-    if let Some(grace) = around.grace_seconds
+fn validate_sleep(field: &Field<'_>, context: &PodContext<'_>, errors: &mut ErrorList) {
+    let seconds = field.get("seconds").int().unwrap_or(0);
+    if let Some(grace) = context.grace_seconds
         && (seconds < 0 || seconds > grace)
     {
-        at.invalid_as(seconds, format!("must be non-negative and less than terminationGracePeriodSeconds ({grace})"), errors);
+        field.invalid_with_value(seconds, format!("must be non-negative and less than terminationGracePeriodSeconds ({grace})"), errors);
     }
 }

@@ -1,90 +1,88 @@
-//! Security contexts of pods and containers.
+//! Validation of pod and container security contexts.
 
 use std::collections::HashSet;
 
 use serde_json::Value;
 use tricorn_meta::{FieldError, names};
 
-use crate::kinds::check::{At, Errors};
-use crate::kinds::volume::descending_path;
+use crate::kinds::volume::validate_descending_path;
+use crate::validation::{ErrorList, Field};
 
 const ID_MAX: i64 = i32::MAX as i64;
 
-/// The pod's own context.
-pub(super) fn pod(spec: &At<'_>, errors: &mut Errors) {
+pub(super) fn validate_pod(spec: &Field<'_>, errors: &mut ErrorList) {
     let context = spec.get("securityContext");
     for key in ["fsGroup", "runAsUser", "runAsGroup"] {
-        context.get(key).within(0, ID_MAX, errors);
+        context.get(key).check_range(0, ID_MAX, errors);
     }
-    context.get("supplementalGroups").items().for_each(|g| g.within(0, ID_MAX, errors));
+    context.get("supplementalGroups").items().for_each(|g| g.check_range(0, ID_MAX, errors));
     if spec.get("shareProcessNamespace").flag() && spec.get("hostPID").flag() {
-        let told = spec.get("shareProcessNamespace").told_at(context.path.child("shareProcessNamespace"));
-        told.invalid("ShareProcessNamespace and HostPID cannot both be enabled", errors);
+        let reported = spec.get("shareProcessNamespace").with_path(context.path.child("shareProcessNamespace"));
+        reported.invalid("ShareProcessNamespace and HostPID cannot both be enabled", errors);
     }
-    sysctls(spec, &context.get("sysctls"), errors);
-    context.get("fsGroupChangePolicy").one_of(&["Always", "OnRootMismatch"], errors);
-    seccomp(&context.get("seccompProfile"), errors);
-    app_armor(&context.get("appArmorProfile"), errors);
-    windows_options(&context.get("windowsOptions"), errors);
-    context.get("supplementalGroupsPolicy").one_of(&["Merge", "Strict"], errors);
-    context.get("seLinuxChangePolicy").one_of(&["MountOption", "Recursive"], errors);
+    validate_sysctls(spec, &context.get("sysctls"), errors);
+    context.get("fsGroupChangePolicy").check_one_of_if_set(&["Always", "OnRootMismatch"], errors);
+    validate_seccomp(&context.get("seccompProfile"), errors);
+    validate_app_armor(&context.get("appArmorProfile"), errors);
+    validate_windows_options(&context.get("windowsOptions"), errors);
+    context.get("supplementalGroupsPolicy").check_one_of_if_set(&["Merge", "Strict"], errors);
+    context.get("seLinuxChangePolicy").check_one_of_if_set(&["MountOption", "Recursive"], errors);
 }
 
-/// A container's context.
-pub(super) fn container(at: &At<'_>, host_users: bool, errors: &mut Errors) {
+pub(super) fn validate_container(field: &Field<'_>, host_users: bool, errors: &mut ErrorList) {
     for key in ["runAsUser", "runAsGroup"] {
-        at.get(key).within(0, ID_MAX, errors);
+        field.get(key).check_range(0, ID_MAX, errors);
     }
-    let mount = at.get("procMount");
+    let mount = field.get("procMount");
     if mount.is_set() {
-        mount.always_one_of(&["Default", "Unmasked"], errors);
+        mount.check_one_of(&["Default", "Unmasked"], errors);
         if host_users && mount.text() == "Unmasked" {
             mount.invalid("`hostUsers` must be false to use `Unmasked`", errors);
         }
     }
-    seccomp(&at.get("seccompProfile"), errors);
-    if at.get("allowPrivilegeEscalation").value == &Value::Bool(false) {
-        if at.get("privileged").flag() {
-            at.invalid("cannot set `allowPrivilegeEscalation` to false and `privileged` to true", errors);
+    validate_seccomp(&field.get("seccompProfile"), errors);
+    if field.get("allowPrivilegeEscalation").value == &Value::Bool(false) {
+        if field.get("privileged").flag() {
+            field.invalid("cannot set `allowPrivilegeEscalation` to false and `privileged` to true", errors);
         }
-        if at.at("capabilities.add").items().any(|c| c.text() == "CAP_SYS_ADMIN") {
-            at.invalid("cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN", errors);
+        if field.at("capabilities.add").items().any(|c| c.text() == "CAP_SYS_ADMIN") {
+            field.invalid("cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN", errors);
         }
     }
-    windows_options(&at.get("windowsOptions"), errors);
-    app_armor(&at.get("appArmorProfile"), errors);
+    validate_windows_options(&field.get("windowsOptions"), errors);
+    validate_app_armor(&field.get("appArmorProfile"), errors);
 }
 
 const PROFILES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
 
-fn seccomp(at: &At<'_>, errors: &mut Errors) {
-    if !at.is_set() {
+fn validate_seccomp(field: &Field<'_>, errors: &mut ErrorList) {
+    if !field.is_set() {
         return;
     }
-    let (kind, file) = (at.get("type"), at.get("localhostProfile"));
+    let (kind, file) = (field.get("type"), field.get("localhostProfile"));
     match kind.text() {
         "" => kind.required("type is required when seccompProfile is set", errors),
-        _ => kind.one_of(&PROFILES, errors),
+        _ => kind.check_one_of_if_set(&PROFILES, errors),
     }
     match kind.text() {
         "Localhost" if !file.is_set() => file.required("must be set when seccomp type is Localhost", errors),
-        "Localhost" => descending_path(&file, errors),
+        "Localhost" => validate_descending_path(&file, errors),
         _ if file.is_set() => {
-            at.told_at(file.path).invalid("can only be set when seccomp type is Localhost", errors);
+            field.with_path(file.path).invalid("can only be set when seccomp type is Localhost", errors);
         }
         _ => {}
     }
 }
 
-/// The longest path that Linux takes.
+/// The maximum path length on Linux.
 const PATH_MAX_BYTES: usize = 4095;
 
-/// The rules for a profile of AppArmor.
-pub(super) fn app_armor(at: &At<'_>, errors: &mut Errors) {
-    if !at.is_set() {
+/// Validates an AppArmor profile.
+pub(super) fn validate_app_armor(field: &Field<'_>, errors: &mut ErrorList) {
+    if !field.is_set() {
         return;
     }
-    let (kind, file) = (at.get("type"), at.get("localhostProfile"));
+    let (kind, file) = (field.get("type"), field.get("localhostProfile"));
     match kind.text() {
         "" => kind.required("type is required when appArmorProfile is set", errors),
         "Localhost" => {
@@ -94,12 +92,12 @@ pub(super) fn app_armor(at: &At<'_>, errors: &mut Errors) {
             } else if name.is_empty() {
                 file.required("must be set when AppArmor type is Localhost", errors);
             }
-            file.at_most_bytes(PATH_MAX_BYTES, errors);
+            file.check_max_bytes(PATH_MAX_BYTES, errors);
         }
         "RuntimeDefault" | "Unconfined" if file.is_set() => {
             file.invalid("can only be set when AppArmor type is Localhost", errors);
         }
-        _ => kind.one_of(&PROFILES, errors),
+        _ => kind.check_one_of_if_set(&PROFILES, errors),
     }
 }
 
@@ -107,13 +105,13 @@ const SYSCTL_MAX_BYTES: usize = 253;
 const SYSCTL: &str =
     "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
 
-fn sysctls(spec: &At<'_>, list: &At<'_>, errors: &mut Errors) {
+fn validate_sysctls(spec: &Field<'_>, list: &Field<'_>, errors: &mut ErrorList) {
     let mut seen = HashSet::new();
     for sysctl in list.items() {
         let name = sysctl.get("name");
-        if name.need(errors) {
+        if name.require(errors) {
             if is_sysctl(name.text()) {
-                name.unique(&mut seen, errors);
+                name.check_unique(&mut seen, errors);
             } else {
                 name.invalid(SYSCTL, errors);
             }
@@ -140,10 +138,10 @@ fn is_sysctl(name: &str) -> bool {
 
 const CREDENTIAL_MAX_KIB: usize = 64;
 
-fn windows_options(at: &At<'_>, errors: &mut Errors) {
-    let (name, credential, user) = (at.get("gmsaCredentialSpecName"), at.get("gmsaCredentialSpec"), at.get("runAsUserName"));
+fn validate_windows_options(field: &Field<'_>, errors: &mut ErrorList) {
+    let (name, credential, user) = (field.get("gmsaCredentialSpecName"), field.get("gmsaCredentialSpec"), field.get("runAsUserName"));
     if name.is_set() {
-        name.named(names::dns1123_subdomain, errors);
+        name.check_format(names::dns1123_subdomain, errors);
     }
     if credential.is_set() && credential.is_empty() {
         credential.invalid("gmsaCredentialSpec cannot be an empty string", errors);
@@ -151,16 +149,16 @@ fn windows_options(at: &At<'_>, errors: &mut Errors) {
         credential.invalid(format!("gmsaCredentialSpec size must be under {CREDENTIAL_MAX_KIB} KiB"), errors);
     }
     if user.is_set() {
-        user_name(user.text()).into_iter().for_each(|wrong| errors.push(FieldError::invalid(&user.path, user.text(), wrong)));
+        user_name_errors(user.text()).into_iter().for_each(|problem| errors.push(FieldError::invalid(&user.path, user.text(), problem)));
     }
 }
 
 const DOMAIN_MAX_CHARS: usize = 256;
 const USER_MAX_CHARS: usize = 104;
 
-/// What is wrong with `DOMAIN\user`.
-fn user_name(text: &str) -> Vec<String> {
-    let one = |words: &str| vec![format!("runAsUserName{words}")];
+/// Validates a Windows user name, `DOMAIN\user`.
+fn user_name_errors(text: &str) -> Vec<String> {
+    let one = |message: &str| vec![format!("runAsUserName{message}")];
     if text.is_empty() {
         return one(" cannot be an empty string");
     }
@@ -173,25 +171,25 @@ fn user_name(text: &str) -> Vec<String> {
         [domain, user] => (Some(domain), user),
         _ => return one(" cannot contain more than one backslash"),
     };
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     if domain.is_some_and(|d| d.len() >= DOMAIN_MAX_CHARS) {
-        wrong.extend(one(&format!("'s Domain length must be under {DOMAIN_MAX_CHARS} characters")));
+        problems.extend(one(&format!("'s Domain length must be under {DOMAIN_MAX_CHARS} characters")));
     }
     if domain.is_some_and(|d| !is_domain(d)) {
-        wrong.extend(one("'s Domain doesn't match the NetBios nor the DNS format"));
+        problems.extend(one("'s Domain doesn't match the NetBios nor the DNS format"));
     }
     if user.is_empty() {
-        wrong.extend(one("'s User cannot be empty"));
+        problems.extend(one("'s User cannot be empty"));
     } else if user.len() > USER_MAX_CHARS {
-        wrong.extend(one(&format!("'s User length must not be longer than {USER_MAX_CHARS} characters")));
+        problems.extend(one(&format!("'s User length must not be longer than {USER_MAX_CHARS} characters")));
     }
     if !user.is_empty() && user.chars().all(|c| matches!(c, '.' | ' ')) {
-        wrong.extend(one("'s User cannot contain only periods or spaces"));
+        problems.extend(one("'s User cannot contain only periods or spaces"));
     }
     if user.contains(['"', '/', '\\', ':', ';', '|', '=', ',', '+', '*', '?', '<', '>', '@', '[', ']']) {
-        wrong.extend(one("'s User cannot contain the following characters: \"/\\:;|=,+*?<>@[]"));
+        problems.extend(one("'s User cannot contain the following characters: \"/\\:;|=,+*?<>@[]"));
     }
-    wrong
+    problems
 }
 
 fn is_domain(domain: &str) -> bool {

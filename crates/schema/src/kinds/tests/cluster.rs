@@ -1,31 +1,31 @@
-//! Rows about nodes, namespaces, quotas and the small kinds of the core group.
+//! Validation tests for nodes, namespaces, quotas and the small kinds of the core group.
 use super::*;
 use tricorn_meta::Timestamp;
 
 #[test]
-fn metadata_of_our_kinds_and_of_others() {
-    let maps = Of::new("", "ConfigMap", true, json!({}));
-    let owner = |o: Value| json!({"metadata": {"ownerReferences": [laid(json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u"}), &o)]}});
-    maps.takes(&[json!({"metadata": {"finalizers": ["a.b/c", "orphan"]}}), owner(json!({"controller": true}))]);
-    maps.refuses(&[
+fn metadata_validation() {
+    let maps = Fixture::new("", "ConfigMap", true, json!({}));
+    let owner = |o: Value| json!({"metadata": {"ownerReferences": [merged(json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u"}), &o)]}});
+    maps.accepts(&[json!({"metadata": {"finalizers": ["a.b/c", "orphan"]}}), owner(json!({"controller": true}))]);
+    maps.rejects(&[
         (json!({"metadata": {"finalizers": ["x"]}}), "metadata.finalizers[0]: Invalid value: \"x\": name is neither a standard finalizer name nor is it fully qualified"),
         (json!({"metadata": {"finalizers": ["a b/c"]}}), "metadata.finalizers: Invalid value: \"a b/c\": prefix part"),
         (json!({"metadata": {"finalizers": ["orphan", "foregroundDeletion"]}}), "metadata.finalizers: Invalid value: [\"orphan\",\"foregroundDeletion\"]: finalizer orphan and foregroundDeletion cannot be both set"),
         (owner(json!({"uid": null})), "metadata.ownerReferences[0].uid: Invalid value: \"\": must not be empty"),
         (owner(json!({"kind": "Event"})), "metadata.ownerReferences[0]: Invalid value: "),
     ]);
-    Of::new("example.com", "Toy", true, json!({})).takes(&[json!({"metadata": {"finalizers": ["x"]}})]);
+    Fixture::new("example.com", "Toy", true, json!({})).accepts(&[json!({"metadata": {"finalizers": ["x"]}})]);
 }
 
 #[test]
-fn maps_and_secrets() {
-    let maps = Of::new("", "ConfigMap", true, json!({"data": {"a": "b"}}));
-    maps.refuses(&[
+fn config_maps_and_secrets() {
+    let maps = Fixture::new("", "ConfigMap", true, json!({"data": {"a": "b"}}));
+    maps.rejects(&[
         (json!({"binaryData": {"a": "YQ=="}}), "data[a]: Invalid value: \"a\": duplicate of key present in binaryData"),
         (json!({"data": {"a/b": "c"}}), "data[a/b]: Invalid value: \"a/b\": a valid config key"),
         (json!({"data": {"a": "x".repeat(1024 * 1024 + 1)}}), "[]: Too long: may not be more than 1048576 bytes"),
     ]);
-    maps.changes(
+    maps.check_updates(
         None,
         &[
             (json!({"immutable": true}), json!({"data": {"a": "c"}}), "data: Forbidden: field is immutable when `immutable` is set"),
@@ -33,10 +33,10 @@ fn maps_and_secrets() {
             (json!({}), json!({"immutable": true}), ""),
         ],
     );
-    let secrets = Of::new("", "Secret", true, json!({}));
+    let secrets = Fixture::new("", "Secret", true, json!({}));
     let of = |kind: &str, data: Value| json!({"type": kind, "data": data});
-    secrets.takes(&[of("kubernetes.io/dockerconfigjson", json!({".dockerconfigjson": "e30="})), of("a.b/c", json!({}))]);
-    secrets.refuses(&[
+    secrets.accepts(&[of("kubernetes.io/dockerconfigjson", json!({".dockerconfigjson": "e30="})), of("a.b/c", json!({}))]);
+    secrets.rejects(&[
         (
             of("kubernetes.io/dockerconfigjson", json!({".dockerconfigjson": "W10="})),
             "data[.dockerconfigjson]: Invalid value: \"<secret contents redacted>\"",
@@ -54,21 +54,21 @@ fn maps_and_secrets() {
         (of("kubernetes.io/basic-auth", json!({})), "data[username]: Required value"),
         (of("kubernetes.io/service-account-token", json!({})), "metadata.annotations[kubernetes.io/service-account.name]: Required value"),
     ]);
-    secrets.changes(None, &[(json!({}), json!({"type": "a.b/c"}), "type: Invalid value: \"a.b/c\": field is immutable")]);
+    secrets.check_updates(None, &[(json!({}), json!({"type": "a.b/c"}), "type: Invalid value: \"a.b/c\": field is immutable")]);
 }
 
 #[test]
 fn nodes() {
-    let nodes = Of::new("", "Node", false, json!({}));
+    let nodes = Fixture::new("", "Node", false, json!({}));
     let spec = |s: Value| json!({"spec": s});
-    nodes.takes(&[spec(json!({"podCIDRs": ["10.0.0.0/24", "fd00::/64"], "taints": [{"key": "a", "effect": "NoSchedule"}, {"key": "a", "effect": "NoExecute"}]}))]);
-    nodes.refuses(&[
+    nodes.accepts(&[spec(json!({"podCIDRs": ["10.0.0.0/24", "fd00::/64"], "taints": [{"key": "a", "effect": "NoSchedule"}, {"key": "a", "effect": "NoExecute"}]}))]);
+    nodes.rejects(&[
         (spec(json!({"taints": [{"key": "a", "effect": "x"}]})), "metadata.taints[0].effect: Unsupported value: \"x\": supported values: \"NoSchedule\", \"PreferNoSchedule\", \"NoExecute\""),
         (spec(json!({"taints": [{"key": "a", "effect": "NoExecute"}, {"key": "a", "value": "b", "effect": "NoExecute"}]})), "metadata.taints[1]: Duplicate value: {\"Key\":\"a\",\"Value\":\"b\",\"Effect\":\"NoExecute\",\"TimeAdded\":null}: taints must be unique by key and effect pair"),
         (spec(json!({"podCIDRs": ["10.0.0.0/24", "10.0.1.0/24"]})), "spec.podCIDRs: Invalid value: [\"10.0.0.0/24\",\"10.0.1.0/24\"]: may specify no more than one CIDR for each IP family"),
         (json!({"status": {"capacity": {"cpu": "-1"}}}), "status.capacity.cpu: Invalid value: \"-1\": must be greater than or equal to 0"),
     ]);
-    nodes.changes(
+    nodes.check_updates(
         None,
         &[
             (json!({}), spec(json!({"podCIDRs": ["10.0.0.0/24"], "providerID": "a"})), ""),
@@ -84,11 +84,11 @@ fn nodes() {
             ),
         ],
     );
-    for said in [json!({"podCIDR": "10.0.0.0/24"}), json!({"podCIDRs": ["10.0.0.0/24"]})] {
-        assert_eq!(nodes.made(&spec(said))["spec"], json!({"podCIDR": "10.0.0.0/24", "podCIDRs": ["10.0.0.0/24"]}));
+    for errors_for in [json!({"podCIDR": "10.0.0.0/24"}), json!({"podCIDRs": ["10.0.0.0/24"]})] {
+        assert_eq!(nodes.prepared(&spec(errors_for))["spec"], json!({"podCIDR": "10.0.0.0/24", "podCIDRs": ["10.0.0.0/24"]}));
     }
     let address = json!({"type": "InternalIP", "address": "1.1.1.1"});
-    nodes.changes(
+    nodes.check_updates(
         Some("status"),
         &[(json!({}), json!({"status": {"addresses": [address, address]}}), "status.addresses[1]: Duplicate value: ")],
     );
@@ -97,19 +97,19 @@ fn nodes() {
 #[test]
 fn an_api_without_a_group_has_a_name_that_ends_in_a_dot() {
     let spec = json!({"group": "", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1});
-    let services = Of::new("apiregistration.k8s.io", "APIService", false, json!({"metadata": {"name": "v1."}, "spec": spec}));
-    services.takes(&[json!({})]);
-    services.refuses(&[(json!({"metadata": {"name": "v1"}}), "metadata.name: Invalid value: \"v1\": must be `spec.version+")]);
+    let services = Fixture::new("apiregistration.k8s.io", "APIService", false, json!({"metadata": {"name": "v1."}, "spec": spec}));
+    services.accepts(&[json!({})]);
+    services.rejects(&[(json!({"metadata": {"name": "v1"}}), "metadata.name: Invalid value: \"v1\": must be `spec.version+")]);
 }
 
 #[test]
 fn namespaces() {
-    let spaces = Of::new("", "Namespace", false, json!({}));
-    spaces.refuses(&[(
+    let spaces = Fixture::new("", "Namespace", false, json!({}));
+    spaces.rejects(&[(
         json!({"spec": {"finalizers": ["x"]}}),
         "spec.finalizers: Invalid value: \"x\": name is neither a standard finalizer name",
     )]);
-    spaces.changes(
+    spaces.check_updates(
         Some("status"),
         &[
             (json!({}), json!({"status": {"phase": "Active"}}), ""),
@@ -120,23 +120,25 @@ fn namespaces() {
             ),
         ],
     );
-    spaces
-        .changes(Some("finalize"), &[(json!({}), json!({"spec": {"finalizers": ["a b"]}}), "spec.finalizers[0]: Invalid value: \"a b\"")]);
+    spaces.check_updates(
+        Some("finalize"),
+        &[(json!({}), json!({"spec": {"finalizers": ["a b"]}}), "spec.finalizers[0]: Invalid value: \"a b\"")],
+    );
 }
 
 #[test]
-fn accounts_know_their_secrets_by_name_alone() {
-    let accounts = Of::new("", "ServiceAccount", true, json!({}));
-    let made = accounts.made(&json!({"secrets": [{"name": "s", "namespace": "n", "kind": "Secret"}]}));
+fn service_account_secrets_keep_only_names() {
+    let accounts = Fixture::new("", "ServiceAccount", true, json!({}));
+    let made = accounts.prepared(&json!({"secrets": [{"name": "s", "namespace": "n", "kind": "Secret"}]}));
     assert_eq!(made["secrets"], json!([{"name": "s"}]));
 }
 
 #[test]
-fn templates_count_their_changes() {
-    let templates = Of::new("", "PodTemplate", true, json!({"template": {"spec": {"containers": [{"name": "c", "image": "a"}]}}}));
-    let old = templates.made(&json!({}));
+fn pod_template_generation() {
+    let templates = Fixture::new("", "PodTemplate", true, json!({"template": {"spec": {"containers": [{"name": "c", "image": "a"}]}}}));
+    let old = templates.prepared(&json!({}));
     for (change, expected) in [(json!({"metadata": {"labels": {"a": "b"}}}), 1), (json!({"template": {"spec": {"hostname": "h"}}}), 2)] {
-        let mut new = laid(old.clone(), &change);
+        let mut new = merged(old.clone(), &change);
         count_generation("", "PodTemplate", &mut new, &old, true);
         assert_eq!(new["metadata"]["generation"], expected, "{change}");
     }
@@ -144,14 +146,14 @@ fn templates_count_their_changes() {
 
 #[test]
 fn limits_and_quotas() {
-    let limits = Of::new("", "LimitRange", true, json!({}));
-    let limit = |l: Value| json!({"spec": {"limits": [laid(json!({"type": "Container"}), &l)]}});
-    limits.takes(&[
+    let limits = Fixture::new("", "LimitRange", true, json!({}));
+    let limit = |l: Value| json!({"spec": {"limits": [merged(json!({"type": "Container"}), &l)]}});
+    limits.accepts(&[
         limit(json!({"min": {"cpu": "1"}, "max": {"cpu": "4"}, "default": {"cpu": "3"}, "defaultRequest": {"cpu": "2"}, "maxLimitRequestRatio": {"cpu": "4"}})),
         limit(json!({"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}})),
         limit(json!({"type": "example.com/x", "max": {"storage": "1"}})),
     ]);
-    limits.refuses(&[
+    limits.rejects(&[
         (
             limit(json!({"type": "Thing"})),
             "spec.limits[0].type: Invalid value: \"Thing\": must be a standard limit type or fully qualified",
@@ -190,14 +192,14 @@ fn limits_and_quotas() {
             "spec.limits[0].max[storage]: Invalid value: \"storage\": must be a standard resource for containers",
         ),
     ]);
-    let quotas = Of::new("", "ResourceQuota", true, json!({}));
+    let quotas = Fixture::new("", "ResourceQuota", true, json!({}));
     let spec = |s: Value| json!({"spec": s});
-    quotas.takes(&[
+    quotas.accepts(&[
         spec(json!({"hard": {"pods": 1, "requests.cpu": "1", "count/things.example.com": 1, "gold.storageclass.storage.k8s.io/requests.storage": "1Gi", "requests.nvidia.com/gpu": 4}})),
         spec(json!({"hard": {"pods": 1}, "scopes": ["BestEffort"]})),
         spec(json!({"hard": {"cpu": 1}, "scopeSelector": {"matchExpressions": [{"scopeName": "PriorityClass", "operator": "In", "values": ["a"]}]}})),
     ]);
-    quotas.refuses(&[
+    quotas.rejects(&[
         (spec(json!({"hard": {"storage": "1"}})), "spec.hard[storage]: Invalid value: \"storage\": must be a standard resource for quota"),
         (spec(json!({"hard": {"pods": "1500m"}})), "spec.hard[pods]: Invalid value: \"1500m\": must be an integer"),
         (spec(json!({"hard": {"pods": -1}})), "spec.hard[pods]: Invalid value: \"-1\": must be greater than or equal to 0"),
@@ -207,7 +209,7 @@ fn limits_and_quotas() {
         (spec(json!({"scopes": ["Terminating", "NotTerminating"]})), "spec.scopes: Invalid value: [\"Terminating\",\"NotTerminating\"]: conflicting scopes"),
         (spec(json!({"scopeSelector": {"matchExpressions": [{"scopeName": "PriorityClass", "operator": "In"}]}})), "spec.scopeSelector.matchExpressions.values: Required value: must be at least one value when `operator` is 'In' or 'NotIn' for scope selector"),
     ]);
-    quotas.changes(
+    quotas.check_updates(
         None,
         &[
             (
@@ -218,31 +220,34 @@ fn limits_and_quotas() {
             (json!({}), spec(json!({"hard": {"pods": 2}})), ""),
         ],
     );
-    quotas.changes(Some("status"), &[(json!({}), json!({"status": {"used": {"pods": -1}}}), "status.used[pods]: Invalid value: \"-1\"")]);
+    quotas.check_updates(
+        Some("status"),
+        &[(json!({}), json!({"status": {"used": {"pods": -1}}}), "status.used[pods]: Invalid value: \"-1\"")],
+    );
 }
 
 #[test]
 fn events_of_both_apis() {
     let involved = json!({"kind": "Pod", "namespace": "default", "name": "p"});
-    let old = Of::new("", "Event", true, json!({"involvedObject": involved, "reason": "Told", "message": "m", "type": "Normal"}));
-    old.takes(&[json!({}), json!({"type": "Strange"}), json!({"count": 3}), json!({"involvedObject": {"namespace": null}})]);
-    old.refuses(&[
+    let old = Fixture::new("", "Event", true, json!({"involvedObject": involved, "reason": "Told", "message": "m", "type": "Normal"}));
+    old.accepts(&[json!({}), json!({"type": "Strange"}), json!({"count": 3}), json!({"involvedObject": {"namespace": null}})]);
+    old.rejects(&[
         (
             json!({"involvedObject": {"namespace": "other"}}),
             "involvedObject.namespace: Invalid value: \"other\": does not match event.namespace",
         ),
         (json!({"eventTime": "2026-01-01T00:00:00.000000Z"}), "reportingComponent: Required value"),
     ]);
-    old.changes(None, &[(json!({}), json!({"reason": "Retold"}), "")]);
-    let new = Of::new(
+    old.check_updates(None, &[(json!({}), json!({"reason": "Retold"}), "")]);
+    let new = Fixture::new(
         "events.k8s.io",
         "Event",
         true,
         json!({"involvedObject": involved, "reason": "Told", "type": "Normal", "action": "Tell", "eventTime": "2026-01-01T00:00:00.000000Z",
             "reportingComponent": "example.com/c", "reportingInstance": "i"}),
     );
-    new.takes(&[json!({}), json!({"series": {"count": 2, "lastObservedTime": "2026-01-01T00:00:01.000000Z"}})]);
-    new.refuses(&[
+    new.accepts(&[json!({}), json!({"series": {"count": 2, "lastObservedTime": "2026-01-01T00:00:01.000000Z"}})]);
+    new.rejects(&[
         (json!({"eventTime": null}), "eventTime: Required value"),
         (json!({"action": null}), "action: Required value"),
         (json!({"reportingComponent": "a b"}), "reportingController: Invalid value: \"a b\": "),
@@ -253,7 +258,7 @@ fn events_of_both_apis() {
         (json!({"source": {"component": "c"}}), "source: Invalid value: \"\": needs to be unset"),
         (json!({"series": {"count": 1}}), "series.count: Invalid value: \"\": should be at least 2"),
     ]);
-    new.changes(
+    new.check_updates(
         None,
         &[
             (json!({}), json!({"series": {"count": 2, "lastObservedTime": "2026-01-01T00:00:01.000000Z"}}), ""),
@@ -269,10 +274,11 @@ fn events_of_both_apis() {
 }
 
 #[test]
-fn a_condition_of_a_request_knows_when_it_came_about() {
+fn csr_conditions_get_timestamps() {
     let condition = |status: &str| json!({"status": {"conditions": [{"type": "Approved", "status": status}]}});
     let (mut first, early, late) = (condition("True"), Timestamp::from_seconds(0), Timestamp::from_seconds(60));
-    let date = |new: &mut Value, old: &Value, now| date("certificates.k8s.io", "CertificateSigningRequest", new, old, "approval", now);
+    let date =
+        |new: &mut Value, old: &Value, current| date("certificates.k8s.io", "CertificateSigningRequest", new, old, "approval", current);
     date(&mut first, &json!({}), early);
     let times = |of: &Value| ["lastUpdateTime", "lastTransitionTime"].map(|key| of["status"]["conditions"][0][key].clone());
     assert_eq!(times(&first), ["1970-01-01T00:00:00Z", "1970-01-01T00:00:00Z"]);
@@ -284,14 +290,14 @@ fn a_condition_of_a_request_knows_when_it_came_about() {
 }
 
 #[test]
-fn the_taint_of_a_device_keeps_the_time_at_which_it_came() {
-    let [first, told, now] = ["2020-01-01T00:00:00Z", "2021-01-01T00:00:00Z", "2022-01-01T00:00:00Z"];
-    let dated = |taints: Value, old: &Value, now| {
+fn device_taint_keeps_its_time_added() {
+    let [first, reported, current] = ["2020-01-01T00:00:00Z", "2021-01-01T00:00:00Z", "2022-01-01T00:00:00Z"];
+    let dated = |taints: Value, old: &Value, current| {
         let mut slice = json!({"spec": {"devices": [{"name": "d", "taints": taints}]}});
-        date("resource.k8s.io", "ResourceSlice", &mut slice, old, "", Timestamp::parse(now).unwrap());
+        date("resource.k8s.io", "ResourceSlice", &mut slice, old, "", Timestamp::parse(current).unwrap());
         slice
     };
     let old = dated(json!([{"key": "a"}]), &Value::Null, first);
-    let new = dated(json!([{"key": "b"}, {"key": "a"}, {"key": "c", "timeAdded": told}]), &old, now);
-    assert_eq!([0, 1, 2].map(|nth| &new["spec"]["devices"][0]["taints"][nth]["timeAdded"]), [now, first, told]);
+    let new = dated(json!([{"key": "b"}, {"key": "a"}, {"key": "c", "timeAdded": reported}]), &old, current);
+    assert_eq!([0, 1, 2].map(|nth| &new["spec"]["devices"][0]["taints"][nth]["timeAdded"]), [current, first, reported]);
 }

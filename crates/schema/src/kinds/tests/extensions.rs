@@ -1,10 +1,10 @@
-//! Rows about kinds that extend the API.
+//! Validation tests for kinds that extend the API.
 use super::*;
 
 #[test]
-fn definitions() {
+fn custom_resource_definitions() {
     let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
-    let mut toys = Of::new(
+    let mut toys = Fixture::new(
         "apiextensions.k8s.io",
         "CustomResourceDefinition",
         false,
@@ -12,12 +12,12 @@ fn definitions() {
     );
     toys.good["metadata"]["name"] = json!("toys.example.com");
     let spec = |s: Value| json!({"spec": s});
-    let with = |v: Value| json!({"spec": {"versions": [laid(version.clone(), &v)]}});
+    let with = |v: Value| json!({"spec": {"versions": [merged(version.clone(), &v)]}});
     let schema = |s: Value| with(json!({"schema": {"openAPIV3Schema": {"properties": {"spec": s}}}}));
     const SPEC: &str = "spec.validation.openAPIV3Schema.properties[spec]";
     let column = |path: &str| with(json!({"additionalPrinterColumns": [{"name": "a", "type": "string", "jsonPath": path}]}));
     let scale = |s: Value| with(json!({"subresources": {"scale": s}}));
-    toys.takes(&[
+    toys.accepts(&[
         json!({}),
         with(json!({"deprecated": true, "deprecationWarning": "old"})),
         with(json!({"subresources": {"scale": {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"}}})),
@@ -38,7 +38,7 @@ fn definitions() {
         schema(json!({"type": "object", "properties": {"a": {"type": "string"}, "b": {"type": "string"}}, "oneOf": [{"required": ["a"]}, {"required": ["b"]}]})),
         spec(json!({"conversion": {"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": {"url": "https://a/b"}}}})),
     ]);
-    toys.refuses(&[
+    toys.rejects(&[
         (
             json!({"metadata": {"name": "x.example.com"}}),
             "metadata.name: Invalid value: \"x.example.com\": must be spec.names.plural+\".\"+spec.group",
@@ -144,38 +144,38 @@ fn definitions() {
             "spec.conversion.webhookClientConfig: Required value: required when strategy is set to Webhook",
         ),
     ]);
-    toys.changes(
+    toys.check_updates(
         None,
         &[
             (json!({}), spec(json!({"versions": [version, {"name": "v2", "served": true, "storage": false, "schema": {"openAPIV3Schema": {"type": "object"}}}]})), ""),
             (json!({}), spec(json!({"names": {"kind": "Doll"}})), ""),
         ],
     );
-    let mut old = toys.made(&json!({}));
+    let mut old = toys.prepared(&json!({}));
     old["status"] = json!({"conditions": [{"type": "Established", "status": "True"}], "storedVersions": ["v1"]});
-    let said = |change: Value| {
-        texts(&validate_update("apiextensions.k8s.io", "CustomResourceDefinition", &laid(old.clone(), &change), &old, None))
+    let errors_for = |change: Value| {
+        texts(&validate_update("apiextensions.k8s.io", "CustomResourceDefinition", &merged(old.clone(), &change), &old, None))
     };
-    assert_eq!(said(spec(json!({"names": {"kind": "Doll"}}))), ["spec.names.kind: Invalid value: \"Doll\": field is immutable"]);
-    // Who has leave to extend a group of Kubernetes' own may not throw it away.
-    let leave = json!({"api-approved.kubernetes.io": "https://a/b"});
-    let guarded = json!({"metadata": {"name": "toys.a.k8s.io", "annotations": leave}, "spec": {"group": "a.k8s.io"}});
-    let approved = laid(old.clone(), &guarded);
-    let taken = laid(approved.clone(), &json!({"metadata": {"annotations": null}}));
+    assert_eq!(errors_for(spec(json!({"names": {"kind": "Doll"}}))), ["spec.names.kind: Invalid value: \"Doll\": field is immutable"]);
+    // The approval annotation of a protected group cannot be removed.
+    let approval = json!({"api-approved.kubernetes.io": "https://a/b"});
+    let guarded = json!({"metadata": {"name": "toys.a.k8s.io", "annotations": approval}, "spec": {"group": "a.k8s.io"}});
+    let approved = merged(old.clone(), &guarded);
+    let taken = merged(approved.clone(), &json!({"metadata": {"annotations": null}}));
     let found = texts(&validate_update("apiextensions.k8s.io", "CustomResourceDefinition", &taken, &approved, None));
     assert!(found.len() == 1 && found[0].starts_with("metadata.annotations[api-approved.kubernetes.io]: Required value: "), "{found:#?}");
     assert!(validate_update("apiextensions.k8s.io", "CustomResourceDefinition", &taken, &taken, None).is_empty());
-    let renamed = spec(json!({"versions": [laid(version.clone(), &json!({"name": "v2"}))]}));
-    assert_eq!(said(renamed.clone())[0], "status.storedVersions: Invalid value: [\"v1\"]: must have the storage version v2");
-    // As a write prepares it.
-    let found = said(laid(renamed, &json!({"status": {"storedVersions": ["v1", "v2"]}})));
+    let renamed = spec(json!({"versions": [merged(version.clone(), &json!({"name": "v2"}))]}));
+    assert_eq!(errors_for(renamed.clone())[0], "status.storedVersions: Invalid value: [\"v1\"]: must have the storage version v2");
+    // With `storedVersions` as preparation would set it.
+    let found = errors_for(merged(renamed, &json!({"status": {"storedVersions": ["v1", "v2"]}})));
     assert_eq!(found.len(), 1, "{found:#?}");
     assert!(found[0].starts_with("status.storedVersions[0]: Invalid value: \"v1\": missing from spec.versions; v1 was previously a"));
     assert!(found[0].ends_with(" ensures no data remains persisted in v1 and removes v1 from status.storedVersions"));
 }
 
 #[test]
-fn fields_to_select_by_are_plain_ones_that_the_schema_knows() {
+fn selectable_fields_must_be_declared_scalars() {
     let properties = json!({
         "metadata": {"type": "object", "properties": {"name": {"type": "string"}}},
         "spec": {"type": "object", "properties": {
@@ -183,15 +183,15 @@ fn fields_to_select_by_are_plain_ones_that_the_schema_knows() {
             "tags": {"type": "object", "additionalProperties": {"type": "string"}},
         }},
     });
-    let said = |paths: &[&str]| {
+    let errors_for = |paths: &[&str]| {
         let fields: Vec<_> = paths.iter().map(|path| json!({"jsonPath": path})).collect();
         let schema = json!({"openAPIV3Schema": {"type": "object", "properties": properties}});
         let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema, "selectableFields": fields});
         let toys = json!({"metadata": {"name": "toys.example.com"}, "spec": {
             "group": "example.com", "scope": "Namespaced", "names": {"plural": "toys", "kind": "Toy"}, "versions": [version]}});
-        Of::new("apiextensions.k8s.io", "CustomResourceDefinition", false, toys).created(&json!({}))
+        Fixture::new("apiextensions.k8s.io", "CustomResourceDefinition", false, toys).create_errors(&json!({}))
     };
-    assert_eq!(said(&[".spec.color", ".spec.size", ".spec.tags.any"]), Vec::<String>::new());
+    assert_eq!(errors_for(&[".spec.color", ".spec.size", ".spec.tags.any"]), Vec::<String>::new());
     const WHERE: &str = "spec.selectableFields";
     const TYPES: &str =
         "must point to a field of type string, boolean or integer. Enum string fields and strings with formats are allowed.";
@@ -205,17 +205,17 @@ fn fields_to_select_by_are_plain_ones_that_the_schema_knows() {
         (".metadata.name", "Invalid value: \".metadata.name\": must not point to fields in metadata".to_owned()),
     ];
     for (path, expected) in cases {
-        assert_eq!(said(&[path]), [format!("{WHERE}[0].jsonPath: {expected}")], "{path}");
+        assert_eq!(errors_for(&[path]), [format!("{WHERE}[0].jsonPath: {expected}")], "{path}");
     }
-    assert_eq!(said(&[".spec.color", ".spec.color"]), [format!("{WHERE}[1].jsonPath: Duplicate value: \".spec.color\"")]);
+    assert_eq!(errors_for(&[".spec.color", ".spec.color"]), [format!("{WHERE}[1].jsonPath: Duplicate value: \".spec.color\"")]);
     let many: Vec<_> = (0..9).map(|i| format!(".spec.tags.t{i}")).collect();
     let many: Vec<_> = many.iter().map(String::as_str).collect();
-    assert_eq!(said(&many), [format!("{WHERE}: Too many: 9: must have at most 8 items")]);
+    assert_eq!(errors_for(&many), [format!("{WHERE}: Too many: 9: must have at most 8 items")]);
 }
 
 #[test]
 fn aggregated_servers() {
-    let mut services = Of::new(
+    let mut services = Fixture::new(
         "apiregistration.k8s.io",
         "APIService",
         false,
@@ -223,8 +223,8 @@ fn aggregated_servers() {
     );
     services.good["metadata"]["name"] = json!("v1.a.b");
     let spec = |s: Value| json!({"spec": s});
-    services.takes(&[json!({}), spec(json!({"service": null}))]);
-    services.refuses(&[
+    services.accepts(&[json!({}), spec(json!({"service": null}))]);
+    services.rejects(&[
         (spec(json!({"versionPriority": 1001})), "spec.versionPriority: Invalid value: 1001: must be positive and less than 1000"),
         (spec(json!({"service": {"name": ""}})), "spec.service.name: Required value"),
         (
@@ -248,20 +248,20 @@ fn aggregated_servers() {
 fn webhooks() {
     let hook = |h: Value| {
         let good = json!({"name": "a.b.c", "sideEffects": "None", "admissionReviewVersions": ["v1"], "clientConfig": {"service": {"name": "s", "namespace": "n"}}});
-        json!({"webhooks": [laid(good, &h)]})
+        json!({"webhooks": [merged(good, &h)]})
     };
     let rule = |r: Value| {
         hook(
-            json!({"rules": [laid(json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}), &r)]}),
+            json!({"rules": [merged(json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}), &r)]}),
         )
     };
-    let hooks = Of::new("admissionregistration.k8s.io", "MutatingWebhookConfiguration", false, json!({}));
-    hooks.takes(&[
+    let hooks = Fixture::new("admissionregistration.k8s.io", "MutatingWebhookConfiguration", false, json!({}));
+    hooks.accepts(&[
         hook(json!({})),
         rule(json!({"resources": ["pods", "pods/*"]})),
         hook(json!({"clientConfig": {"service": null, "url": "https://a/b"}, "matchConditions": [{"name": "a", "expression": "true"}]})),
     ]);
-    hooks.refuses(&[
+    hooks.rejects(&[
         (hook(json!({"name": "a.b"})), "webhooks[0].name: Invalid value: \"a.b\": should be a domain with at least three segments separated by dots"),
         (hook(json!({"sideEffects": "Some"})), "webhooks[0].sideEffects: Unsupported value: \"Some\": supported values: \"None\", \"NoneOnDryRun\""),
         (hook(json!({"sideEffects": null})), "webhooks[0].sideEffects: Required value: must specify one of None, NoneOnDryRun"),
@@ -282,12 +282,12 @@ fn webhooks() {
 #[test]
 fn policies() {
     let matching = json!({"resourceRules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}]});
-    let of = |kind, good| Of::new("admissionregistration.k8s.io", kind, false, good);
+    let of = |kind, good| Fixture::new("admissionregistration.k8s.io", kind, false, good);
     let policies =
         of("ValidatingAdmissionPolicy", json!({"spec": {"matchConstraints": matching, "validations": [{"expression": "true"}]}}));
     let spec = |s: Value| json!({"spec": s});
-    policies.takes(&[json!({}), spec(json!({"paramKind": {"apiVersion": "a.b/v1", "kind": "K"}, "variables": [{"name": "a", "expression": "1"}], "auditAnnotations": [{"key": "k", "valueExpression": "''"}]}))]);
-    policies.refuses(&[
+    policies.accepts(&[json!({}), spec(json!({"paramKind": {"apiVersion": "a.b/v1", "kind": "K"}, "variables": [{"name": "a", "expression": "1"}], "auditAnnotations": [{"key": "k", "valueExpression": "''"}]}))]);
+    policies.rejects(&[
         (
             spec(json!({"validations": []})),
             "spec.validations: Required value: validations or auditAnnotations must contain at least one item",
@@ -323,8 +323,8 @@ fn policies() {
         ),
     ]);
     let bindings = of("ValidatingAdmissionPolicyBinding", json!({"spec": {"policyName": "p", "validationActions": ["Deny"]}}));
-    bindings.takes(&[json!({}), spec(json!({"paramRef": {"name": "n", "parameterNotFoundAction": "Deny"}}))]);
-    bindings.refuses(&[
+    bindings.accepts(&[json!({}), spec(json!({"paramRef": {"name": "n", "parameterNotFoundAction": "Deny"}}))]);
+    bindings.rejects(&[
         (spec(json!({"policyName": ""})), "spec.policyName: Required value"),
         (
             spec(json!({"validationActions": ["Deny", "Warn"]})),
@@ -339,10 +339,10 @@ fn policies() {
     ]);
     let patch = json!({"patchType": "JSONPatch", "jsonPatch": {"expression": "[]"}});
     let changing = of("MutatingAdmissionPolicy", spec(json!({"matchConstraints": matching, "mutations": [patch]})));
-    let mutation = |m: Value| spec(json!({"mutations": [laid(patch.clone(), &m)]}));
+    let mutation = |m: Value| spec(json!({"mutations": [merged(patch.clone(), &m)]}));
     let deleting = json!([{"operations": ["CREATE", "DELETE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}]);
-    changing.takes(&[json!({})]);
-    changing.refuses(&[
+    changing.accepts(&[json!({})]);
+    changing.rejects(&[
         (spec(json!({"mutations": []})), "spec.mutations: Required value: mutations must contain at least one item"),
         (mutation(json!({"patchType": null})), "spec.mutations[0].patchType: Required value"),
         (mutation(json!({"jsonPatch": null})), "spec.mutations[0].jsonPatch: Required value: must be specified when patchType is JSON"),
@@ -357,8 +357,8 @@ fn policies() {
         ),
     ]);
     let bound = of("MutatingAdmissionPolicyBinding", spec(json!({"policyName": "a"})));
-    bound.takes(&[json!({})]);
-    bound.refuses(&[
+    bound.accepts(&[json!({})]);
+    bound.rejects(&[
         (spec(json!({"policyName": null})), "spec.policyName: Required value"),
         (spec(json!({"matchResources": {"resourceRules": deleting}})), "spec.matchResources.resourceRules.operations: Unsupported value"),
     ]);

@@ -1,14 +1,14 @@
-//! Rows about services, endpoints, ingresses and policies.
+//! Validation tests for services, endpoints, ingresses and policies.
 use super::*;
 
-fn services() -> Of {
-    Of::new("", "Service", true, json!({"spec": {"ports": [{"port": 80}]}}))
+fn services() -> Fixture {
+    Fixture::new("", "Service", true, json!({"spec": {"ports": [{"port": 80}]}}))
 }
 
 #[test]
 fn services_have_ports_types_and_addresses() {
     let spec = |s: Value| json!({"spec": s});
-    services().takes(&[
+    services().accepts(&[
         spec(json!({"clusterIP": "None", "ports": null})),
         spec(json!({"type": "ExternalName", "externalName": "a.b.", "ports": null})),
         spec(json!({"type": "LoadBalancer", "loadBalancerSourceRanges": [" 10.0.0.0/8 "], "loadBalancerClass": "a.b/c"})),
@@ -17,7 +17,7 @@ fn services_have_ports_types_and_addresses() {
         spec(json!({"externalIPs": ["1.2.3.4"]})),
         json!({"metadata": {"name": "1a"}}),
     ]);
-    services().refuses(&[
+    services().rejects(&[
         (spec(json!({"ports": null})), "spec.ports: Required value"),
         (
             spec(json!({"type": "LoadBalancer", "clusterIP": "None"})),
@@ -81,10 +81,10 @@ fn services_have_ports_types_and_addresses() {
 }
 
 #[test]
-fn services_keep_what_they_were_given() {
+fn service_updates() {
     let spec = |s: Value| json!({"spec": s});
     let two = json!({"clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1", "fd00::1"], "ipFamilies": ["IPv4", "IPv6"], "ipFamilyPolicy": "RequireDualStack"});
-    services().changes(
+    services().check_updates(
         None,
         &[
             (spec(two.clone()), spec(json!({"clusterIPs": ["10.0.0.1"], "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack"})), ""),
@@ -99,42 +99,42 @@ fn services_keep_what_they_were_given() {
         ],
     );
     let balanced = spec(json!({"type": "LoadBalancer"}));
-    let told = |ingress: Value| json!({"status": {"loadBalancer": {"ingress": [ingress]}}});
-    services().changes(
+    let reported = |ingress: Value| json!({"status": {"loadBalancer": {"ingress": [ingress]}}});
+    services().check_updates(
         Some("status"),
         &[
-            (balanced.clone(), told(json!({"ip": "1.1.1.1", "ipMode": "Proxy"})), ""),
+            (balanced.clone(), reported(json!({"ip": "1.1.1.1", "ipMode": "Proxy"})), ""),
             (
                 balanced.clone(),
-                told(json!({"ip": "x"})),
+                reported(json!({"ip": "x"})),
                 "status.loadBalancer.ingress[0].ip: Invalid value: \"x\": must be a valid IP address",
             ),
             (
                 balanced.clone(),
-                told(json!({"hostname": "1.1.1.1"})),
+                reported(json!({"hostname": "1.1.1.1"})),
                 "status.loadBalancer.ingress[0].hostname: Invalid value: \"1.1.1.1\": must be a DNS name, not an IP address",
             ),
             (
                 json!({}),
-                told(json!({"ip": "1.1.1.1"})),
+                reported(json!({"ip": "1.1.1.1"})),
                 "status.loadBalancer.ingress: Forbidden: may only be used when `spec.type` is 'LoadBalancer'",
             ),
         ],
     );
-    let old = services().made(&balanced);
-    let mut new = laid(old.clone(), &told(json!({"ip": "1.1.1.1"})));
+    let old = services().prepared(&balanced);
+    let mut new = merged(old.clone(), &reported(json!({"ip": "1.1.1.1"})));
     prepare_for_update("", "Service", &mut new, &old, Some("status"));
-    assert_eq!(new["status"], told(json!({"ip": "1.1.1.1", "ipMode": "VIP"}))["status"]);
-    let mut plain = laid(new.clone(), &spec(json!({"type": "ClusterIP"})));
+    assert_eq!(new["status"], reported(json!({"ip": "1.1.1.1", "ipMode": "VIP"}))["status"]);
+    let mut plain = merged(new.clone(), &spec(json!({"type": "ClusterIP"})));
     prepare_for_update("", "Service", &mut plain, &new, None);
     assert_eq!(plain["status"], json!({"loadBalancer": {}}), "a service that has no load balancer any more");
 }
 
 #[test]
 fn endpoints_and_slices() {
-    let ends = Of::new("", "Endpoints", true, json!({"subsets": [{"addresses": [{"ip": "10.0.0.1"}], "ports": [{"port": 1}]}]}));
-    ends.takes(&[json!({})]);
-    ends.refuses(&[
+    let ends = Fixture::new("", "Endpoints", true, json!({"subsets": [{"addresses": [{"ip": "10.0.0.1"}], "ports": [{"port": 1}]}]}));
+    ends.accepts(&[json!({})]);
+    ends.rejects(&[
         (json!({"subsets": [{}]}), "subsets[0]: Required value: must specify `addresses` or `notReadyAddresses`"),
         (
             json!({"subsets": [{"addresses": [{"ip": "169.254.1.1"}]}]}),
@@ -146,18 +146,18 @@ fn endpoints_and_slices() {
         ),
     ]);
     assert_eq!(
-        ends.created(&json!({"subsets": [{"addresses": [{"ip": "a.b"}]}]})),
+        ends.create_errors(&json!({"subsets": [{"addresses": [{"ip": "a.b"}]}]})),
         ["must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)", "must be a valid IP address"]
-            .map(|words| format!("subsets[0].addresses[0].ip: Invalid value: \"a.b\": {words}"))
+            .map(|message| format!("subsets[0].addresses[0].ip: Invalid value: \"a.b\": {message}"))
     );
-    let slices = Of::new(
+    let slices = Fixture::new(
         "discovery.k8s.io",
         "EndpointSlice",
         true,
         json!({"addressType": "IPv4", "endpoints": [{"addresses": ["10.0.0.1"]}], "ports": [{"port": 1}]}),
     );
-    slices.takes(&[json!({}), json!({"addressType": "FQDN", "endpoints": [{"addresses": ["a.b"]}]})]);
-    slices.refuses(&[
+    slices.accepts(&[json!({}), json!({"addressType": "FQDN", "endpoints": [{"addresses": ["a.b"]}]})]);
+    slices.rejects(&[
         (
             json!({"endpoints": [{"addresses": ["10.0.0.01"]}]}),
             "endpoints[0].addresses[0]: Invalid value: \"10.0.0.01\": must not have leading 0s",
@@ -175,7 +175,7 @@ fn endpoints_and_slices() {
             "endpoints[0].hints.forZones[1].name: Duplicate value: \"a\"",
         ),
     ]);
-    slices.changes(
+    slices.check_updates(
         None,
         &[(json!({}), json!({"addressType": "IPv6", "endpoints": []}), "addressType: Invalid value: \"IPv6\": field is immutable")],
     );
@@ -183,16 +183,16 @@ fn endpoints_and_slices() {
 
 #[test]
 fn ingresses() {
-    let path = |p: Value| json!({"spec": {"rules": [{"http": {"paths": [laid(json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "s", "port": {"number": 1}}}}), &p)]}}]}});
+    let path = |p: Value| json!({"spec": {"rules": [{"http": {"paths": [merged(json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "s", "port": {"number": 1}}}}), &p)]}}]}});
     let good = path(json!({}));
-    let ingresses = Of::new("networking.k8s.io", "Ingress", true, good);
+    let ingresses = Fixture::new("networking.k8s.io", "Ingress", true, good);
     let spec = |s: Value| json!({"spec": s});
-    ingresses.takes(&[
+    ingresses.accepts(&[
         json!({}),
         spec(json!({"tls": [{"hosts": ["*.a.b"], "secretName": "s"}]})),
         path(json!({"backend": {"service": null, "resource": {"kind": "K", "name": "n"}}})),
     ]);
-    ingresses.refuses(&[
+    ingresses.rejects(&[
         (spec(json!({"rules": null})), "spec: Invalid value: null: either `defaultBackend` or `rules` must be specified"),
         (path(json!({"path": "a"})), "spec.rules[0].http.paths[0].path: Invalid value: \"a\": must be an absolute path"),
         (path(json!({"path": "/a/../b"})), "spec.rules[0].http.paths[0].path: Invalid value: \"/a/../b\": must not contain '/../'"),
@@ -226,12 +226,12 @@ fn ingresses() {
             "annotations.kubernetes.io/ingress.class: Invalid value: \"a\": must match `ingressClassName` when both are specified",
         ),
     ]);
-    let classes = Of::new("networking.k8s.io", "IngressClass", false, json!({"spec": {"controller": "a.b/c"}}));
-    classes.takes(&[
+    let classes = Fixture::new("networking.k8s.io", "IngressClass", false, json!({"spec": {"controller": "a.b/c"}}));
+    classes.accepts(&[
         spec(json!({"parameters": {"kind": "K", "name": "n"}})),
         spec(json!({"parameters": {"kind": "K", "name": "n", "scope": "Namespace", "namespace": "n"}})),
     ]);
-    classes.refuses(&[
+    classes.rejects(&[
         (spec(json!({"controller": ""})), "spec.controller: Required value"),
         (
             spec(json!({"controller": "abc"})),
@@ -242,7 +242,7 @@ fn ingresses() {
             "spec.parameters.namespace: Required value: `parameters.scope` is set to 'Namespace'",
         ),
     ]);
-    classes.changes(
+    classes.check_updates(
         None,
         &[(json!({}), spec(json!({"controller": "a.b/d"})), "spec.controller: Invalid value: \"a.b/d\": field is immutable")],
     );
@@ -250,11 +250,12 @@ fn ingresses() {
 
 #[test]
 fn policies_and_addresses() {
-    let policies = Of::new("networking.k8s.io", "NetworkPolicy", true, json!({"spec": {}}));
+    let policies = Fixture::new("networking.k8s.io", "NetworkPolicy", true, json!({"spec": {}}));
     let from = |peer: Value| json!({"spec": {"ingress": [{"from": [peer]}]}});
     let port = |p: Value| json!({"spec": {"ingress": [{"ports": [p]}]}});
-    policies.takes(&[from(json!({"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}})), port(json!({"port": 1, "endPort": 2}))]);
-    policies.refuses(&[
+    policies
+        .accepts(&[from(json!({"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}})), port(json!({"port": 1, "endPort": 2}))]);
+    policies.rejects(&[
         (from(json!({})), "spec.ingress[0].from[0]: Required value: must specify a peer"),
         (
             from(json!({"ipBlock": {"cidr": "10.0.0.0/8", "except": ["11.0.0.0/16"]}})),
@@ -273,16 +274,16 @@ fn policies_and_addresses() {
             "spec.policyTypes[0]: Unsupported value: \"x\": supported values: \"Ingress\", \"Egress\"",
         ),
     ]);
-    let blocks = Of::new("networking.k8s.io", "ServiceCIDR", false, json!({"spec": {"cidrs": ["10.0.0.0/16"]}}));
-    blocks.takes(&[json!({"spec": {"cidrs": ["10.0.0.0/16", "fd00::/112"]}})]);
-    blocks.refuses(&[
+    let blocks = Fixture::new("networking.k8s.io", "ServiceCIDR", false, json!({"spec": {"cidrs": ["10.0.0.0/16"]}}));
+    blocks.accepts(&[json!({"spec": {"cidrs": ["10.0.0.0/16", "fd00::/112"]}})]);
+    blocks.rejects(&[
         (json!({"spec": {"cidrs": []}}), "spec.cidrs: Required value: at least one CIDR required"),
         (
             json!({"spec": {"cidrs": ["10.0.0.0/16", "10.1.0.0/16"]}}),
             "spec.cidrs: Invalid value: [\"10.0.0.0/16\",\"10.1.0.0/16\"]: may specify no more than one IP for each IP family",
         ),
     ]);
-    blocks.changes(
+    blocks.check_updates(
         None,
         &[
             (json!({}), json!({"spec": {"cidrs": ["10.0.0.0/16", "fd00::/112"]}}), ""),
@@ -294,15 +295,15 @@ fn policies_and_addresses() {
             ),
         ],
     );
-    let mut address = Of::new(
+    let mut address = Fixture::new(
         "networking.k8s.io",
         "IPAddress",
         false,
         json!({"spec": {"parentRef": {"resource": "services", "name": "s", "namespace": "d"}}}),
     );
     address.good["metadata"]["name"] = json!("10.0.0.1");
-    address.takes(&[json!({})]);
-    address.refuses(&[
+    address.accepts(&[json!({})]);
+    address.rejects(&[
         (json!({"spec": {"parentRef": null}}), "spec.parentRef: Required value"),
         (json!({"metadata": {"name": "x"}}), "metadata.name: Invalid value: \"x\": must be a valid IP address"),
     ]);

@@ -1,27 +1,27 @@
-//! Rows about pods.
+//! Validation tests for pods.
 use super::*;
 
-fn pods() -> Of {
-    Of::new("", "Pod", true, json!({"spec": {"containers": [{"name": "c", "image": "a"}]}}))
+fn pods() -> Fixture {
+    Fixture::new("", "Pod", true, json!({"spec": {"containers": [{"name": "c", "image": "a"}]}}))
 }
 
 /// A pod whose one container has these fields too.
 fn with(container: Value) -> Value {
-    json!({"spec": {"containers": [laid(json!({"name": "c", "image": "a"}), &container)]}})
+    json!({"spec": {"containers": [merged(json!({"name": "c", "image": "a"}), &container)]}})
 }
 
 fn init(container: Value) -> Value {
-    json!({"spec": {"initContainers": [laid(json!({"name": "i", "image": "a"}), &container)]}})
+    json!({"spec": {"initContainers": [merged(json!({"name": "i", "image": "a"}), &container)]}})
 }
 
-/// A container that is started anew to get more.
+/// A container that restarts when it is resized.
 fn restarted(of: fn(Value) -> Value) -> Value {
     of(json!({"resizePolicy": [{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]}))
 }
 
 #[test]
 fn containers() {
-    pods().takes(&[
+    pods().accepts(&[
         with(json!({"ports": [{"name": "http", "containerPort": 80, "hostPort": 80}, {"containerPort": 80, "protocol": "UDP", "hostPort": 80}]})),
         with(json!({"resources": {"limits": {"cpu": "1", "example.com/gpu": 1, "hugepages-2Mi": "4Mi"}}})),
         with(json!({"restartPolicy": "Never", "restartPolicyRules": [{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]})),
@@ -29,7 +29,7 @@ fn containers() {
         with(json!({"resizePolicy": [{"resourceName": "cpu", "restartPolicy": "NotRequired"}]})),
         with(json!({"lifecycle": {"preStop": {"sleep": {"seconds": 5}}}})),
     ]);
-    pods().refuses(&[
+    pods().rejects(&[
         (with(json!({"image": " a"})), "spec.containers[0].image: Invalid value: \" a\": must not have leading or trailing whitespace"),
         (
             with(json!({"terminationMessagePolicy": "x"})),
@@ -45,7 +45,7 @@ fn containers() {
             "spec.containers[0].ports[1].hostPort: Duplicate value: \"TCP//1\"",
         ),
         (
-            laid(with(json!({"ports": [{"containerPort": 1, "hostPort": 2}]})), &json!({"spec": {"hostNetwork": true}})),
+            merged(with(json!({"ports": [{"containerPort": 1, "hostPort": 2}]})), &json!({"spec": {"hostNetwork": true}})),
             "spec.containers[0].ports[0].hostPort: Invalid value: 2: must match `containerPort` when `hostNetwork` is true",
         ),
         (
@@ -62,7 +62,7 @@ fn containers() {
             "spec.containers[0].resizePolicy: Unsupported value: \"disk\": supported values: \"cpu\", \"memory\"",
         ),
         (
-            laid(restarted(with), &json!({"spec": {"restartPolicy": "Never"}})),
+            merged(restarted(with), &json!({"spec": {"restartPolicy": "Never"}})),
             "spec.containers[0].resizePolicy: Invalid value: \"RestartContainer\": must be 'NotRequired' when pod `restartPolicy` is 'Never'",
         ),
         (
@@ -91,12 +91,12 @@ fn containers() {
 #[test]
 fn probes_and_hooks() {
     let probe = |p: Value| with(json!({"readinessProbe": p}));
-    pods().takes(&[
+    pods().accepts(&[
         probe(json!({"httpGet": {"port": "http", "httpHeaders": [{"name": "X-A", "value": "b"}]}})),
         probe(json!({"grpc": {"port": 1}, "successThreshold": 3})),
         with(json!({"livenessProbe": {"tcpSocket": {"port": 1}, "terminationGracePeriodSeconds": 5}})),
     ]);
-    pods().refuses(&[
+    pods().rejects(&[
         (with(json!({"livenessProbe": {"tcpSocket": {"port": 1}, "successThreshold": 2}})), "spec.containers[0].livenessProbe.successThreshold: Invalid value: 2: must be 1"),
         (probe(json!({"exec": {"command": ["a"]}, "terminationGracePeriodSeconds": 5})), "spec.containers[0].readinessProbe.terminationGracePeriodSeconds: Invalid value: 5: must not be set for readinessProbes"),
         (probe(json!({"exec": {}})), "spec.containers[0].readinessProbe.exec.command: Required value"),
@@ -111,17 +111,17 @@ fn probes_and_hooks() {
 #[test]
 fn environment() {
     let env = |source: Value| with(json!({"env": [{"name": "A", "valueFrom": source}]}));
-    pods().takes(&[
+    pods().accepts(&[
         env(json!({"fieldRef": {"fieldPath": "metadata.labels['app']"}})),
         env(json!({"resourceFieldRef": {"resource": "limits.cpu", "divisor": "1m"}})),
         env(json!({"configMapKeyRef": {"name": "m", "key": "k"}})),
         with(json!({"envFrom": [{"prefix": "A_", "secretRef": {"name": "s"}}]})),
-        laid(
+        merged(
             env(json!({"fileKeyRef": {"volumeName": "v", "path": "a/b", "key": "K"}})),
             &json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}}]}}),
         ),
     ]);
-    pods().refuses(&[
+    pods().rejects(&[
         (with(json!({"env": [{"name": "A=B"}]})), "spec.containers[0].env[0].name: Invalid value: \"A=B\": a valid environment variable name"),
         (env(json!({})), "spec.containers[0].env[0].valueFrom: Invalid value: \"\": must specify one of"),
         (with(json!({"env": [{"name": "A", "value": "x", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]})), "spec.containers[0].env[0].valueFrom: Invalid value: \"\": may not be specified when `value` is not empty"),
@@ -134,7 +134,7 @@ fn environment() {
         (env(json!({"secretKeyRef": {"name": "s"}})), "spec.containers[0].env[0].valueFrom.secretKeyRef.key: Required value"),
         (env(json!({"fileKeyRef": {"volumeName": "v", "path": "a", "key": "K"}})), "spec.containers[0].env[0].valueFrom.fileKeyRef.volumeName: Not found: \"v\""),
         (
-            laid(env(json!({"fileKeyRef": {"volumeName": "v", "path": "a", "key": "K"}})), &json!({"spec": {"volumes": [{"name": "v", "secret": {"secretName": "s"}}]}})),
+            merged(env(json!({"fileKeyRef": {"volumeName": "v", "path": "a", "key": "K"}})), &json!({"spec": {"volumes": [{"name": "v", "secret": {"secretName": "s"}}]}})),
             "spec.containers[0].env[0].valueFrom.fileKeyRef.volumeName: Invalid value: \"v\": referenced volume must be of type emptyDir",
         ),
         (with(json!({"envFrom": [{"configMapRef": {"name": "A"}}]})), "spec.containers[0].envFrom[0].configMapRef.name: Invalid value: \"A\": a lowercase RFC 1123 subdomain"),
@@ -144,53 +144,53 @@ fn environment() {
 
 #[test]
 fn resources() {
-    let asks = |r: Value| with(json!({"resources": r}));
-    pods().takes(&[json!({"spec": {"resources": {"requests": {"cpu": "2"}, "limits": {"cpu": "3"}}, "overhead": {"cpu": "1"}}})]);
-    pods().refuses(&[
-        (asks(json!({"limits": {"pods": 1}})), "spec.containers[0].resources.limits[pods]: Invalid value: \"pods\": must be a standard resource for containers"),
-        (asks(json!({"limits": {"tea": 1}})), "spec.containers[0].resources.limits[tea]: Invalid value: \"tea\": must be a standard resource type or fully qualified"),
-        (asks(json!({"limits": {"requests.a.b/c": 1}})), "spec.containers[0].resources.limits[requests.a.b/c]: Invalid value: \"requests.a.b/c\": doesn't follow extended resource name standard"),
-        (asks(json!({"requests": {"a.b/c": 1}})), "spec.containers[0].resources.limits: Required value: Limit must be set for non overcommitable resources"),
-        (asks(json!({"requests": {"a.b/c": 1}, "limits": {"a.b/c": 2}})), "spec.containers[0].resources.requests: Invalid value: \"1\": must be equal to a.b/c limit of 2"),
-        (asks(json!({"limits": {"a.b/c": "1500m"}})), "spec.containers[0].resources.limits[a.b/c]: Invalid value: \"1500m\": must be an integer"),
-        (asks(json!({"limits": {"cpu": "-1"}})), "spec.containers[0].resources.limits[cpu]: Invalid value: \"-1\": must be greater than or equal to 0"),
-        (asks(json!({"limits": {"hugepages-2Mi": "2Mi"}})), "spec.containers[0].resources: Forbidden: HugePages require cpu or memory"),
-        (asks(json!({"limits": {"cpu": "1", "hugepages-2Mi": "3Mi"}})), "spec.containers[0].resources.limits[hugepages-2Mi]: Invalid value: \"3Mi\": 3Mi is not positive integer multiple of hugepages-2Mi"),
-        (asks(json!({"claims": [{"name": "g"}]})), "spec.containers[0].resources.claims[0]: Not found: \"g\": must be one of the names in pod.spec.resourceClaims which is empty"),
+    let with_resources = |r: Value| with(json!({"resources": r}));
+    pods().accepts(&[json!({"spec": {"resources": {"requests": {"cpu": "2"}, "limits": {"cpu": "3"}}, "overhead": {"cpu": "1"}}})]);
+    pods().rejects(&[
+        (with_resources(json!({"limits": {"pods": 1}})), "spec.containers[0].resources.limits[pods]: Invalid value: \"pods\": must be a standard resource for containers"),
+        (with_resources(json!({"limits": {"tea": 1}})), "spec.containers[0].resources.limits[tea]: Invalid value: \"tea\": must be a standard resource type or fully qualified"),
+        (with_resources(json!({"limits": {"requests.a.b/c": 1}})), "spec.containers[0].resources.limits[requests.a.b/c]: Invalid value: \"requests.a.b/c\": doesn't follow extended resource name standard"),
+        (with_resources(json!({"requests": {"a.b/c": 1}})), "spec.containers[0].resources.limits: Required value: Limit must be set for non overcommitable resources"),
+        (with_resources(json!({"requests": {"a.b/c": 1}, "limits": {"a.b/c": 2}})), "spec.containers[0].resources.requests: Invalid value: \"1\": must be equal to a.b/c limit of 2"),
+        (with_resources(json!({"limits": {"a.b/c": "1500m"}})), "spec.containers[0].resources.limits[a.b/c]: Invalid value: \"1500m\": must be an integer"),
+        (with_resources(json!({"limits": {"cpu": "-1"}})), "spec.containers[0].resources.limits[cpu]: Invalid value: \"-1\": must be greater than or equal to 0"),
+        (with_resources(json!({"limits": {"hugepages-2Mi": "2Mi"}})), "spec.containers[0].resources: Forbidden: HugePages require cpu or memory"),
+        (with_resources(json!({"limits": {"cpu": "1", "hugepages-2Mi": "3Mi"}})), "spec.containers[0].resources.limits[hugepages-2Mi]: Invalid value: \"3Mi\": 3Mi is not positive integer multiple of hugepages-2Mi"),
+        (with_resources(json!({"claims": [{"name": "g"}]})), "spec.containers[0].resources.claims[0]: Not found: \"g\": must be one of the names in pod.spec.resourceClaims which is empty"),
         (json!({"spec": {"resourceClaims": [{"name": "g"}]}}), "spec.resourceClaims[0]: Invalid value: {\"name\":\"g\"}: must specify one of: `resourceClaimName`, `resourceClaimTemplateName`"),
         (json!({"spec": {"resources": {"limits": {"a.b/c": 1}}}}), "spec.resources.limits[a.b/c]: Unsupported value: \"a.b/c\": supported values: \"cpu\", \"hugepages-\", \"memory\""),
-        (laid(asks(json!({"requests": {"cpu": "3"}})), &json!({"spec": {"resources": {"requests": {"cpu": "2"}}}})), "spec.resources.requests[cpu]: Invalid value: \"2\": must be greater than or equal to aggregate container requests of 3"),
+        (merged(with_resources(json!({"requests": {"cpu": "3"}})), &json!({"spec": {"resources": {"requests": {"cpu": "2"}}}})), "spec.resources.requests[cpu]: Invalid value: \"2\": must be greater than or equal to aggregate container requests of 3"),
         (json!({"spec": {"overhead": {"tea": 1}}}), "spec.overhead.limits[tea]: Invalid value: \"tea\""),
         (json!({"spec": {"os": {"name": "windows"}, "resources": {"limits": {"cpu": "1"}}}}), "spec.resources: Forbidden: may not be set for a windows pod"),
         (
-            laid(asks(json!({"limits": {"cpu": "1", "hugepages-2Mi": "4Mi"}})), &json!({"spec": {"resources": {"limits": {"cpu": "1", "hugepages-2Mi": "2Mi"}}}})),
+            merged(with_resources(json!({"limits": {"cpu": "1", "hugepages-2Mi": "4Mi"}})), &json!({"spec": {"resources": {"limits": {"cpu": "1", "hugepages-2Mi": "2Mi"}}}})),
             "spec.resources.limits[hugepages-2Mi]: Invalid value: \"2Mi\": must be greater than or equal to aggregate container limits of",
         ),
     ]);
 }
 
 #[test]
-fn what_a_pod_asks_for_as_a_whole_decides_its_class() {
+fn pod_level_resources_decide_the_qos_class() {
     for (whole, class) in [
         (json!({"requests": {"cpu": "2"}, "limits": {"cpu": "2", "memory": "1Gi"}}), "Guaranteed"),
         (json!({"limits": {"cpu": "2", "memory": "1Gi"}}), "Burstable"),
         (json!({}), "Burstable"),
     ] {
-        let pod = pods().made(&laid(with(json!({"resources": {"requests": {"cpu": "1"}}})), &json!({"spec": {"resources": whole}})));
+        let pod = pods().prepared(&merged(with(json!({"resources": {"requests": {"cpu": "1"}}})), &json!({"spec": {"resources": whole}})));
         assert_eq!(pod["status"]["qosClass"], class, "{whole}");
     }
 }
 
 #[test]
-fn the_spec() {
+fn pod_spec() {
     let spec = |s: Value| json!({"spec": s});
-    pods().takes(&[
+    pods().accepts(&[
         spec(json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["1.1.1.1"], "searches": [".", "a_b.c."], "options": [{"name": "ndots"}]}})),
         spec(json!({"hostAliases": [{"ip": "1.1.1.1", "hostnames": ["a.b"]}], "readinessGates": [{"conditionType": "a.b/c"}]})),
         spec(json!({"hostnameOverride": "a.b"})),
         spec(json!({"imagePullSecrets": [{}], "schedulingGates": [{"name": "a.b/c"}], "os": {"name": "linux"}})),
     ]);
-    pods().refuses(&[
+    pods().rejects(&[
         (spec(json!({"dnsPolicy": "None"})), "spec.dnsConfig: Required value: must provide `dnsConfig` when `dnsPolicy` is None"),
         (spec(json!({"dnsConfig": {"nameservers": ["1.1.1.1", "1.1.1.2", "1.1.1.3", "1.1.1.4"]}})), "spec.dnsConfig.nameservers: Invalid value: [\"1.1.1.1\",\"1.1.1.2\",\"1.1.1.3\",\"1.1.1.4\"]: must not have more than 3 nameservers"),
         (spec(json!({"dnsConfig": {"searches": ["_a.b_"]}})), "spec.dnsConfig.searches[0]: Invalid value: \"_a.b_\": a lowercase RFC 1123 subdomain"),
@@ -207,7 +207,7 @@ fn the_spec() {
         (spec(json!({"hostUsers": false, "hostPID": true})), "spec.HostPID: Forbidden: when `hostUsers` is false"),
         (spec(json!({"hostUsers": false, "hostNetwork": true})), "spec.hostNetwork: Forbidden: when `hostUsers` is false"),
         (
-            laid(with(json!({"volumeDevices": [{"name": "v", "devicePath": "/dev/v"}]})), &spec(json!({"hostUsers": false, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]}))),
+            merged(with(json!({"volumeDevices": [{"name": "v", "devicePath": "/dev/v"}]})), &spec(json!({"hostUsers": false, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]}))),
             "spec.containers[0].volumeDevices: Forbidden: when `hostUsers` is false",
         ),
         (spec(json!({"hostnameOverride": "a", "hostNetwork": true})), "spec.hostnameOverride: Forbidden: may not be specified when hostNetwork is true"),
@@ -223,16 +223,16 @@ fn the_spec() {
 fn security() {
     let pod = |s: Value| json!({"spec": {"securityContext": s}});
     let one = |s: Value| with(json!({"securityContext": s}));
-    pods().takes(&[
+    pods().accepts(&[
         pod(json!({"sysctls": [{"name": "net.ipv4.ip_local_port_range", "value": "1 2"}, {"name": "kernel/shm_rmid_forced", "value": "1"}]})),
         pod(json!({"seccompProfile": {"type": "Localhost", "localhostProfile": "a/b"}, "appArmorProfile": {"type": "RuntimeDefault"}})),
-        laid(one(json!({"procMount": "Unmasked"})), &json!({"spec": {"hostUsers": false}})),
+        merged(one(json!({"procMount": "Unmasked"})), &json!({"spec": {"hostUsers": false}})),
     ]);
-    pods().refuses(&[
+    pods().rejects(&[
         (pod(json!({"runAsUser": -1})), "spec.securityContext.runAsUser: Invalid value: -1: must be between 0 and 2147483647, inclusive"),
         (pod(json!({"sysctls": [{"name": "a b", "value": "1"}]})), "spec.securityContext.sysctls[0].name: Invalid value: \"a b\": must have at most 253 characters and match regex"),
         (pod(json!({"sysctls": [{"name": "a"}, {"name": "a"}]})), "spec.securityContext.sysctls[1].name: Duplicate value: \"a\""),
-        (laid(pod(json!({"sysctls": [{"name": "net.a"}]})), &json!({"spec": {"hostNetwork": true}})), "spec.securityContext.sysctls[0].name: Invalid value: \"net.a\": may not be specified when 'hostNetwork' is true"),
+        (merged(pod(json!({"sysctls": [{"name": "net.a"}]})), &json!({"spec": {"hostNetwork": true}})), "spec.securityContext.sysctls[0].name: Invalid value: \"net.a\": may not be specified when 'hostNetwork' is true"),
         (pod(json!({"seccompProfile": {}})), "spec.securityContext.seccompProfile.type: Required value: type is required when seccompProfile is set"),
         (pod(json!({"seccompProfile": {"type": "Localhost"}})), "spec.securityContext.seccompProfile.localhostProfile: Required value: must be set when seccomp type is Localhost"),
         (pod(json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": " a"}})), "spec.securityContext.appArmorProfile.localhostProfile: Invalid value: \" a\": must not be padded with whitespace"),
@@ -240,7 +240,7 @@ fn security() {
         (pod(json!({"windowsOptions": {"runAsUserName": "a\\b\\c"}})), "spec.securityContext.windowsOptions.runAsUserName: Invalid value: \"a\\\\b\\\\c\": runAsUserName cannot contain more than one backslash"),
         (one(json!({"procMount": "Unmasked"})), "spec.containers[0].securityContext.procMount: Invalid value: \"Unmasked\": `hostUsers` must be false to use `Unmasked`"),
         (one(json!({"allowPrivilegeEscalation": false, "privileged": true})), "spec.containers[0].securityContext: Invalid value: {\"allowPrivilegeEscalation\":false,\"privileged\":true}: cannot set `allowPrivilegeEscalation` to false and `privileged` to true"),
-        (laid(json!({"spec": {"shareProcessNamespace": true, "hostPID": true}}), &pod(json!({}))), "spec.securityContext.shareProcessNamespace: Invalid value: true: ShareProcessNamespace and HostPID cannot both be enabled"),
+        (merged(json!({"spec": {"shareProcessNamespace": true, "hostPID": true}}), &pod(json!({}))), "spec.securityContext.shareProcessNamespace: Invalid value: true: ShareProcessNamespace and HostPID cannot both be enabled"),
     ]);
 }
 
@@ -249,17 +249,17 @@ fn scheduling() {
     let spec = |s: Value| json!({"spec": s});
     let node = |term: Value| json!({"spec": {"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}}}});
     let near = |term: Value| json!({"spec": {"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}});
-    let spread = |c: Value| json!({"spec": {"topologySpreadConstraints": [laid(json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}), &c)]}});
+    let spread = |c: Value| json!({"spec": {"topologySpreadConstraints": [merged(json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}), &c)]}});
     const NODE: &str = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[0]";
     const NEAR: &str = "spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution[0]";
-    pods().takes(&[
+    pods().accepts(&[
         node(json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n"]}]})),
         node(json!({})),
         near(json!({"topologyKey": "zone", "labelSelector": {}, "matchLabelKeys": ["a"], "mismatchLabelKeys": ["b"]})),
         spread(json!({"minDomains": 2, "labelSelector": {"matchLabels": {"a": "b"}}, "matchLabelKeys": ["c"]})),
         spec(json!({"tolerations": [{"operator": "Exists"}, {"key": "a", "effect": "NoExecute", "tolerationSeconds": 5}]})),
     ]);
-    pods().refuses(&[
+    pods().rejects(&[
         (spec(json!({"tolerations": [{"key": "a", "value": "b c"}]})), "spec.tolerations[0].operator: Invalid value: \"b c\": a valid label must be"),
         (spec(json!({"tolerations": [{"key": "a", "effect": "x"}]})), "spec.tolerations[0].effect: Unsupported value: \"x\": supported values: \"NoSchedule\", \"PreferNoSchedule\", \"NoExecute\""),
         (node(json!({"matchFields": [{"key": "spec.x", "operator": "In", "values": ["n"]}]})), &format!("{NODE}.matchFields[0].key: Invalid value: \"spec.x\": not a valid field selector key")),
@@ -270,7 +270,7 @@ fn scheduling() {
         (near(json!({"topologyKey": "z", "matchLabelKeys": ["a"]})), &format!("{NEAR}.matchLabelKeys: Forbidden: must not be specified when labelSelector is not set")),
         (near(json!({"topologyKey": "z", "labelSelector": {}, "matchLabelKeys": ["a"], "mismatchLabelKeys": ["a"]})), &format!("{NEAR}.matchLabelKeys[0]: Invalid value: \"a\": exists in both matchLabelKeys and mismatchLabelKeys")),
         (
-            laid(spread(json!({"labelSelector": {"matchLabels": {"a": "b"}}, "matchLabelKeys": ["a"]})), &json!({"metadata": {"labels": {"a": "b"}}})),
+            merged(spread(json!({"labelSelector": {"matchLabels": {"a": "b"}}, "matchLabelKeys": ["a"]})), &json!({"metadata": {"labels": {"a": "b"}}})),
             "spec.topologySpreadConstraints[0][0]: Invalid value: \"a\": exists in both matchLabelKeys and labelSelector",
         ),
         (spread(json!({"maxSkew": 0})), "spec.topologySpreadConstraints[0].maxSkew: Invalid value: 0: must be greater than zero"),
@@ -280,22 +280,22 @@ fn scheduling() {
 }
 
 #[test]
-fn a_held_pod_says_why_it_waits() {
+fn gated_pod_has_the_scheduling_gated_condition() {
     let since = json!("2026-01-01T00:00:00Z");
-    let held = pods().made(&json!({"metadata": {"creationTimestamp": since}, "spec": {"schedulingGates": [{"name": "g"}]}}));
+    let held = pods().prepared(&json!({"metadata": {"creationTimestamp": since}, "spec": {"schedulingGates": [{"name": "g"}]}}));
     let condition = &held["status"]["conditions"][0];
     assert_eq!([&condition["type"], &condition["reason"]], ["PodScheduled", "SchedulingGated"]);
     assert_eq!(condition["lastTransitionTime"], since);
-    assert_eq!(pods().made(&json!({}))["status"].get("conditions"), None);
+    assert_eq!(pods().prepared(&json!({}))["status"].get("conditions"), None);
 }
 
 #[test]
-fn labels_of_its_own_become_requirements() {
+fn match_label_keys_are_merged_into_selectors() {
     let term = json!({"topologyKey": "zone", "labelSelector": {}, "matchLabelKeys": ["a", "absent"], "mismatchLabelKeys": ["b"]});
     let constraint =
         json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {}, "matchLabelKeys": ["a"]});
     let preferred = json!([{"weight": 1, "podAffinityTerm": term}]);
-    let pod = pods().made(&json!({"metadata": {"labels": {"a": "1", "b": "2"}}, "spec": {
+    let pod = pods().prepared(&json!({"metadata": {"labels": {"a": "1", "b": "2"}}, "spec": {
         "affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]},
             "podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}},
         "topologySpreadConstraints": [constraint]}}));
@@ -317,57 +317,57 @@ fn labels_of_its_own_become_requirements() {
 }
 
 #[test]
-fn confinement_is_said_in_annotations_too() {
+fn seccomp_and_app_armor_annotations() {
     const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/c";
     const SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
-    let noted = |key: &str, value: &str| json!({"metadata": {"annotations": {key: value}}});
+    let annotated = |key: &str, value: &str| json!({"metadata": {"annotations": {key: value}}});
     let confined = |profile: Value| json!({"spec": {"securityContext": {"seccompProfile": profile}}});
     for (value, profile) in [
         ("runtime/default", json!({"type": "RuntimeDefault"})),
         ("localhost/a", json!({"type": "Localhost", "localhostProfile": "a"})),
         ("localhost/", Value::Null),
     ] {
-        let pod = pods().made(&noted(APP_ARMOR, value));
+        let pod = pods().prepared(&annotated(APP_ARMOR, value));
         assert_eq!(pod["spec"]["containers"][0]["securityContext"]["appArmorProfile"], profile, "{value}");
     }
-    pods().takes(&[
-        noted(APP_ARMOR, "unconfined"),
-        noted(SECCOMP, "localhost/a/b"),
-        laid(noted(SECCOMP, "docker/default"), &confined(json!({"type": "RuntimeDefault"}))),
+    pods().accepts(&[
+        annotated(APP_ARMOR, "unconfined"),
+        annotated(SECCOMP, "localhost/a/b"),
+        merged(annotated(SECCOMP, "docker/default"), &confined(json!({"type": "RuntimeDefault"}))),
     ]);
-    pods().refuses(&[
+    pods().rejects(&[
         (
-            noted("container.apparmor.security.beta.kubernetes.io/z", "unconfined"),
+            annotated("container.apparmor.security.beta.kubernetes.io/z", "unconfined"),
             "metadata.annotations[container.apparmor.security.beta.kubernetes.io/z]: Invalid value: \"z\": container not found",
         ),
         (
-            noted(APP_ARMOR, "x"),
+            annotated(APP_ARMOR, "x"),
             "metadata.annotations[container.apparmor.security.beta.kubernetes.io/c]: Invalid value: \"x\": invalid AppArmor profile name: \"x\"",
         ),
         (
-            laid(noted(APP_ARMOR, "unconfined"), &with(json!({"securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}}}))),
+            merged(annotated(APP_ARMOR, "unconfined"), &with(json!({"securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}}}))),
             "spec.containers[0].securityContext.appArmorProfile.type: Forbidden: apparmor type in annotation and field must match",
         ),
         (
-            noted(SECCOMP, "x"),
+            annotated(SECCOMP, "x"),
             "metadata.annotations.seccomp.security.alpha.kubernetes.io/pod: Invalid value: \"x\": must be a valid seccomp profile",
         ),
         (
-            laid(noted(SECCOMP, "localhost/a"), &confined(json!({"type": "Localhost", "localhostProfile": "b"}))),
+            merged(annotated(SECCOMP, "localhost/a"), &confined(json!({"type": "Localhost", "localhostProfile": "b"}))),
             "spec.securityContext.seccompProfile.localhostProfile: Forbidden: seccomp profile in annotation and field must match",
         ),
     ]);
-    pods().changes(
+    pods().check_updates(
         None,
         &[
             (
-                noted(APP_ARMOR, "unconfined"),
-                noted(APP_ARMOR, "runtime/default"),
+                annotated(APP_ARMOR, "unconfined"),
+                annotated(APP_ARMOR, "runtime/default"),
                 "metadata.annotations[container.apparmor.security.beta.kubernetes.io/c]: Forbidden: may not remove or update AppArmor annotations",
             ),
             (
                 json!({}),
-                noted(APP_ARMOR, "unconfined"),
+                annotated(APP_ARMOR, "unconfined"),
                 "metadata.annotations[container.apparmor.security.beta.kubernetes.io/c]: Forbidden: may not add AppArmor annotations",
             ),
         ],
@@ -375,12 +375,12 @@ fn confinement_is_said_in_annotations_too() {
 }
 
 #[test]
-fn changes() {
+fn pod_updates() {
     let spec = |s: Value| json!({"spec": s});
     let fixed = "spec: Forbidden: pod updates may not change fields other than";
     let gates = json!([{"name": "g"}]);
     let affinity = |terms: Value| json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}});
-    pods().changes(
+    pods().check_updates(
         None,
         &[
             (spec(json!({})), with(json!({"image": "b"})), ""),
@@ -409,7 +409,7 @@ fn changes() {
             (json!({}), json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}}), "metadata.annotations[kubernetes.io/config.mirror]: Forbidden: may not add mirror pod annotation"),
         ],
     );
-    pods().changes(
+    pods().check_updates(
         Some("ephemeralcontainers"),
         &[
             (json!({}), json!({"spec": {"ephemeralContainers": [{"name": "e", "image": "a", "targetContainerName": "c"}]}}), ""),
@@ -423,28 +423,40 @@ fn changes() {
 }
 
 #[test]
-fn whoever_changes_too_much_is_told_what() {
-    let found = pods().changed(&json!({}), &json!({"spec": {"nodeSelector": {"a": "b"}}}), None);
+fn forbidden_update_lists_the_changed_fields() {
+    let found = pods().update_errors(&json!({}), &json!({"spec": {"nodeSelector": {"a": "b"}}}), None);
     assert!(found.iter().any(|text| text.ends_with("\n+spec.nodeSelector: {\"a\":\"b\"}")), "{found:?}");
     let debugger = |image: &str| json!({"spec": {"ephemeralContainers": [{"name": "e", "image": image}]}});
-    let found = pods().changed(&debugger("a:1"), &debugger("b:1"), Some("ephemeralcontainers"));
-    let told = "may not be changed\n-spec.ephemeralContainers[0].image: \"a:1\"\n+spec.ephemeralContainers[0].image: \"b:1\"";
-    assert!(found.iter().any(|text| text.ends_with(told)), "{found:?}");
+    let found = pods().update_errors(&debugger("a:1"), &debugger("b:1"), Some("ephemeralcontainers"));
+    let reported = "may not be changed\n-spec.ephemeralContainers[0].image: \"a:1\"\n+spec.ephemeralContainers[0].image: \"b:1\"";
+    assert!(found.iter().any(|text| text.ends_with(reported)), "{found:?}");
 }
 
 #[test]
 fn resizes() {
-    let asks = |cpu: &str| with(json!({"resources": {"requests": {"cpu": cpu}}}));
+    let with_resources = |cpu: &str| with(json!({"resources": {"requests": {"cpu": cpu}}}));
     let storage = |amount: &str| json!({"resources": {"requests": {"cpu": "1", "ephemeral-storage": amount}}});
     let policy = |policy: &str, cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}, "resizePolicy": [{"resourceName": "cpu", "restartPolicy": policy}]});
-    let sidecar = |container: Value| init(laid(container, &json!({"restartPolicy": "Always"})));
-    pods().changes(
+    let sidecar = |container: Value| init(merged(container, &json!({"restartPolicy": "Always"})));
+    pods().check_updates(
         Some("resize"),
         &[
-            (asks("1"), asks("2"), ""),
-            (with(json!({})), asks("2"), "spec: Invalid value: \"BestEffort\": Pod QOS Class may not change as a result of resizing"),
-            (laid(asks("1"), &json!({"spec": {"os": {"name": "windows"}}})), asks("2"), "[]: Forbidden: windows pods cannot be resized"),
-            (with(storage("1Gi")), asks("1"), "spec.containers[0].resources.requests: Forbidden: resource requests cannot be removed"),
+            (with_resources("1"), with_resources("2"), ""),
+            (
+                with(json!({})),
+                with_resources("2"),
+                "spec: Invalid value: \"BestEffort\": Pod QOS Class may not change as a result of resizing",
+            ),
+            (
+                merged(with_resources("1"), &json!({"spec": {"os": {"name": "windows"}}})),
+                with_resources("2"),
+                "[]: Forbidden: windows pods cannot be resized",
+            ),
+            (
+                with(storage("1Gi")),
+                with_resources("1"),
+                "spec.containers[0].resources.requests: Forbidden: resource requests cannot be removed",
+            ),
             (with(storage("1Gi")), with(storage("2Gi")), "spec: Forbidden: only cpu and memory resources are mutable"),
             (
                 with(policy("NotRequired", "1")),
@@ -452,11 +464,11 @@ fn resizes() {
                 "spec: Forbidden: only cpu and memory resources are mutable",
             ),
             (
-                asks("1"),
+                with_resources("1"),
                 with(json!({"name": "d"})),
                 "spec.containers[0].name: Forbidden: containers may not be renamed or reordered on resize",
             ),
-            (asks("1"), init(json!({})), "spec.initContainers: Forbidden: initContainers may not be added or removed on resize"),
+            (with_resources("1"), init(json!({})), "spec.initContainers: Forbidden: initContainers may not be added or removed on resize"),
             (init(policy("NotRequired", "1")), init(policy("NotRequired", "2")), ""),
             (sidecar(policy("RestartContainer", "1")), sidecar(policy("RestartContainer", "2")), ""),
             (
@@ -473,14 +485,14 @@ fn resizes() {
     );
     let whole = |resources: Value| json!({"spec": {"resources": resources}});
     let amounts = json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "2", "memory": "1Gi", "hugepages-2Mi": "2Mi"}});
-    pods().changes(
+    pods().check_updates(
         Some("resize"),
         &[
             (whole(amounts.clone()), whole(json!({"limits": {"cpu": "4"}})), ""),
             (whole(amounts.clone()), whole(json!({"requests": {"cpu": "500m"}, "limits": {"memory": "2Gi"}})), ""),
-            (asks("1"), whole(json!({"requests": {"cpu": "2"}})), ""),
+            (with_resources("1"), whole(json!({"requests": {"cpu": "2"}})), ""),
             (
-                asks("2"),
+                with_resources("2"),
                 whole(json!({"requests": {"cpu": "1"}})),
                 "spec.resources.requests[cpu]: Invalid value: \"1\": must be greater than or equal to aggregate",
             ),
@@ -511,46 +523,46 @@ fn resizes() {
 
 #[test]
 fn status() {
-    let told = |s: Value| json!({"status": s});
-    pods().changes(
+    let reported = |s: Value| json!({"status": s});
+    pods().check_updates(
         Some("status"),
         &[
-            (json!({}), told(json!({"phase": "Running", "podIP": "1.1.1.1", "podIPs": [{"ip": "1.1.1.1"}, {"ip": "::1"}], "hostIP": "2.2.2.2", "hostIPs": [{"ip": "2.2.2.2"}]})), ""),
-            (json!({}), told(json!({"podIPs": [{"ip": "x"}]})), "status.podIPs[0]: Invalid value: \"x\": must be a valid IP address"),
-            (json!({}), told(json!({"podIPs": [{"ip": "1.1.1.1"}, {"ip": "1.1.1.2"}]})), "status.podIPs: Invalid value: [{\"ip\":\"1.1.1.1\"},{\"ip\":\"1.1.1.2\"}]: may specify no more than one IP for each IP family"),
-            (json!({}), told(json!({"hostIP": "1.1.1.1", "hostIPs": [{"ip": "1.1.1.2"}]})), "status.hostIPs[0].ip: Invalid value: \"1.1.1.2\": must be equal to `hostIP`"),
-            (json!({}), told(json!({"qosClass": "Guaranteed"})), "status.qosClass: Invalid value: \"Guaranteed\": field is immutable"),
-            (json!({}), told(json!({"conditions": [{"type": "a b"}]})), "status.conditions[0].Type: Invalid value: \"a b\""),
-            (json!({}), told(json!({"observedGeneration": -1})), "status.observedGeneration: Invalid value: -1: must be a non-negative integer"),
-            (json!({}), told(json!({"nominatedNodeName": "n"})), ""),
+            (json!({}), reported(json!({"phase": "Running", "podIP": "1.1.1.1", "podIPs": [{"ip": "1.1.1.1"}, {"ip": "::1"}], "hostIP": "2.2.2.2", "hostIPs": [{"ip": "2.2.2.2"}]})), ""),
+            (json!({}), reported(json!({"podIPs": [{"ip": "x"}]})), "status.podIPs[0]: Invalid value: \"x\": must be a valid IP address"),
+            (json!({}), reported(json!({"podIPs": [{"ip": "1.1.1.1"}, {"ip": "1.1.1.2"}]})), "status.podIPs: Invalid value: [{\"ip\":\"1.1.1.1\"},{\"ip\":\"1.1.1.2\"}]: may specify no more than one IP for each IP family"),
+            (json!({}), reported(json!({"hostIP": "1.1.1.1", "hostIPs": [{"ip": "1.1.1.2"}]})), "status.hostIPs[0].ip: Invalid value: \"1.1.1.2\": must be equal to `hostIP`"),
+            (json!({}), reported(json!({"qosClass": "Guaranteed"})), "status.qosClass: Invalid value: \"Guaranteed\": field is immutable"),
+            (json!({}), reported(json!({"conditions": [{"type": "a b"}]})), "status.conditions[0].Type: Invalid value: \"a b\""),
+            (json!({}), reported(json!({"observedGeneration": -1})), "status.observedGeneration: Invalid value: -1: must be a non-negative integer"),
+            (json!({}), reported(json!({"nominatedNodeName": "n"})), ""),
             (
                 json!({"spec": {"nodeName": "m"}}),
-                told(json!({"nominatedNodeName": "n"})),
+                reported(json!({"nominatedNodeName": "n"})),
                 "status.nominatedNodeName: Forbidden: may not be set on pods that are already bound to a node",
             ),
             (
                 json!({}),
-                told(json!({"resourceClaimStatuses": [{"name": "z", "resourceClaimName": "A"}]})),
+                reported(json!({"resourceClaimStatuses": [{"name": "z", "resourceClaimName": "A"}]})),
                 "status.resourceClaimStatuses[0].name: Invalid value: \"A\"",
             ),
-            (json!({}), told(json!({"extendedResourceClaimStatus": {"resourceClaimName": "a"}})), "status.extendedResourceClaimStatus.requestMappings: Required value"),
-            (json!({}), told(json!({"resourceClaimStatuses": [{"name": "z"}]})), "status.resourceClaimStatuses[0].name: Invalid value: \"z\": must match the name of an entry"),
+            (json!({}), reported(json!({"extendedResourceClaimStatus": {"resourceClaimName": "a"}})), "status.extendedResourceClaimStatus.requestMappings: Required value"),
+            (json!({}), reported(json!({"resourceClaimStatuses": [{"name": "z"}]})), "status.resourceClaimStatuses[0].name: Invalid value: \"z\": must match the name of an entry"),
         ],
     );
-    for (said, address) in [
+    for (errors_for, address) in [
         (json!({"podIP": "1.1.1.1"}), "1.1.1.1"),
         (json!({"podIPs": [{"ip": "::1"}]}), "::1"),
         (json!({"podIP": "1.1.1.1", "podIPs": [{"ip": "1.1.1.2"}]}), "1.1.1.1"),
     ] {
-        let old = pods().made(&json!({}));
-        let mut new = laid(old.clone(), &told(said));
+        let old = pods().prepared(&json!({}));
+        let mut new = merged(old.clone(), &reported(errors_for));
         prepare_for_update("", "Pod", &mut new, &old, Some("status"));
         assert_eq!((&new["status"]["podIP"], &new["status"]["podIPs"]), (&json!(address), &json!([{"ip": address}])));
     }
 }
 
 #[test]
-fn a_container_that_ended_for_good_does_not_come_back() {
+fn terminated_container_restarts_only_by_policy() {
     let by_rule =
         json!({"restartPolicy": "Never", "restartPolicyRules": [{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]});
     for (policy, container, code, comes_back) in [
@@ -563,7 +575,7 @@ fn a_container_that_ended_for_good_does_not_come_back() {
         ("Always", by_rule.clone(), 42, true),
         ("Always", by_rule, 1, false),
     ] {
-        let mut old = pods().made(&laid(with(container.clone()), &json!({"spec": {"restartPolicy": policy}})));
+        let mut old = pods().prepared(&merged(with(container.clone()), &json!({"spec": {"restartPolicy": policy}})));
         old["status"]["containerStatuses"] = json!([{"name": "c", "state": {"terminated": {"exitCode": code}}}]);
         let mut new = old.clone();
         new["status"]["containerStatuses"][0]["state"] = json!({"running": {}});
@@ -574,14 +586,14 @@ fn a_container_that_ended_for_good_does_not_come_back() {
 }
 
 #[test]
-fn older_clients_do_not_undo_what_was_observed() {
+fn omitted_observed_generation_is_kept() {
     let status = |generation: Value| {
         let ready = json!({"type": "Ready", "status": "True", "observedGeneration": generation});
         json!({"status": {"observedGeneration": generation, "conditions": [ready]}})
     };
-    let old = laid(pods().made(&json!({})), &status(json!(2)));
-    for (said, expected) in [(json!(null), 2), (json!(0), 2), (json!(3), 3)] {
-        let mut new = laid(old.clone(), &status(said));
+    let old = merged(pods().prepared(&json!({})), &status(json!(2)));
+    for (errors_for, expected) in [(json!(null), 2), (json!(0), 2), (json!(3), 3)] {
+        let mut new = merged(old.clone(), &status(errors_for));
         prepare_for_update("", "Pod", &mut new, &old, Some("status"));
         let status = &new["status"];
         assert_eq!([&status["observedGeneration"], &status["conditions"][0]["observedGeneration"]], [&json!(expected); 2]);
@@ -589,7 +601,7 @@ fn older_clients_do_not_undo_what_was_observed() {
 }
 
 #[test]
-fn templates_are_told_of_as_upstream_does() {
+fn template_errors_match_upstream() {
     let web = |change: fn(&mut Value)| texts(&validate_create("apps", "Deployment", true, &deployment(change)));
     assert_eq!(web(|d| d["spec"]["template"]["spec"]["containers"][0]["image"] = json!(" web")), Vec::<String>::new());
     let found = web(|d| d["spec"]["template"]["metadata"]["labels"]["a b"] = json!("c"));

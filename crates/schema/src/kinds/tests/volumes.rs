@@ -1,18 +1,18 @@
-//! Rows about volumes, claims, classes and what CSI drivers say of themselves.
+//! Validation tests for volumes, claims, storage classes and CSI objects.
 use super::*;
 
 fn with(source: Value) -> Value {
-    json!({"spec": {"volumes": [laid(json!({"name": "v"}), &source)], "containers": [{"name": "c", "image": "a", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}]}})
+    json!({"spec": {"volumes": [merged(json!({"name": "v"}), &source)], "containers": [{"name": "c", "image": "a", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}]}})
 }
 
-fn pods() -> Of {
-    Of::new("", "Pod", true, json!({"spec": {"serviceAccountName": "sa", "containers": [{"name": "c", "image": "a"}]}}))
+fn pods() -> Fixture {
+    Fixture::new("", "Pod", true, json!({"spec": {"serviceAccountName": "sa", "containers": [{"name": "c", "image": "a"}]}}))
 }
 
 #[test]
-fn of_pods() {
+fn pod_volumes() {
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-    pods().takes(&[
+    pods().accepts(&[
         with(json!({})),
         with(json!({"hostPath": {"path": "/a", "type": "Directory"}})),
         with(json!({"configMap": {"name": "m", "items": [{"key": "k", "path": "a/b"}]}})),
@@ -25,7 +25,7 @@ fn of_pods() {
         with(json!({"iscsi": {"targetPortal": "1.1.1.1", "iqn": "iqn.2024-01.com.example:x", "lun": 0}})),
         with(json!({"iscsi": {"targetPortal": "1.1.1.1", "iqn": format!("naa.{}", "0".repeat(32)), "lun": 0}})),
     ]);
-    pods().refuses(&[
+    pods().rejects(&[
         (with(json!({"emptyDir": {}, "hostPath": {"path": "/"}})), "spec.volumes[0].hostPath: Forbidden: may not specify more than 1 volume type"),
         (with(json!({"emptyDir": {"sizeLimit": "-1"}})), "spec.volumes[0].emptyDir.sizeLimit: Forbidden: SizeLimit field must be a valid resource quantity"),
         (with(json!({"hostPath": {"path": "/a/../b"}})), "spec.volumes[0].hostPath.path: Invalid value: \"/a/../b\": must not contain '..'"),
@@ -38,7 +38,7 @@ fn of_pods() {
         (with(json!({"projected": {"sources": [{"configMap": {"name": "m", "items": [{"key": "k", "path": "p"}]}}, {"secret": {"name": "s", "items": [{"key": "k", "path": "p"}]}}]}})), "spec.volumes[0].projected: Invalid value: \"s\": conflicting duplicate paths"),
         (with(json!({"projected": {"sources": [{"configMap": {"name": "m"}, "secret": {"name": "s"}}]}})), "spec.volumes[0].projected.sources[0]: Forbidden: may not specify more than 1 volume type per source"),
         (with(json!({"projected": {"sources": [{"serviceAccountToken": {"path": "t", "expirationSeconds": 5}}]}})), "spec.volumes[0].projected.sources[0].serviceAccountToken.expirationSeconds: Invalid value: 5: may not specify a duration less than 10 minutes"),
-        (laid(with(json!({"projected": {"sources": [{"serviceAccountToken": {"path": "t"}}]}})), &json!({"spec": {"serviceAccountName": ""}})), "spec.volumes[0].projected.sources[0].serviceAccountToken: Forbidden: must not be specified when serviceAccountName is not set"),
+        (merged(with(json!({"projected": {"sources": [{"serviceAccountToken": {"path": "t"}}]}})), &json!({"spec": {"serviceAccountName": ""}})), "spec.volumes[0].projected.sources[0].serviceAccountToken: Forbidden: must not be specified when serviceAccountName is not set"),
         (with(json!({"configMap": {"name": "m"}, "emptyDir": {}})), "spec.volumes[0].configMap: Forbidden: may not specify more than 1 volume type"),
         (with(json!({"ephemeral": {}})), "spec.volumes[0].ephemeral.volumeClaimTemplate: Required value"),
         (with(json!({"ephemeral": {"volumeClaimTemplate": {"metadata": {"name": "n"}, "spec": claim}}})), "spec.volumes[0].ephemeral.volumeClaimTemplate.metadata.name: Forbidden: cannot be set"),
@@ -56,10 +56,14 @@ fn of_pods() {
 
 #[test]
 fn mounts_and_devices() {
-    let mount = |m: Value| json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}}], "containers": [{"name": "c", "image": "a", "volumeMounts": [laid(json!({"name": "v", "mountPath": "/v"}), &m)]}]}});
-    let device = |d: Value| json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}}, {"name": "p", "persistentVolumeClaim": {"claimName": "p"}}], "containers": [{"name": "c", "image": "a", "volumeDevices": [laid(json!({"name": "p", "devicePath": "/d"}), &d)]}]}});
-    pods().takes(&[mount(json!({"subPath": "a/b"})), device(json!({})), mount(json!({"readOnly": true, "recursiveReadOnly": "Enabled"}))]);
-    pods().refuses(&[
+    let mount = |m: Value| json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}}], "containers": [{"name": "c", "image": "a", "volumeMounts": [merged(json!({"name": "v", "mountPath": "/v"}), &m)]}]}});
+    let device = |d: Value| json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}}, {"name": "p", "persistentVolumeClaim": {"claimName": "p"}}], "containers": [{"name": "c", "image": "a", "volumeDevices": [merged(json!({"name": "p", "devicePath": "/d"}), &d)]}]}});
+    pods().accepts(&[
+        mount(json!({"subPath": "a/b"})),
+        device(json!({})),
+        mount(json!({"readOnly": true, "recursiveReadOnly": "Enabled"})),
+    ]);
+    pods().rejects(&[
         (mount(json!({"subPath": "/a"})), "spec.containers[0].volumeMounts.subPath: Invalid value: \"/a\": must be a relative path"),
         (mount(json!({"subPath": "a", "subPathExpr": "b"})), "spec.containers[0].volumeMounts[0].subPathExpr: Invalid value: \"b\": subPathExpr and subPath are mutually exclusive"),
         (mount(json!({"mountPropagation": "Bidirectional"})), "spec.containers[0].volumeMounts.mountPropagation: Forbidden: Bidirectional mount propagation is available only to privileged containers"),
@@ -70,8 +74,8 @@ fn mounts_and_devices() {
     ]);
 }
 
-fn persistent() -> Of {
-    Of::new(
+fn persistent() -> Fixture {
+    Fixture::new(
         "",
         "PersistentVolume",
         false,
@@ -80,35 +84,35 @@ fn persistent() -> Of {
 }
 
 #[test]
-fn a_volume_knows_since_when_it_is_in_its_phase() {
+fn volume_records_its_phase_transition_time() {
     use tricorn_meta::Timestamp;
     const SINCE: &str = "lastPhaseTransitionTime";
-    let (made, now, said) = ("2026-01-01T00:00:00Z", "2026-01-01T00:00:09Z", "2026-01-01T00:00:05Z");
-    let mut old = persistent().made(&json!({}));
+    let (made, current, errors_for) = ("2026-01-01T00:00:00Z", "2026-01-01T00:00:09Z", "2026-01-01T00:00:05Z");
+    let mut old = persistent().prepared(&json!({}));
     date("", "PersistentVolume", &mut old, &Value::Null, "", Timestamp::parse(made).unwrap());
     assert_eq!(old["status"], json!({"phase": "Pending", SINCE: made}));
     for (status, expected) in [
-        (json!({"phase": "Available"}), now),
-        (json!({"phase": "Available", SINCE: made}), now),
-        (json!({"phase": "Available", SINCE: said}), said),
+        (json!({"phase": "Available"}), current),
+        (json!({"phase": "Available", SINCE: made}), current),
+        (json!({"phase": "Available", SINCE: errors_for}), errors_for),
         (json!({"phase": "Pending"}), made),
-        (json!({"phase": "Pending", SINCE: said}), said),
+        (json!({"phase": "Pending", SINCE: errors_for}), errors_for),
     ] {
         let mut new = old.clone();
         new["status"] = status.clone();
-        date("", "PersistentVolume", &mut new, &old, "status", Timestamp::parse(now).unwrap());
+        date("", "PersistentVolume", &mut new, &old, "status", Timestamp::parse(current).unwrap());
         assert_eq!(new["status"][SINCE], expected, "{status}");
     }
 }
 
 #[test]
-fn of_clusters() {
+fn persistent_volumes() {
     let spec = |s: Value| json!({"spec": s});
-    persistent().takes(&[
+    persistent().accepts(&[
         spec(json!({"csi": null, "local": {"path": "/a"}, "nodeAffinity": {"required": {"nodeSelectorTerms": [{}]}}})),
         spec(json!({"volumeAttributesClassName": "gold"})),
     ]);
-    persistent().refuses(&[
+    persistent().rejects(&[
         (spec(json!({"accessModes": []})), "spec.accessModes: Required value"),
         (
             spec(json!({"accessModes": ["ReadWriteOnce", "ReadWriteOncePod"]})),
@@ -132,7 +136,7 @@ fn of_clusters() {
         let term = json!({"matchExpressions": [{"key": label, "operator": "In", "values": [value]}]});
         spec(json!({"nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}))
     };
-    persistent().changes(
+    persistent().check_updates(
         None,
         &[
             (json!({}), spec(json!({"csi": {"controllerExpandSecretRef": {"name": "s", "namespace": "n"}}})), ""),
@@ -153,15 +157,15 @@ fn of_clusters() {
 
 #[test]
 fn claims() {
-    let claims = Of::new(
+    let claims = Fixture::new(
         "",
         "PersistentVolumeClaim",
         true,
         json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}}}),
     );
     let spec = |s: Value| json!({"spec": s});
-    claims.takes(&[spec(json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "a"}})), spec(json!({"storageClassName": ""}))]);
-    claims.refuses(&[
+    claims.accepts(&[spec(json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "a"}})), spec(json!({"storageClassName": ""}))]);
+    claims.rejects(&[
         (spec(json!({"accessModes": []})), "spec.accessModes: Required value: at least 1 access mode is required"),
         (spec(json!({"resources": null})), "spec.resources[storage]: Required value"),
         (spec(json!({"resources": {"requests": {"storage": "0"}}})), "spec.resources[storage]: Invalid value: \"0\": must be greater than zero"),
@@ -171,7 +175,7 @@ fn claims() {
     ]);
     let fixed =
         "spec: Forbidden: spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
-    claims.changes(
+    claims.check_updates(
         None,
         &[
             (json!({}), spec(json!({"volumeName": "pv"})), ""),
@@ -188,20 +192,20 @@ fn claims() {
     );
     let (known, other) = (json!({"kind": "PersistentVolumeClaim", "name": "a"}), json!({"apiGroup": "a.b", "kind": "K", "name": "a"}));
     let far = json!({"kind": "PersistentVolumeClaim", "name": "a", "namespace": "n"});
-    for (said, expected) in [
+    for (errors_for, expected) in [
         (json!({"dataSource": known}), [&known, &known]),
         (json!({"dataSourceRef": other}), [&other, &other]),
         (json!({"dataSourceRef": far}), [&Value::Null, &Value::Null]),
         (json!({"dataSource": other}), [&Value::Null, &Value::Null]),
     ] {
-        let made = claims.made(&spec(said));
+        let made = claims.prepared(&spec(errors_for));
         assert_eq!([&made["spec"]["dataSource"], &made["spec"]["dataSourceRef"]], expected);
     }
-    claims.changes(None, &[(spec(json!({"dataSource": known})), spec(json!({"dataSourceRef": null})), "")]);
-    let mut old = claims.made(&json!({}));
+    claims.check_updates(None, &[(spec(json!({"dataSource": known})), spec(json!({"dataSourceRef": null})), "")]);
+    let mut old = claims.prepared(&json!({}));
     old["status"] = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
     for (size, expected) in [("3Gi", 0), ("1500Mi", 0), ("1Gi", 1)] {
-        let new = laid(old.clone(), &spec(json!({"resources": {"requests": {"storage": size}}})));
+        let new = merged(old.clone(), &spec(json!({"resources": {"requests": {"storage": size}}})));
         assert_eq!(validate_update("", "PersistentVolumeClaim", &new, &old, None).len(), expected, "{size}");
     }
     old["spec"]["volumeAttributesClassName"] = json!("gold");
@@ -211,13 +215,13 @@ fn claims() {
         (json!("gold"), json!(null), "update to nil is forbidden when status.currentVolumeAttributesClassName is not nil"),
         (json!("gold"), json!(""), "update to empty string is forbidden when status.currentVolumeAttributesClassName is not nil"),
     ] {
-        let old = laid(old.clone(), &json!({"status": {"currentVolumeAttributesClassName": applied}}));
-        let new = laid(old.clone(), &spec(json!({"volumeAttributesClassName": class})));
+        let old = merged(old.clone(), &json!({"status": {"currentVolumeAttributesClassName": applied}}));
+        let new = merged(old.clone(), &spec(json!({"volumeAttributesClassName": class})));
         let found = texts(&validate_update("", "PersistentVolumeClaim", &new, &old, None));
-        let words = format!("spec.volumeAttributesClassName: Forbidden: {expected}");
-        assert_eq!(found, if expected.is_empty() { vec![] } else { vec![words] }, "{applied} {class}");
+        let message = format!("spec.volumeAttributesClassName: Forbidden: {expected}");
+        assert_eq!(found, if expected.is_empty() { vec![] } else { vec![message] }, "{applied} {class}");
     }
-    claims.changes(
+    claims.check_updates(
         Some("status"),
         &[
             (
@@ -236,9 +240,9 @@ fn claims() {
 
 #[test]
 fn classes_and_drivers() {
-    let classes = Of::new("storage.k8s.io", "StorageClass", false, json!({"provisioner": "a.b/c"}));
-    classes.takes(&[json!({"allowedTopologies": [{"matchLabelExpressions": [{"key": "zone", "values": ["a", "b"]}]}]})]);
-    classes.refuses(&[
+    let classes = Fixture::new("storage.k8s.io", "StorageClass", false, json!({"provisioner": "a.b/c"}));
+    classes.accepts(&[json!({"allowedTopologies": [{"matchLabelExpressions": [{"key": "zone", "values": ["a", "b"]}]}]})]);
+    classes.rejects(&[
         (json!({"provisioner": "a b"}), "provisioner: Invalid value: \"a b\""),
         (json!({"parameters": {"": "x"}}), "parameters: Invalid value: \"\": field can not be empty."),
         (json!({"reclaimPolicy": "Recycle"}), "reclaimPolicy: Unsupported value: \"Recycle\": supported values: \"Delete\", \"Retain\""),
@@ -247,7 +251,7 @@ fn classes_and_drivers() {
             "allowedTopologies[0].matchLabelExpressions[0].values[1]: Duplicate value: \"a\"",
         ),
     ]);
-    classes.changes(
+    classes.check_updates(
         None,
         &[
             (json!({}), json!({"parameters": {"a": "b"}}), "parameters: Forbidden: updates to parameters are forbidden."),
@@ -259,12 +263,12 @@ fn classes_and_drivers() {
             (json!({}), json!({"allowVolumeExpansion": true}), ""),
         ],
     );
-    let drivers = Of::new("storage.k8s.io", "CSIDriver", false, json!({"spec": {}}));
-    drivers.takes(&[
+    let drivers = Fixture::new("storage.k8s.io", "CSIDriver", false, json!({"spec": {}}));
+    drivers.accepts(&[
         json!({"spec": {"tokenRequests": [{"audience": "a"}], "serviceAccountTokenInSecrets": true}}),
         json!({"metadata": {"name": "a.".repeat(32) + "b"}}),
     ]);
-    drivers.refuses(&[
+    drivers.rejects(&[
         (
             json!({"spec": {"volumeLifecycleModes": ["x"]}}),
             "spec.volumeLifecycleModes: Unsupported value: \"x\": supported values: \"Persistent\", \"Ephemeral\"",
@@ -278,12 +282,12 @@ fn classes_and_drivers() {
             "spec.tokenRequests[1].audience: Duplicate value: \"a\"",
         ),
     ]);
-    drivers.changes(
+    drivers.check_updates(
         None,
         &[(json!({}), json!({"spec": {"attachRequired": false}}), "spec.attachedRequired: Invalid value: false: field is immutable")],
     );
-    let nodes = Of::new("storage.k8s.io", "CSINode", false, json!({"spec": {"drivers": [{"name": "a.b", "nodeID": "n"}]}}));
-    nodes.refuses(&[
+    let nodes = Fixture::new("storage.k8s.io", "CSINode", false, json!({"spec": {"drivers": [{"name": "a.b", "nodeID": "n"}]}}));
+    nodes.rejects(&[
         (
             json!({"spec": {"drivers": [{"name": "a", "nodeID": "n"}, {"name": "a", "nodeID": "n"}]}}),
             "spec.drivers[1].name: Duplicate value: \"a\"",
@@ -293,7 +297,7 @@ fn classes_and_drivers() {
             "spec.drivers[0]: Duplicate value: \"zone\"",
         ),
     ]);
-    nodes.changes(
+    nodes.check_updates(
         None,
         &[
             (json!({}), json!({"spec": {"drivers": [{"name": "a.b", "nodeID": "n", "allocatable": {"count": 5}}]}}), ""),
@@ -304,31 +308,31 @@ fn classes_and_drivers() {
             ),
         ],
     );
-    let capacities = Of::new("storage.k8s.io", "CSIStorageCapacity", true, json!({"storageClassName": "a"}));
-    capacities.takes(&[json!({"capacity": "1Gi", "maximumVolumeSize": "-1"})]);
-    capacities.refuses(&[(json!({"capacity": "-1"}), "capacity: Invalid value: \"-1\": must be greater than or equal to 0")]);
-    let attachments = Of::new(
+    let capacities = Fixture::new("storage.k8s.io", "CSIStorageCapacity", true, json!({"storageClassName": "a"}));
+    capacities.accepts(&[json!({"capacity": "1Gi", "maximumVolumeSize": "-1"})]);
+    capacities.rejects(&[(json!({"capacity": "-1"}), "capacity: Invalid value: \"-1\": must be greater than or equal to 0")]);
+    let attachments = Fixture::new(
         "storage.k8s.io",
         "VolumeAttachment",
         false,
         json!({"spec": {"attacher": "a.b", "nodeName": "n", "source": {"persistentVolumeName": "p"}}}),
     );
-    attachments.takes(&[json!({})]);
-    attachments.refuses(&[(
+    attachments.accepts(&[json!({})]);
+    attachments.rejects(&[(
         json!({"spec": {"source": {"persistentVolumeName": null}}}),
         "spec.source: Required value: must specify exactly one of inlineVolumeSpec and persistentVolumeName",
     )]);
     let inline = |more: Value| {
-        let volume = laid(json!({"accessModes": ["ReadWriteOnce"], "csi": {"driver": "a", "volumeHandle": "b"}}), &more);
+        let volume = merged(json!({"accessModes": ["ReadWriteOnce"], "csi": {"driver": "a", "volumeHandle": "b"}}), &more);
         json!({"spec": {"source": {"persistentVolumeName": null, "inlineVolumeSpec": volume}}})
     };
-    attachments.takes(&[inline(json!({}))]);
-    attachments.refuses(&[(
+    attachments.accepts(&[inline(json!({}))]);
+    attachments.rejects(&[(
         inline(json!({"capacity": {"storage": "1"}})),
         "spec.source.inlineVolumeSpec.capacity: Forbidden: may not be specified",
     )]);
     let failed = |error: Value| json!({"status": {"attachError": error}});
-    attachments.changes(
+    attachments.check_updates(
         Some("status"),
         &[
             (json!({}), failed(json!({"message": "m".repeat(1024), "errorCode": 8})), ""),
@@ -343,10 +347,10 @@ fn classes_and_drivers() {
 }
 
 #[test]
-fn a_driver_counts_generations_from_its_first_change_on() {
-    let mut old = Of::new("storage.k8s.io", "CSIDriver", false, json!({"spec": {}})).made(&json!({}));
+fn csi_driver_generation_starts_with_its_first_change() {
+    let mut old = Fixture::new("storage.k8s.io", "CSIDriver", false, json!({"spec": {}})).prepared(&json!({}));
     for (republishes, generation) in [(false, Value::Null), (true, json!(1)), (true, json!(1)), (false, json!(2))] {
-        let mut new = laid(old.clone(), &json!({"spec": {"requiresRepublish": republishes}}));
+        let mut new = merged(old.clone(), &json!({"spec": {"requiresRepublish": republishes}}));
         count_generation("storage.k8s.io", "CSIDriver", &mut new, &old, true);
         assert_eq!(new["metadata"]["generation"], generation);
         old = new;

@@ -1,27 +1,30 @@
-//! Rows about kinds that make pods, and what scales and guards them.
+//! Validation tests for workloads, autoscalers and disruption budgets.
 use super::*;
 
-fn web(kind: &'static str) -> Of {
+fn web(kind: &'static str) -> Fixture {
     let spec = json!({"selector": {"matchLabels": {"app": "web"}},
         "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "web:1"}]}}});
-    Of::new("apps", kind, true, json!({"apiVersion": "apps/v1", "kind": kind, "spec": spec}))
+    Fixture::new("apps", kind, true, json!({"apiVersion": "apps/v1", "kind": kind, "spec": spec}))
 }
 
 #[test]
 fn sets_and_deployments() {
     let spec = |s: Value| json!({"spec": s});
     for kind in ["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet"] {
-        web(kind).takes(&[json!({})]);
-        web(kind).refuses(&[
+        web(kind).accepts(&[json!({})]);
+        web(kind).rejects(&[
             (
                 spec(json!({"template": {"spec": {"restartPolicy": "Never"}}})),
                 "spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \"Always\"",
             ),
             (spec(json!({"selector": {"matchLabels": null}})), "spec.selector: Invalid value: {}: empty selector is invalid for "),
         ]);
-        web(kind).changes(None, &[(json!({}), spec(json!({"template": {"spec": {"containers": [{"name": "c", "image": "web:2"}]}}})), "")]);
+        web(kind).check_updates(
+            None,
+            &[(json!({}), spec(json!({"template": {"spec": {"containers": [{"name": "c", "image": "web:2"}]}}})), "")],
+        );
     }
-    web("Deployment").refuses(&[
+    web("Deployment").rejects(&[
         (
             spec(json!({"strategy": {"type": "x"}})),
             "spec.strategy: Unsupported value: {\"type\":\"x\"}: supported values: \"Recreate\", \"RollingUpdate\"",
@@ -35,7 +38,7 @@ fn sets_and_deployments() {
             "spec.template.spec.activeDeadlineSeconds: Forbidden: activeDeadlineSeconds in ReplicaSet is not Supported",
         ),
     ]);
-    web("StatefulSet").refuses(&[
+    web("StatefulSet").rejects(&[
         (spec(json!({"podManagementPolicy": "x"})), "spec.podManagementPolicy: Invalid value: \"x\": must be 'OrderedReady' or 'Parallel'"),
         (
             spec(json!({"updateStrategy": {"type": "OnDelete", "rollingUpdate": {"partition": 1}}})),
@@ -48,22 +51,22 @@ fn sets_and_deployments() {
         let container = json!({"name": "c", "image": "web:1", "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
         spec(json!({"volumeClaimTemplates": claims, "template": {"spec": {"containers": [container]}}}))
     };
-    web("StatefulSet").takes(&[
+    web("StatefulSet").accepts(&[
         mounted(json!([claim("data")])),
         mounted(json!([claim("data"), claim("more")])),
-        // What a pod is called is for the set to say.
+        // The controller overwrites the hostname and subdomain.
         spec(json!({"template": {"spec": {"hostname": "A", "subdomain": "B"}}})),
     ]);
-    web("StatefulSet").refuses(&[
+    web("StatefulSet").rejects(&[
         (mounted(json!([claim("other")])), "spec.template.spec.containers[0].volumeMounts[0].name: Not found: \"data\""),
         (
-            mounted(json!([laid(claim("data"), &json!({"spec": {"accessModes": []}}))])),
+            mounted(json!([merged(claim("data"), &json!({"spec": {"accessModes": []}}))])),
             "spec.volumeClaimTemplates[0].spec.accessModes: Required value: at least 1 access mode is required",
         ),
         (spec(json!({"serviceName": "a.b"})), "spec.serviceName: Invalid value: \"a.b\": must not contain dots"),
         (json!({"metadata": {"name": "a.b"}}), "metadata.name: Invalid value: \"a.b\": must not contain dots"),
     ]);
-    web("StatefulSet").changes(
+    web("StatefulSet").check_updates(
         None,
         &[(
             mounted(json!([claim("data")])),
@@ -71,11 +74,11 @@ fn sets_and_deployments() {
             "spec: Forbidden: updates to statefulset spec for fields other than",
         )],
     );
-    web("StatefulSet").changes(
+    web("StatefulSet").check_updates(
         None,
         &[(json!({}), spec(json!({"serviceName": "other"})), "spec: Forbidden: updates to statefulset spec for fields other than")],
     );
-    web("DaemonSet").refuses(&[
+    web("DaemonSet").rejects(&[
         (
             spec(json!({"updateStrategy": {"type": "x"}})),
             "spec.updateStrategy: Unsupported value: {\"type\":\"x\"}: supported values: \"RollingUpdate\", \"OnDelete\"",
@@ -89,7 +92,7 @@ fn sets_and_deployments() {
             "spec.updateStrategy.rollingUpdate.maxUnavailable: Required value: cannot be 0 when maxSurge is 0",
         ),
     ]);
-    web("ReplicaSet").changes(
+    web("ReplicaSet").check_updates(
         Some("status"),
         &[
             (json!({}), json!({"status": {"replicas": 2, "readyReplicas": 1}}), ""),
@@ -109,27 +112,28 @@ fn sets_and_deployments() {
 }
 
 #[test]
-fn revisions_keep_an_object() {
-    let revisions = Of::new("apps", "ControllerRevision", true, json!({"revision": 1, "data": {"a": "b"}}));
-    revisions.takes(&[json!({})]);
-    revisions.refuses(&[
+fn controller_revision_data_must_be_an_object() {
+    let revisions = Fixture::new("apps", "ControllerRevision", true, json!({"revision": 1, "data": {"a": "b"}}));
+    revisions.accepts(&[json!({})]);
+    revisions.rejects(&[
         (json!({"data": null}), "data: Required value: data is mandatory"),
         (json!({"data": "a"}), "data: Required value: data must be a valid JSON object"),
     ]);
-    revisions.changes(None, &[(json!({}), json!({"revision": 2}), ""), (json!({}), json!({"data": {"a": "c"}}), "data: Invalid value: ")]);
+    revisions
+        .check_updates(None, &[(json!({}), json!({"revision": 2}), ""), (json!({}), json!({"data": {"a": "c"}}), "data: Invalid value: ")]);
 }
 
 #[test]
-fn templates_of_daemon_sets_are_counted() {
+fn daemon_set_template_generation() {
     const COUNT: &str = "deprecated.daemonset.template.generation";
-    let old = web("DaemonSet").made(&json!({}));
+    let old = web("DaemonSet").prepared(&json!({}));
     assert_eq!(old["metadata"]["annotations"], json!({COUNT: "1"}));
     for (change, expected) in [
         (json!({"metadata": {"annotations": {COUNT: "9"}}}), "1"),
         (json!({"metadata": {"annotations": null}, "spec": {"minReadySeconds": 5}}), "1"),
         (json!({"spec": {"template": {"spec": {"hostNetwork": true}}}}), "2"),
     ] {
-        let mut new = laid(old.clone(), &change);
+        let mut new = merged(old.clone(), &change);
         prepare_for_update("apps", "DaemonSet", &mut new, &old, None);
         assert_eq!(new["metadata"]["annotations"][COUNT], expected, "{change}");
     }
@@ -137,7 +141,7 @@ fn templates_of_daemon_sets_are_counted() {
 
 #[test]
 fn jobs() {
-    let jobs = Of::new(
+    let jobs = Fixture::new(
         "batch",
         "Job",
         true,
@@ -145,16 +149,16 @@ fn jobs() {
     );
     let spec = |s: Value| json!({"spec": s});
     let template = |container: Value| {
-        let whole = laid(
+        let whole = merged(
             json!({"name": "c", "image": "a", "imagePullPolicy": "Always", "terminationMessagePath": "/dev/termination-log",
             "terminationMessagePolicy": "File", "resources": {}}),
             &container,
         );
         json!({"spec": {"template": {"spec": {"containers": [whole]}}}})
     };
-    let indexed = |s: Value| json!({"spec": laid(json!({"completionMode": "Indexed", "completions": 5}), &s)});
-    let fails = |rule: Value| json!({"spec": {"podFailurePolicy": {"rules": [laid(json!({"action": "FailJob"}), &rule)]}}});
-    jobs.takes(&[
+    let indexed = |s: Value| json!({"spec": merged(json!({"completionMode": "Indexed", "completions": 5}), &s)});
+    let fails = |rule: Value| json!({"spec": {"podFailurePolicy": {"rules": [merged(json!({"action": "FailJob"}), &rule)]}}});
+    jobs.accepts(&[
         json!({}),
         spec(json!({"selector": {"matchLabels": {"batch.kubernetes.io/controller-uid": "u"}}})),
         indexed(json!({"backoffLimitPerIndex": 1, "maxFailedIndexes": 2})),
@@ -163,7 +167,7 @@ fn jobs() {
         fails(json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]})),
         spec(json!({"managedBy": "a.b/c"})),
     ]);
-    jobs.refuses(&[
+    jobs.rejects(&[
         (spec(json!({"selector": {"matchLabels": {"a": "b"}}})), "spec.selector: Invalid value: {\"matchLabels\":{\"a\":\"b\",\"batch.kubernetes.io/controller-uid\":\"u\"}}: `selector` not auto-generated"),
         (spec(json!({"template": {"spec": {"restartPolicy": "Always"}}})), "spec.template.spec.restartPolicy: Required value: valid values: \"OnFailure\", \"Never\""),
         (spec(json!({"backoffLimitPerIndex": 1})), "spec.backoffLimitPerIndex: Invalid value: 1: requires indexed completion mode"),
@@ -186,7 +190,7 @@ fn jobs() {
         (spec(json!({"managedBy": "x"})), "spec.managedBy: Invalid value: \"x\": must be a domain-prefixed path (such as \"acme.io/foo\")"),
         (json!({"metadata": {"name": "a.b"}, "spec": {"completionMode": "Indexed", "completions": 1}}), "metadata.name: Invalid value: \"a.b\": will not able to create pod with invalid DNS label: a.b-0"),
     ]);
-    jobs.changes(
+    jobs.check_updates(
         None,
         &[
             (json!({}), spec(json!({"parallelism": 3})), ""),
@@ -203,7 +207,7 @@ fn jobs() {
             (spec(json!({"suspend": true})), template(json!({"resources": {"limits": {"cpu": "1"}}})), ""),
             (spec(json!({"suspend": true})), template(json!({"image": "b"})), "spec.template.spec: Invalid value: "),
             (
-                laid(indexed(json!({"parallelism": 5})), &json!({"metadata": {"name": "a".repeat(61)}})),
+                merged(indexed(json!({"parallelism": 5})), &json!({"metadata": {"name": "a".repeat(61)}})),
                 spec(json!({"completions": 11, "parallelism": 11})),
                 "metadata.name: Invalid value: ",
             ),
@@ -222,49 +226,53 @@ fn jobs() {
             ),
         ],
     );
-    let told = |status: Value| json!({"status": status});
+    let reported = |status: Value| json!({"status": status});
     let holds = |kinds: &[&str]| kinds.iter().map(|kind| json!({"type": kind, "status": "True"})).collect::<Value>();
     let done = holds(&["SuccessCriteriaMet", "Complete"]);
     let (start, end) = ("2026-01-01T00:00:05Z", "2026-01-01T00:00:09Z");
     const WHOLE: &str = "status.conditions: Invalid value: cannot set";
-    jobs.changes(
+    jobs.check_updates(
         Some("status"),
         &[
             (
                 json!({}),
-                told(json!({"uncountedTerminatedPods": {"succeeded": ["a", "a"]}})),
+                reported(json!({"uncountedTerminatedPods": {"succeeded": ["a", "a"]}})),
                 "status.uncountedTerminatedPods.succeeded[1]: Duplicate value: \"a\"",
             ),
-            (json!({}), told(json!({"startTime": start, "completionTime": end, "conditions": done})), ""),
-            (json!({}), told(json!({"startTime": start, "conditions": holds(&["FailureTarget", "Failed"])})), ""),
-            (json!({}), told(json!({"conditions": holds(&["Failed"])})), &format!("{WHOLE} Failed=True condition without the Fail")),
+            (json!({}), reported(json!({"startTime": start, "completionTime": end, "conditions": done})), ""),
+            (json!({}), reported(json!({"startTime": start, "conditions": holds(&["FailureTarget", "Failed"])})), ""),
+            (json!({}), reported(json!({"conditions": holds(&["Failed"])})), &format!("{WHOLE} Failed=True condition without the Fail")),
             (
                 json!({}),
-                told(json!({"completionTime": end, "conditions": holds(&["Complete"])})),
+                reported(json!({"completionTime": end, "conditions": holds(&["Complete"])})),
                 &format!("{WHOLE} Complete=True condition without the SuccessCriteriaMet"),
             ),
-            (json!({}), told(json!({"conditions": done})), "status.completionTime: Required value: completionTime is required for"),
+            (json!({}), reported(json!({"conditions": done})), "status.completionTime: Required value: completionTime is required for"),
             (
                 json!({}),
-                told(json!({"completionTime": end})),
+                reported(json!({"completionTime": end})),
                 &format!("status.completionTime: Invalid value: \"{end}\": cannot set completionTime when there is no Complete=True"),
             ),
             (
                 json!({}),
-                told(json!({"startTime": end, "completionTime": start, "conditions": done})),
+                reported(json!({"startTime": end, "completionTime": start, "conditions": done})),
                 &format!("status.completionTime: Invalid value: \"{start}\": must be equal to or after `startTime`"),
             ),
-            (json!({}), told(json!({"ready": 2, "active": 1})), "status.ready: Invalid value: 2: cannot set more ready pods than active"),
-            (json!({}), told(json!({"completedIndexes": "1"})), "status.completedIndexes: Invalid value: \"1\": cannot set non-empty"),
             (
                 json!({}),
-                told(json!({"conditions": holds(&["SuccessCriteriaMet", "FailureTarget"])})),
+                reported(json!({"ready": 2, "active": 1})),
+                "status.ready: Invalid value: 2: cannot set more ready pods than active",
+            ),
+            (json!({}), reported(json!({"completedIndexes": "1"})), "status.completedIndexes: Invalid value: \"1\": cannot set non-empty"),
+            (
+                json!({}),
+                reported(json!({"conditions": holds(&["SuccessCriteriaMet", "FailureTarget"])})),
                 &format!("{WHOLE} SuccessCriteriaMet=True and FailureTarget=true conditions"),
             ),
         ],
     );
-    let complete = |more: Value| told(laid(json!({"startTime": start, "completionTime": end, "conditions": done}), &more));
-    let limited = |indexes: Value| (indexed(json!({"backoffLimitPerIndex": 1})), told(indexes));
+    let complete = |more: Value| reported(merged(json!({"startTime": start, "completionTime": end, "conditions": done}), &more));
+    let limited = |indexes: Value| (indexed(json!({"backoffLimitPerIndex": 1})), reported(indexes));
     for ((from, to), expected) in [
         ((json!({}), complete(json!({"active": 1}))), "status.active: Invalid value: 1: active>0 is invalid for finished job"),
         ((json!({}), complete(json!({"terminating": 1}))), "status.terminating: Invalid value: 1: terminating>0 is invalid for"),
@@ -286,14 +294,14 @@ fn jobs() {
             "status.failedIndexes: Invalid value: \"1-5\": error parsing failedIndexes: too large index: \"5\"",
         ),
     ] {
-        jobs.changes(Some("status"), &[(from, to, expected)]);
+        jobs.check_updates(Some("status"), &[(from, to, expected)]);
     }
 }
 
 #[test]
-fn a_job_ends_once() {
+fn finished_job_stays_finished() {
     let spec = json!({"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "a"}]}}});
-    let mut failed = Of::new("batch", "Job", true, json!({"metadata": {"uid": "u"}, "spec": spec})).made(&json!({}));
+    let mut failed = Fixture::new("batch", "Job", true, json!({"metadata": {"uid": "u"}, "spec": spec})).prepared(&json!({}));
     let ends = json!([{"type": "FailureTarget", "status": "True"}, {"type": "Failed", "status": "True"}]);
     failed["status"] = json!({"failed": 2, "startTime": "2026-01-01T00:00:05Z", "conditions": ends});
     let cases: [(Value, &[&str]); 4] = [
@@ -315,15 +323,15 @@ fn a_job_ends_once() {
         ),
     ];
     for (change, expected) in cases {
-        let new = laid(failed.clone(), &json!({"status": change}));
+        let new = merged(failed.clone(), &json!({"status": change}));
         assert_eq!(texts(&validate_update("batch", "Job", &new, &failed, Some("status"))), expected, "{change}");
     }
 }
 
 #[test]
-fn a_suspended_job_with_pods_stays_as_it_is() {
+fn suspended_job_with_active_pods_is_immutable() {
     let pods = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "a"}]}});
-    let jobs = Of::new("batch", "Job", true, json!({"metadata": {"uid": "u"}, "spec": {"suspend": true, "template": pods}}));
+    let jobs = Fixture::new("batch", "Job", true, json!({"metadata": {"uid": "u"}, "spec": {"suspend": true, "template": pods}}));
     let suspended = json!([{"type": "Suspended", "status": "True"}]);
     for (status, expected) in [
         (json!({}), ""),
@@ -331,9 +339,9 @@ fn a_suspended_job_with_pods_stays_as_it_is() {
         (json!({"startTime": "2026-01-01T00:00:05Z"}), "spec.template: Invalid value: "),
         (json!({"active": 1, "conditions": suspended}), "spec.template: Invalid value: "),
     ] {
-        let mut old = jobs.made(&json!({}));
+        let mut old = jobs.prepared(&json!({}));
         old["status"] = status;
-        let new = laid(old.clone(), &json!({"spec": {"template": {"spec": {"nodeSelector": {"a": "b"}}}}}));
+        let new = merged(old.clone(), &json!({"spec": {"template": {"spec": {"nodeSelector": {"a": "b"}}}}}));
         let found = texts(&validate_update("batch", "Job", &new, &old, None));
         assert_eq!(found.len(), usize::from(!expected.is_empty()), "{found:#?}");
         assert!(found.iter().all(|text| text.starts_with(expected)), "{found:#?}");
@@ -342,15 +350,15 @@ fn a_suspended_job_with_pods_stays_as_it_is() {
 
 #[test]
 fn cron_jobs() {
-    let crons = Of::new(
+    let crons = Fixture::new(
         "batch",
         "CronJob",
         true,
         json!({"spec": {"schedule": "@daily", "jobTemplate": {"spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "a"}]}}}}}}),
     );
     let spec = |s: Value| json!({"spec": s});
-    crons.takes(&[spec(json!({"timeZone": "Europe/Berlin"})), spec(json!({"timeZone": "Etc/GMT+1"}))]);
-    crons.refuses(&[
+    crons.accepts(&[spec(json!({"timeZone": "Europe/Berlin"})), spec(json!({"timeZone": "Etc/GMT+1"}))]);
+    crons.rejects(&[
         (
             spec(json!({"schedule": "TZ=UTC 0 0 * * *"})),
             "spec.schedule: Invalid value: \"TZ=UTC 0 0 * * *\": cannot use TZ or CRON_TZ in schedule, use timeZone field instead",
@@ -379,7 +387,7 @@ fn cron_jobs() {
 
 #[test]
 fn autoscalers_and_budgets() {
-    let scalers = Of::new(
+    let scalers = Fixture::new(
         "autoscaling",
         "HorizontalPodAutoscaler",
         true,
@@ -388,14 +396,14 @@ fn autoscalers_and_budgets() {
     let spec = |s: Value| json!({"spec": s});
     let metric = |m: Value| json!({"spec": {"metrics": [m]}});
     let cpu = |target: Value| metric(json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
-    scalers.takes(&[
+    scalers.accepts(&[
         cpu(json!({"type": "Utilization", "averageUtilization": 80})),
         metric(json!({"type": "Pods", "pods": {"metric": {"name": "m"}, "target": {"type": "AverageValue", "averageValue": "1"}}})),
         spec(json!({"behavior": {"scaleUp": {"policies": [{"type": "Pods", "value": 1, "periodSeconds": 15}], "tolerance": "50m"}}})),
     ]);
     let target = |t: Value| json!({"spec": {"scaleTargetRef": t}});
-    scalers.takes(&[target(json!({"apiVersion": "v1", "kind": "ReplicationController"}))]);
-    scalers.refuses(&[
+    scalers.accepts(&[target(json!({"apiVersion": "v1", "kind": "ReplicationController"}))]);
+    scalers.rejects(&[
         (target(json!({"apiVersion": null})), "spec.scaleTargetRef.apiVersion: Invalid value: \"\": apiVersion must specify API group"),
         (target(json!({"apiVersion": "v1"})), "spec.scaleTargetRef.apiVersion: Invalid value: \"v1\": apiVersion must specify API group"),
         (target(json!({"apiVersion": "a/b/c"})), "spec.scaleTargetRef.apiVersion: Invalid value: \"a/b/c\": unexpected GroupVersion"),
@@ -415,10 +423,10 @@ fn autoscalers_and_budgets() {
         (spec(json!({"behavior": {"scaleDown": {"tolerance": "-1"}}})), "spec.behavior.scaleDown.tolerance: Invalid value: \"-1\": must be greater than or equal to 0"),
         (spec(json!({"behavior": {"scaleDown": {"selectPolicy": "x"}}})), "spec.behavior.scaleDown.selectPolicy: Unsupported value: \"x\": supported values: \"Disabled\", \"Max\", \"Min\""),
     ]);
-    let budgets = Of::new("policy", "PodDisruptionBudget", true, json!({"spec": {"minAvailable": "50%", "selector": {}}}));
-    // Upstream has no rule of its own for what budgets are called.
-    budgets.takes(&[json!({}), json!({"metadata": {"name": "My_Budget"}})]);
-    budgets.refuses(&[
+    let budgets = Fixture::new("policy", "PodDisruptionBudget", true, json!({"spec": {"minAvailable": "50%", "selector": {}}}));
+    // Upstream has no name format for budgets.
+    budgets.accepts(&[json!({}), json!({"metadata": {"name": "My_Budget"}})]);
+    budgets.rejects(&[
         (spec(json!({"maxUnavailable": 1})), "spec: Invalid value: "),
         (spec(json!({"minAvailable": "101%"})), "spec.minAvailable: Invalid value: \"101%\": must not be greater than 100%"),
         (spec(json!({"unhealthyPodEvictionPolicy": "x"})), "spec.unhealthyPodEvictionPolicy: Unsupported value: \"x\""),
@@ -426,13 +434,14 @@ fn autoscalers_and_budgets() {
 }
 
 #[test]
-fn a_job_without_labels_has_those_of_its_pods_and_is_found_by_its_name() {
-    let jobs = Of::new("batch", "Job", true, json!({"metadata": {"uid": "u"}, "spec": {"template": {"metadata": {"labels": {"a": "b"}}}}}));
-    let job = jobs.made(&json!({}));
+fn job_inherits_template_labels_and_is_selectable_by_name() {
+    let jobs =
+        Fixture::new("batch", "Job", true, json!({"metadata": {"uid": "u"}, "spec": {"template": {"metadata": {"labels": {"a": "b"}}}}}));
+    let job = jobs.prepared(&json!({}));
     assert_eq!(job["metadata"]["labels"], job["spec"]["template"]["metadata"]["labels"]);
     assert_eq!([&job["metadata"]["labels"]["a"], &job["metadata"]["labels"]["job-name"]], ["b", "x"]);
     let manual = json!({"spec": {"manualSelector": true, "selector": {"matchLabels": {"a": "b"}}}});
-    for told in [json!({"metadata": {"labels": {"a": "b"}}}), manual] {
-        assert_eq!(jobs.made(&told)["metadata"]["labels"], json!({"a": "b"}), "{told}");
+    for reported in [json!({"metadata": {"labels": {"a": "b"}}}), manual] {
+        assert_eq!(jobs.prepared(&reported)["metadata"]["labels"], json!({"a": "b"}), "{reported}");
     }
 }

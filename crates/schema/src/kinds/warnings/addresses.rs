@@ -1,43 +1,43 @@
-//! Addresses that are written in a way that some programs read otherwise, or not at all. New ones are refused; here is what is said of old ones.
+//! Warnings for ambiguous IP addresses and CIDRs. Validation rejects new ones, so these mostly concern existing objects.
 
 use std::net::IpAddr;
 
-use super::{Said, tell};
-use crate::kinds::addresses::{address, block, without_zeros};
-use crate::kinds::check::At;
+use super::{Warnings, add_warning};
+use crate::validation::Field;
+use crate::validation::addresses::{parse_cidr, parse_ip, strip_leading_zeros};
 
-/// The address that a text meant, when all were still read as leniently as can be.
-fn lenient(text: &str) -> Option<IpAddr> {
-    address(text).or_else(|| address(&without_zeros(text))).map(|ip| ip.to_canonical())
+/// Parses an address, allowing the legacy forms.
+fn parse_ip_leniently(text: &str) -> Option<IpAddr> {
+    parse_ip(text).or_else(|| parse_ip(&strip_leading_zeros(text))).map(|ip| ip.to_canonical())
 }
 
-/// Whether the text is an address as all programs read it.
-fn is_plain(text: &str) -> bool {
-    address(text).is_some_and(|ip| ip.to_canonical() == ip)
+/// Whether all programs parse the address the same way.
+fn is_standard_ip(text: &str) -> bool {
+    parse_ip(text).is_some_and(|ip| ip.to_canonical() == ip)
 }
 
-/// Says what there is to say of an address. A text that is none has been refused, or is a name.
-pub(super) fn ip(at: &At<'_>, said: &mut Said) {
-    let text = at.text();
-    let Some(meant) = lenient(text) else { return };
-    if !is_plain(text) {
-        tell(&at.path, &format!("non-standard IP address {text:?} is invalid: use \"{meant}\""), said);
+/// Warns about a non-standard or non-canonical address. Other strings are hostnames, or fail validation.
+pub(super) fn warn_ip(field: &Field<'_>, warnings: &mut Warnings) {
+    let text = field.text();
+    let Some(meant) = parse_ip_leniently(text) else { return };
+    if !is_standard_ip(text) {
+        add_warning(&field.path, &format!("non-standard IP address {text:?} is invalid: use \"{meant}\""), warnings);
     } else if meant.is_ipv6() && meant.to_string() != text {
-        tell(&at.path, &format!("IPv6 address {text:?} should be in RFC 5952 canonical format (\"{meant}\")"), said);
+        add_warning(&field.path, &format!("IPv6 address {text:?} should be in RFC 5952 canonical format (\"{meant}\")"), warnings);
     }
 }
 
-/// The block that a text meant: its address, and how many bits its addresses share.
-fn lenient_block(text: &str) -> Option<(IpAddr, u8)> {
+/// Parses a CIDR into address and prefix length, allowing the legacy forms.
+fn parse_cidr_leniently(text: &str) -> Option<(IpAddr, u8)> {
     let (first, bits) = text.split_once('/')?;
-    let (first, bits) = block(&format!("{}/{bits}", without_zeros(first)))?;
+    let (first, bits) = parse_cidr(&format!("{}/{bits}", strip_leading_zeros(first)))?;
     match first.to_canonical() {
         four @ IpAddr::V4(_) if first.is_ipv6() => Some((four, bits.checked_sub(96)?)),
         same => Some((same, bits)),
     }
 }
 
-/// The first address of a block.
+/// The network address of a CIDR.
 fn masked(ip: IpAddr, bits: u8) -> IpAddr {
     match ip {
         IpAddr::V4(four) => IpAddr::V4((four.to_bits() & u32::MAX.checked_shl(32 - u32::from(bits)).unwrap_or(0)).into()),
@@ -45,23 +45,23 @@ fn masked(ip: IpAddr, bits: u8) -> IpAddr {
     }
 }
 
-/// Says what there is to say of a block of addresses.
-pub(super) fn cidr(at: &At<'_>, said: &mut Said) {
-    let text = at.text();
-    let Some((ip, bits)) = lenient_block(text) else { return };
+/// Warns about an ambiguous, non-standard or non-canonical CIDR.
+pub(super) fn warn_cidr(field: &Field<'_>, warnings: &mut Warnings) {
+    let text = field.text();
+    let Some((ip, bits)) = parse_cidr_leniently(text) else { return };
     let (first, all) = (masked(ip, bits), if ip.is_ipv4() { 32 } else { 128 });
-    let before = said.len();
+    let count_before = warnings.len();
     if first != ip {
-        let words = format!("CIDR value {text:?} is ambiguous in this context (should be \"{first}/{bits}\" or \"{ip}/{all}\"?)");
-        tell(&at.path, &words, said);
+        let message = format!("CIDR value {text:?} is ambiguous in this context (should be \"{first}/{bits}\" or \"{ip}/{all}\"?)");
+        add_warning(&field.path, &message, warnings);
     }
     let (written, length) = text.split_once('/').unwrap_or((text, ""));
     let zeros = length.len() > 1 && length.starts_with('0');
-    if !is_plain(written) || zeros {
-        tell(&at.path, &format!("non-standard CIDR value {text:?} is invalid: use \"{first}/{bits}\""), said);
+    if !is_standard_ip(written) || zeros {
+        add_warning(&field.path, &format!("non-standard CIDR value {text:?} is invalid: use \"{first}/{bits}\""), warnings);
     }
-    if said.len() == before && ip.is_ipv6() && format!("{ip}/{bits}") != text {
-        tell(&at.path, &format!("IPv6 CIDR value {text:?} should be in RFC 5952 canonical format (\"{ip}/{bits}\")"), said);
+    if warnings.len() == count_before && ip.is_ipv6() && format!("{ip}/{bits}") != text {
+        add_warning(&field.path, &format!("IPv6 CIDR value {text:?} should be in RFC 5952 canonical format (\"{ip}/{bits}\")"), warnings);
     }
 }
 
@@ -70,14 +70,14 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn said_of(rule: fn(&At<'_>, &mut Said), text: &str) -> String {
-        let (value, mut said) = (json!(text), Said::new());
-        rule(&At { value: &value, path: "ip".into() }, &mut said);
-        said.join("|")
+    fn warnings_for(rule: fn(&Field<'_>, &mut Warnings), text: &str) -> String {
+        let (value, mut warnings) = (json!(text), Warnings::new());
+        rule(&Field { value: &value, path: "ip".into() }, &mut warnings);
+        warnings.join("|")
     }
 
     #[test]
-    fn addresses_that_are_read_in_two_ways_are_told_of() {
+    fn ambiguous_addresses_get_warnings() {
         let bad = "is invalid: use";
         for (text, expected) in [
             ("1.2.3.4", String::new()),
@@ -88,7 +88,7 @@ mod tests {
             ("::ffff:1.2.3.4", format!("ip: non-standard IP address \"::ffff:1.2.3.4\" {bad} \"1.2.3.4\"")),
             ("FD00::01", "ip: IPv6 address \"FD00::01\" should be in RFC 5952 canonical format (\"fd00::1\")".to_owned()),
         ] {
-            assert_eq!(said_of(ip, text), expected, "{text}");
+            assert_eq!(warnings_for(warn_ip, text), expected, "{text}");
         }
         for (text, expected) in [
             ("1.2.3.0/24", String::new()),
@@ -103,7 +103,7 @@ mod tests {
             ("0.0.0.0/0", String::new()),
             ("::/0", String::new()),
         ] {
-            assert_eq!(said_of(cidr, text), expected, "{text}");
+            assert_eq!(warnings_for(warn_cidr, text), expected, "{text}");
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Formats that a schema names, and nobody checks.
+//! Warnings for unrecognized formats in CRD schemas.
 
 use serde_json::Value;
 
-use super::Said;
+use super::Warnings;
 
-/// Formats that are known, whether they are checked or but described.
+/// The recognized formats, including those that are not validated.
 const KNOWN: [&str; 31] = [
     "bsonobjectid",
     "byte",
@@ -39,16 +39,16 @@ const KNOWN: [&str; 31] = [
     "uuid5",
 ];
 
-/// Says which formats of texts in a schema, and of those in it, are not known.
-pub(super) fn unknown(schema: &Value, said: &mut Said) {
+/// Warns about unrecognized string formats in a schema and its children.
+pub(super) fn warn_unknown(schema: &Value, warnings: &mut Warnings) {
     let format = schema.get("format").and_then(Value::as_str).filter(|_| schema["type"] == "string");
     if let Some(format) = format.filter(|format| !format.is_empty() && !KNOWN.contains(format)) {
-        said.push(format!("unrecognized format {format:?}"));
+        warnings.push(format!("unrecognized format {format:?}"));
     }
     let named = schema.get("properties").and_then(Value::as_object).into_iter().flat_map(|properties| properties.values());
     let listed = ["allOf", "anyOf", "oneOf"].into_iter().filter_map(|key| schema.get(key)?.as_array()).flatten();
     let single = ["additionalProperties", "items", "not"].into_iter().filter_map(|key| schema.get(key));
-    named.chain(listed).chain(single).for_each(|inner| unknown(inner, said));
+    named.chain(listed).chain(single).for_each(|inner| warn_unknown(inner, warnings));
 }
 
 #[cfg(test)]
@@ -57,13 +57,13 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn formats_that_nobody_knows_are_told_of() {
+    fn unrecognized_formats_get_warnings() {
         let schema = json!({"properties": {
             "a": {"type": "string", "format": "date-time"}, "format": {"type": "integer", "format": "uint8"},
             "l": {"items": {"type": "string", "format": "recipe"}, "default": {"format": "none"}},
         }});
-        let mut said = Said::new();
-        unknown(&schema, &mut said);
-        assert_eq!(said, ["unrecognized format \"recipe\""]);
+        let mut warnings = Warnings::new();
+        warn_unknown(&schema, &mut warnings);
+        assert_eq!(warnings, ["unrecognized format \"recipe\""]);
     }
 }

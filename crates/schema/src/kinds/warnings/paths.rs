@@ -1,53 +1,57 @@
-//! Files of a volume that stand in each other's way: the later one is written over the earlier, or the volume cannot be made at all.
+//! Warnings for overlapping file paths in a volume, where one file overwrites another or the mount fails.
 
 use tricorn_meta::field::beginning;
 
-use super::Said;
-use crate::kinds::check::At;
+use super::Warnings;
+use crate::validation::Field;
 
-/// So many paths of a volume are held against each other: it is only advice, and takes the square of their number.
-const COMPARED: usize = 128;
-/// No more is told once so much has been said, and names and paths are told up to so many bytes.
-const ENOUGH: usize = 64;
-const TOLD_BYTES: usize = 512;
+/// Only this many paths of a volume are compared: the comparison is quadratic, and only advisory.
+const MAX_PATHS_COMPARED: usize = 128;
+/// Limits on the number of warnings, and on the length of the names and paths that they quote.
+const MAX_WARNINGS: usize = 64;
+const MAX_QUOTED_BYTES: usize = 512;
 
-/// Says which files of the volumes overlap.
-pub(super) fn overlapping(volumes: &At<'_>, said: &mut Said) {
+/// Warns about overlapping paths in each volume.
+pub(super) fn warn_overlapping(volumes: &Field<'_>, warnings: &mut Warnings) {
     for volume in volumes.items() {
-        let name = beginning(volume.get("name").text(), TOLD_BYTES);
+        let name = beginning(volume.get("name").text(), MAX_QUOTED_BYTES);
         for (key, what, named) in
             [("configMap", "ConfigMap", "name"), ("secret", "Secret", "secretName"), ("downwardAPI", "DownwardAPI", "")]
         {
             let source = volume.get(key);
-            collisions(&files(&source), &format!("volume {name:?} ({})", titled(what, source.get(named).text(), named)), said);
+            warn_collisions(
+                &files(&source),
+                &format!("volume {name:?} ({})", source_title(what, source.get(named).text(), named)),
+                warnings,
+            );
         }
-        projected(name, &volume.get("projected"), said);
+        warn_projected(name, &volume.get("projected"), warnings);
     }
 }
 
-/// A source as it is told of: `Secret "s"`, or its sort alone where it has no name.
-fn titled(what: &str, name: &str, named: &str) -> String {
-    if named.is_empty() { what.to_owned() } else { format!("{what} {:?}", beginning(name, TOLD_BYTES)) }
+/// Names a source in a warning: `Secret "s"`, or just its type if it has no name.
+fn source_title(what: &str, name: &str, named: &str) -> String {
+    if named.is_empty() { what.to_owned() } else { format!("{what} {:?}", beginning(name, MAX_QUOTED_BYTES)) }
 }
 
 /// The paths of a source's items.
-fn files<'a>(source: &At<'a>) -> Vec<&'a str> {
+fn files<'a>(source: &Field<'a>) -> Vec<&'a str> {
     source.get("items").items().map(|item| item.get("path").text()).collect()
 }
 
-/// Sources that share one directory: each is held against itself, and against those before it.
-fn projected(name: &str, projected: &At<'_>, said: &mut Said) {
+/// The sources of a projected volume share one directory, so each is compared with itself and with the earlier ones.
+fn warn_projected(name: &str, projected: &Field<'_>, warnings: &mut Warnings) {
     let mut all: Vec<&str> = Vec::new();
-    for source in projected.get("sources").items().take(COMPARED) {
+    for source in projected.get("sources").items().take(MAX_PATHS_COMPARED) {
         if source.map().is_none_or(|map| map.values().all(serde_json::Value::is_null)) {
-            said.push(format!("volume {name:?} (Projected) has no sources provided"));
+            warnings.push(format!("volume {name:?} (Projected) has no sources provided"));
             continue;
         }
         let [map, secret, downward, token] = ["configMap", "secret", "downwardAPI", "serviceAccountToken"].map(|key| source.get(key));
         let (title, paths) = if map.is_set() {
-            (titled("ConfigMap", map.get("name").text(), "name"), files(&map))
+            (source_title("ConfigMap", map.get("name").text(), "name"), files(&map))
         } else if secret.is_set() {
-            (titled("Secret", secret.get("name").text(), "name"), files(&secret))
+            (source_title("Secret", secret.get("name").text(), "name"), files(&secret))
         } else if downward.is_set() {
             ("DownwardAPI".to_owned(), files(&downward))
         } else if token.is_set() {
@@ -56,14 +60,14 @@ fn projected(name: &str, projected: &At<'_>, said: &mut Said) {
             continue;
         };
         let title = format!("volume {name:?} (Projected {title})");
-        collisions(&paths, &title, said);
+        warn_collisions(&paths, &title, warnings);
         let mut own = paths;
         own.sort_unstable();
         own.dedup();
         let mut ordered: Vec<&str> = own.iter().chain(&all).copied().collect();
         ordered.sort_unstable();
         if !own.is_empty() {
-            collisions(&ordered, &title, said);
+            warn_collisions(&ordered, &title, warnings);
         }
         all.extend(own);
         all.sort_unstable();
@@ -71,19 +75,19 @@ fn projected(name: &str, projected: &At<'_>, said: &mut Said) {
     }
 }
 
-/// Says which paths are the same as, above or below one before them.
-fn collisions(paths: &[&str], title: &str, said: &mut Said) {
+/// Warns about each path that equals, contains or is inside an earlier one.
+fn warn_collisions(paths: &[&str], title: &str, warnings: &mut Warnings) {
     let mut seen: Vec<&str> = Vec::new();
-    for path in paths.iter().take(COMPARED).map(|path| path.trim_end_matches('/')) {
+    for path in paths.iter().take(MAX_PATHS_COMPARED).map(|path| path.trim_end_matches('/')) {
         let below = |a: &str, b: &str| a.strip_prefix(b).is_some_and(|rest| rest.starts_with('/'));
         let hit = seen
             .iter()
             .find(|other| !path.is_empty() && !other.is_empty() && (**other == path || below(other, path) || below(path, other)));
-        if let Some(other) = hit.filter(|_| said.len() < ENOUGH) {
-            let [path, other] = [path, other].map(|path| beginning(path, TOLD_BYTES));
+        if let Some(other) = hit.filter(|_| warnings.len() < MAX_WARNINGS) {
+            let [path, other] = [path, other].map(|path| beginning(path, MAX_QUOTED_BYTES));
             let text = format!("{title}: overlapping paths: {path:?} with {other:?}");
-            if !said.contains(&text) {
-                said.push(text);
+            if !warnings.contains(&text) {
+                warnings.push(text);
             }
         }
         seen.push(path);
@@ -100,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_stand_in_the_way_of_others_are_told_of() {
+    fn overlapping_paths_get_warnings() {
         for (volume, expected) in [
             (json!({"configMap": {"name": "m", "items": items(&["a", "b/c", "bc"])}}), ""),
             (
@@ -120,20 +124,20 @@ mod tests {
         ] {
             let mut volume = volume;
             volume["name"] = json!("v");
-            let (volumes, mut said) = (json!([volume]), Said::new());
-            overlapping(&At::root(&volumes), &mut said);
-            assert_eq!(said.join("|"), expected);
+            let (volumes, mut warnings) = (json!([volume]), Warnings::new());
+            warn_overlapping(&Field::root(&volumes), &mut warnings);
+            assert_eq!(warnings.join("|"), expected);
         }
     }
 
     #[test]
-    fn little_is_said_of_many_long_paths_in_many_sources() {
+    fn warnings_for_many_long_paths_are_bounded() {
         let paths: Vec<String> = (1..100).map(|depth| "a/".repeat(depth * 100)).collect();
         let first = json!({"downwardAPI": {"items": items(&paths.iter().map(String::as_str).collect::<Vec<_>>())}});
         let others = (0..100).map(|number| json!({"secret": {"name": number.to_string(), "items": items(&["z"])}}));
         let sources: Value = [first].into_iter().chain(others).collect();
-        let (volumes, mut said) = (json!([{"projected": {"sources": sources}}]), Said::new());
-        overlapping(&At::root(&volumes), &mut said);
-        assert!(said.concat().len() < 100_000);
+        let (volumes, mut warnings) = (json!([{"projected": {"sources": sources}}]), Warnings::new());
+        warn_overlapping(&Field::root(&volumes), &mut warnings);
+        assert!(warnings.concat().len() < 100_000);
     }
 }

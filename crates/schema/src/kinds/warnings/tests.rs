@@ -11,7 +11,7 @@ fn changed(path: &str, value: Value) -> Value {
 }
 
 #[test]
-fn templates_are_spoken_of_in_upstreams_words() {
+fn template_warnings_match_upstream() {
     let spec = "spec.template.spec";
     let no_selector = "labelSelector: a null labelSelector results in matching no pod";
     for (field, value, expected) in [
@@ -66,13 +66,13 @@ fn templates_are_spoken_of_in_upstreams_words() {
     ] {
         let object = changed(&format!("{spec}.{field}"), value);
         assert_eq!(warnings("apps", "Deployment", &object, None).join("|"), expected, "{field}");
-        // A change that leaves the spec alone says nothing anew.
+        // An update that leaves the spec unchanged gets no warnings.
         assert_eq!(warnings("apps", "Deployment", &object, Some(&object)), Vec::<String>::new(), "{field}");
     }
 }
 
 #[test]
-fn containers_of_pods_are_spoken_of() {
+fn container_warnings() {
     let port = |host: i64, ip: &str| json!({"containerPort": 80, "protocol": "TCP", "hostPort": host, "hostIP": ip});
     for (field, value, expected) in [
         ("env", json!([{"name": "A", "value": "1"}, {"name": "A", "value": "$(A)2"}, {"name": "B", "value": "3"}]), ""),
@@ -118,8 +118,8 @@ fn containers_of_pods_are_spoken_of() {
         assert_eq!(warnings("", "Pod", &pod, None).join("|"), expected, "{field}");
         assert_eq!(warnings("", "Pod", &pod, Some(&json!({}))), Vec::<String>::new());
     }
-    let notes = json!({"container.seccomp.security.alpha.kubernetes.io/c": "x", "scheduler.alpha.kubernetes.io/critical-pod": ""});
-    let pod = json!({"metadata": {"name": "a.b", "annotations": notes}, "spec": {"containers": [{"name": "c"}]}});
+    let annotations = json!({"container.seccomp.security.alpha.kubernetes.io/c": "x", "scheduler.alpha.kubernetes.io/critical-pod": ""});
+    let pod = json!({"metadata": {"name": "a.b", "annotations": annotations}, "spec": {"containers": [{"name": "c"}]}});
     assert_eq!(
         warnings("", "Pod", &pod, None),
         [
@@ -131,11 +131,11 @@ fn containers_of_pods_are_spoken_of() {
 }
 
 #[test]
-fn an_annotation_that_says_what_no_field_says_is_spoken_of() {
+fn app_armor_annotation_without_a_field_gets_a_warning() {
     const KEY: &str = "container.apparmor.security.beta.kubernetes.io/c";
-    let told = vec![format!("metadata.annotations[{KEY}]: deprecated since v1.30; use the \"appArmorProfile\" field instead")];
+    let reported = vec![format!("metadata.annotations[{KEY}]: deprecated since v1.30; use the \"appArmorProfile\" field instead")];
     let default = json!({"appArmorProfile": {"type": "RuntimeDefault"}});
-    for (note, of_pod, of_container, expected) in [
+    for (annotation, of_pod, of_container, expected) in [
         ("runtime/default", json!({}), json!({}), true),
         ("nonsense", json!({}), json!({}), true),
         ("unconfined", default.clone(), json!({}), true),
@@ -143,8 +143,8 @@ fn an_annotation_that_says_what_no_field_says_is_spoken_of() {
         ("runtime/default", json!({}), default.clone(), false),
     ] {
         let containers = json!([{"name": "c", "securityContext": of_container}, {"name": "d"}]);
-        let pod = json!({"metadata": {"annotations": {KEY: note}}, "spec": {"securityContext": of_pod, "containers": containers}});
-        assert_eq!(early_warnings("", "Pod", &pod), if expected { told.clone() } else { vec![] }, "{pod}");
+        let pod = json!({"metadata": {"annotations": {KEY: annotation}}, "spec": {"securityContext": of_pod, "containers": containers}});
+        assert_eq!(early_warnings("", "Pod", &pod), if expected { reported.clone() } else { vec![] }, "{pod}");
     }
     let windows =
         json!({"metadata": {"annotations": {KEY: "nonsense"}}, "spec": {"os": {"name": "windows"}, "containers": [{"name": "c"}]}});
@@ -152,7 +152,7 @@ fn an_annotation_that_says_what_no_field_says_is_spoken_of() {
 }
 
 #[test]
-fn each_kind_is_spoken_of() {
+fn warnings_of_other_kinds() {
     let noted = |key: &str| json!({"metadata": {"annotations": {key: "x"}}});
     for (group, kind, object, expected) in [
         (

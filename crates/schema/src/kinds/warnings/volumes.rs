@@ -1,16 +1,16 @@
-//! Persistent volumes and claims to them.
+//! Warnings for PersistentVolumes and claims.
 
-use super::{Said, noted, pods, tell};
-use crate::kinds::check::At;
+use super::{Warnings, add_warning, pods, warn_deprecated_annotations};
+use crate::validation::Field;
 
-/// The annotation that named a class before there was a field for it.
-pub(super) const CLASS_NOTES: &[(&str, &str)] =
+/// The deprecated storage class annotation and its warning.
+pub(super) const CLASS_ANNOTATIONS: &[(&str, &str)] =
     &[("volume.beta.kubernetes.io/storage-class", "deprecated since v1.8; use \"storageClassName\" attribute instead")];
-const MOUNT_NOTES: &[(&str, &str)] =
+const MOUNT_ANNOTATIONS: &[(&str, &str)] =
     &[("volume.beta.kubernetes.io/mount-options", "deprecated since v1.31; use \"mountOptions\" attribute instead")];
 
-/// Sorts of volumes that nothing mounts any more.
-const GONE: [(&str, &str); 9] = [
+/// Volume types whose plugins have been removed or disabled.
+const REMOVED_TYPES: [(&str, &str); 9] = [
     ("photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
     ("gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
     ("scaleIO", "deprecated in v1.16, non-functional in v1.22+"),
@@ -22,38 +22,38 @@ const GONE: [(&str, &str); 9] = [
     ("rbd", "deprecated in v1.28, non-functional in v1.31+"),
 ];
 
-/// Sorts that are gone, and that upstream is silent about where a persistent volume is of them.
-const UNSAID: [&str; 3] = ["gitRepo", "flocker", "quobyte"];
+/// Removed types for which upstream does not warn in a PersistentVolume.
+const NO_PV_WARNING: [&str; 3] = ["gitRepo", "flocker", "quobyte"];
 
-/// Says whether a volume is of a sort that nothing mounts any more.
-pub(super) fn gone(volume: &At<'_>, said: &mut Said) {
-    gone_but(volume, &[], said);
+/// Warns if the volume has a removed type.
+pub(super) fn warn_removed_types(volume: &Field<'_>, warnings: &mut Warnings) {
+    warn_removed_types_except(volume, &[], warnings);
 }
 
-fn gone_but(volume: &At<'_>, unsaid: &[&str], said: &mut Said) {
-    for (key, words) in GONE.iter().filter(|(key, _)| !unsaid.contains(key) && volume.get(key).is_set()) {
-        // Upstream writes this one otherwise in its texts.
-        let told = if *key == "storageos" { "storageOS" } else { key };
-        tell(&volume.path.child(told), words, said);
+fn warn_removed_types_except(volume: &Field<'_>, skipped: &[&str], warnings: &mut Warnings) {
+    for (key, message) in REMOVED_TYPES.iter().filter(|(key, _)| !skipped.contains(key) && volume.get(key).is_set()) {
+        // Upstream spells this field differently in its warning.
+        let reported = if *key == "storageos" { "storageOS" } else { key };
+        add_warning(&volume.path.child(reported), message, warnings);
     }
 }
 
-pub(super) fn persistent(at: &At<'_>, said: &mut Said) {
-    let spec = at.get("spec");
-    noted(at, CLASS_NOTES, said);
-    noted(at, MOUNT_NOTES, said);
+pub(super) fn warn_persistent(object: &Field<'_>, warnings: &mut Warnings) {
+    let spec = object.get("spec");
+    warn_deprecated_annotations(object, CLASS_ANNOTATIONS, warnings);
+    warn_deprecated_annotations(object, MOUNT_ANNOTATIONS, warnings);
     let policy = spec.get("persistentVolumeReclaimPolicy");
     if policy.text() == "Recycle" {
-        let words = "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.";
-        tell(&policy.path, words, said);
+        let message = "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.";
+        add_warning(&policy.path, message, warnings);
     }
     for term in spec.at("nodeAffinity.required.nodeSelectorTerms").items() {
-        pods::node_term(&term, false, said);
+        pods::warn_node_term(&term, false, warnings);
     }
-    gone_but(&spec, &UNSAID, said);
+    warn_removed_types_except(&spec, &NO_PV_WARNING, warnings);
 }
 
-/// The spec of a claim.
-pub(super) fn claim(spec: &At<'_>, said: &mut Said) {
-    ["requests", "limits"].iter().for_each(|amounts| pods::fraction(&spec.get("resources").get(amounts), "storage", said));
+/// Warns about fractional storage sizes in a claim's spec.
+pub(super) fn warn_claim(spec: &Field<'_>, warnings: &mut Warnings) {
+    ["requests", "limits"].iter().for_each(|amounts| pods::warn_fractional_bytes(&spec.get("resources").get(amounts), "storage", warnings));
 }

@@ -1,4 +1,4 @@
-//! What is written is read again by messages that were taken down from gnostic's definition, and must say the same as the JSON.
+//! Decodes the output with messages that mirror gnostic's definitions, and compares it with the JSON document.
 #![allow(clippy::unwrap_used)]
 
 use prost::Message;
@@ -51,7 +51,7 @@ struct Any {
     yaml: String,
 }
 
-/// The messages that stand for the entries of maps.
+/// Declares the messages for map entries.
 macro_rules! named {
     ($($name:ident = $value:ident;)*) => { $(
         #[derive(Clone, PartialEq, Message)]
@@ -119,7 +119,7 @@ struct Parameter {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(string, tag = "2")]
-    place: String,
+    location: String,
     #[prost(bool, tag = "4")]
     required: bool,
     #[prost(message, optional, tag = "10")]
@@ -208,7 +208,7 @@ struct AdditionalPropertiesItem {
     boolean: bool,
 }
 
-/// One of three. As lists they tell what is not there from a zero.
+/// A `oneof`, declared as lists to distinguish absent from zero.
 #[derive(Clone, PartialEq, Message)]
 struct DefaultType {
     #[prost(double, repeated, tag = "1")]
@@ -285,9 +285,9 @@ struct Schema {
     specification_extension: Vec<NamedAny>,
 }
 
-/// An object of those fields that say something: to protobuf, nothing is what is not there.
+/// An object of the non-zero fields, since protobuf does not encode zero values.
 fn object(fields: Vec<(&str, Value)>, extensions: &[NamedAny]) -> Value {
-    let says = |value: &Value| match value {
+    let is_non_zero = |value: &Value| match value {
         Value::Null => false,
         Value::Bool(flag) => *flag,
         Value::Number(number) => number.as_f64() != Some(0.0),
@@ -295,7 +295,7 @@ fn object(fields: Vec<(&str, Value)>, extensions: &[NamedAny]) -> Value {
         Value::Array(items) => !items.is_empty(),
         Value::Object(_) => true,
     };
-    let fields = fields.into_iter().filter(|(_, value)| says(value)).map(|(key, value)| (key.to_owned(), value));
+    let fields = fields.into_iter().filter(|(_, value)| is_non_zero(value)).map(|(key, value)| (key.to_owned(), value));
     fields.chain(extensions.iter().map(|one| (one.name.clone(), or_null(one.value.as_ref(), any)))).collect()
 }
 
@@ -307,7 +307,7 @@ fn any(any: &Any) -> Value {
     serde_json::from_str(&any.yaml).unwrap()
 }
 
-/// A number as JSON would have it: whole ones have no point.
+/// Converts to a JSON number, as an integer if possible.
 fn number(number: f64) -> Value {
     if number.fract() == 0.0 { json!(number as i64) } else { json!(number) }
 }
@@ -357,7 +357,7 @@ fn schema(of: &Schema) -> Value {
         ("format", json!(of.format)),
     ];
     let mut object = object(fields, &of.specification_extension);
-    // These say something even if it is false, or nothing.
+    // These fields are meaningful even if false or empty.
     if let Some(either) = &of.additional_properties {
         object["additionalProperties"] = either.schema_or_reference.as_ref().map_or_else(|| json!(either.boolean), schema_or_reference);
     }
@@ -383,7 +383,7 @@ fn parameters(list: &[ParameterOrReference]) -> Value {
         let schema = or_null(parameter.schema.as_ref(), schema_or_reference);
         let fields = vec![
             ("name", json!(parameter.name)),
-            ("in", json!(parameter.place)),
+            ("in", json!(parameter.location)),
             ("required", parameter.required.into()),
             ("schema", schema),
         ];
@@ -429,7 +429,7 @@ fn path_item(item: &PathItem) -> Value {
     object(fields, &[])
 }
 
-/// The JSON document that the bytes stand for.
+/// Decodes protobuf to the JSON document.
 fn decode(bytes: &[u8]) -> Value {
     let document = Document::decode(bytes).unwrap();
     let (info, paths, components) = (document.info.unwrap(), document.paths.unwrap(), document.components.unwrap());
@@ -465,7 +465,7 @@ fn every_built_in_document_is_the_same_in_protobuf() {
 }
 
 #[test]
-fn whatever_a_custom_kind_may_say_of_a_field_is_written() {
+fn every_crd_schema_keyword_round_trips() {
     let cases = [
         json!({"nullable": true, "externalDocs": {"description": "d", "url": "https://a.example"}, "example": [1, "a"], "title": "t"}),
         json!({"multipleOf": 2, "maximum": 9.5, "exclusiveMaximum": true, "minimum": -1, "exclusiveMinimum": true}),
