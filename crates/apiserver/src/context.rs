@@ -1,7 +1,7 @@
 //! What a handler knows of the request beside its body.
 
 use crate::audit::Record;
-use crate::info::{Query, RequestInfo};
+use crate::http::{Query, RequestInfo};
 use http::HeaderMap;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tricorn_registry::WriteOptions;
 const MAX_WARNINGS: usize = 32;
 
 /// What a handler knows of the request beside its body.
-pub(crate) struct Context {
+pub(crate) struct RequestContext {
     pub user: Arc<UserInfo>,
     pub info: RequestInfo,
     pub query: Query,
@@ -24,7 +24,7 @@ pub(crate) struct Context {
     warnings: Mutex<Vec<String>>,
 }
 
-impl Context {
+impl RequestContext {
     pub(crate) fn new(user: Arc<UserInfo>, info: RequestInfo, query: Query, headers: HeaderMap, fence: Option<u64>) -> Self {
         Self { user, info, query, headers, fence, audit: None, warnings: Mutex::default() }
     }
@@ -52,9 +52,9 @@ impl Context {
     }
 
     /// Tells the request's audit record something, if it has one.
-    pub(crate) fn note(&self, tell: impl FnOnce(&Record)) {
+    pub(crate) fn with_audit(&self, update: impl FnOnce(&Record)) {
         if let Some(record) = &self.audit {
-            tell(record);
+            update(record);
         }
     }
 

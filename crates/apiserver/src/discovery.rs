@@ -1,15 +1,16 @@
 //! What there is: `/api`, `/apis` and below, in the old form and aggregated.
 
-use crate::Answer;
-use crate::context::Context;
-use crate::media::{self, Encoding, Offer, View};
-use crate::respond;
-use crate::server::Server;
+pub(crate) mod openapi;
+
+use crate::codec::media::{Encoding, Offer, View};
+use crate::codec::{media, respond};
+use crate::context::RequestContext;
+use crate::handlers::HandlerTable;
+use crate::http::HandlerResult;
 use http::StatusCode;
 use http::header::{ACCEPT, CACHE_CONTROL, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use std::fmt::Write;
 use tricorn_meta::Status;
 use tricorn_schema::discovery;
 
@@ -17,9 +18,9 @@ use tricorn_schema::discovery;
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 const AGGREGATED_PROTOBUF: &str = "application/vnd.kubernetes.protobuf;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-pub(crate) fn serve(server: &Server, context: &Context) -> Answer {
-    let endpoints = server.endpoints.load();
-    let groups = endpoints.groups();
+/// Serves `/api`, `/apis` and the groups and versions below them. `address` is the server's advertised `host:port`.
+pub(crate) fn serve(handlers: &HandlerTable, address: &str, context: &RequestContext) -> HandlerResult {
+    let groups = handlers.groups();
     let parts: Vec<&str> = context.info.path.trim_matches('/').split('/').collect();
     match parts.as_slice() {
         ["api"] | ["apis"] => {
@@ -27,55 +28,50 @@ pub(crate) fn serve(server: &Server, context: &Context) -> Answer {
             let form = media::negotiate(context.header(ACCEPT), Offer::Discovery)?;
             let groups: Vec<_> = groups.into_iter().filter(|(group, _)| group.is_empty() == core).collect();
             if form.view == View::Discovery {
-                let document = discovery::aggregated(&groups, endpoints.resources());
+                let document = discovery::aggregated(&groups, handlers.resources());
                 let (media, bytes) = if form.encoding == Encoding::Protobuf {
                     (AGGREGATED_PROTOBUF, tricorn_schema::protobuf::encode(&document).map_err(Status::internal)?)
                 } else {
                     (AGGREGATED, serde_json::to_vec(&document).map_err(Status::internal)?)
                 };
                 let tag = hash(&bytes);
-                let mut answer = tagged(context, &tag, || Ok(respond::bytes(context, StatusCode::OK, media, bytes.into())))?;
-                answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public"));
-                return Ok(answer);
+                let mut response = with_etag(context, &tag, || Ok(respond::bytes(context, StatusCode::OK, media, bytes.into())))?;
+                response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public"));
+                return Ok(response);
             }
-            let document = if core { discovery::api_versions(&address(server)) } else { discovery::api_group_list(&groups) };
+            let document = if core { discovery::api_versions(address) } else { discovery::api_group_list(&groups) };
             respond::value(context, StatusCode::OK, &document)
         }
-        ["api", version] => resources(context, &endpoints, "", version),
+        ["api", version] => resources(context, handlers, "", version),
         ["apis", group] => {
-            let Some((_, versions)) = groups.iter().find(|(name, _)| name == group) else { return nowhere(group) };
+            let Some((_, versions)) = groups.iter().find(|(name, _)| name == group) else { return not_found(group) };
             let mut document = discovery::api_group(group, versions);
             document["kind"] = json!("APIGroup");
             document["apiVersion"] = json!("v1");
             respond::value(context, StatusCode::OK, &document)
         }
-        ["apis", group, version] => resources(context, &endpoints, group, version),
+        ["apis", group, version] => resources(context, handlers, group, version),
         _ => Err(Status::path_not_found()),
     }
 }
 
 /// The answer to a path that leads nowhere, below a group that is built in, or that at most definitions know: upstream's router has only the first.
-pub(crate) fn nowhere(group: &str) -> Answer {
+pub(crate) fn not_found(group: &str) -> HandlerResult {
     let is_builtin = tricorn_schema::catalog().resources().any(|resource| resource.group == group);
-    if is_builtin { Err(Status::path_not_found()) } else { Ok(respond::no_page()) }
+    if is_builtin { Err(Status::path_not_found()) } else { Ok(respond::page_not_found()) }
 }
 
-fn resources(context: &Context, endpoints: &crate::endpoint::Endpoints, group: &str, version: &str) -> Answer {
-    if !endpoints.resources().any(|resource| resource.group == group && resource.version == version) {
-        return nowhere(group);
+fn resources(context: &RequestContext, handlers: &HandlerTable, group: &str, version: &str) -> HandlerResult {
+    if !handlers.resources().any(|resource| resource.group == group && resource.version == version) {
+        return not_found(group);
     }
-    respond::value(context, StatusCode::OK, &discovery::api_resource_list(group, version, endpoints.resources()))
-}
-
-fn address(server: &Server) -> String {
-    format!("{}:{}", server.config.advertise_address, server.config.advertise_port)
+    respond::value(context, StatusCode::OK, &discovery::api_resource_list(group, version, handlers.resources()))
 }
 
 /// `/`: all paths.
-pub(crate) fn root(server: &Server) -> Value {
-    let endpoints = server.endpoints.load();
+pub(crate) fn root(handlers: &HandlerTable) -> Value {
     let mut paths = vec!["/.well-known/openid-configuration".to_owned(), "/api".to_owned(), "/api/v1".to_owned(), "/apis".to_owned()];
-    for (group, versions) in endpoints.groups().iter().filter(|(group, _)| !group.is_empty()) {
+    for (group, versions) in handlers.groups().iter().filter(|(group, _)| !group.is_empty()) {
         paths.push(format!("/apis/{group}"));
         paths.extend(versions.iter().map(|version| format!("/apis/{group}/{version}")));
     }
@@ -87,18 +83,15 @@ pub(crate) fn root(server: &Server) -> Value {
 }
 
 /// A short name for a document's contents.
-pub(crate) fn hash(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().fold(String::with_capacity(64), |mut text, byte| {
-        let _ = write!(text, "{byte:02X}");
-        text
-    })
+fn hash(bytes: &[u8]) -> String {
+    data_encoding::HEXUPPER.encode(&Sha256::digest(bytes))
 }
 
 /// A document whose forms have a tag in common: it is only answered to who does not know that.
-pub(crate) fn tagged(context: &Context, tag: &str, answer: impl FnOnce() -> Answer) -> Answer {
+fn with_etag(context: &RequestContext, tag: &str, respond: impl FnOnce() -> HandlerResult) -> HandlerResult {
     let tag = format!("\"{tag}\"");
     let is_known = context.header(IF_NONE_MATCH).split(',').any(|known| known.trim().trim_start_matches("W/") == tag);
-    let mut response = if is_known { respond::empty(StatusCode::NOT_MODIFIED) } else { answer()? };
+    let mut response = if is_known { respond::empty(StatusCode::NOT_MODIFIED) } else { respond()? };
     let headers = response.headers_mut();
     headers.append(VARY, HeaderValue::from_static("Accept"));
     headers.insert(ETAG, HeaderValue::try_from(tag).map_err(Status::internal)?);

@@ -1,69 +1,55 @@
-//! The Kubernetes API over HTTP: the chain that every request goes through, verbs, watches, discovery, OpenAPI and streams to kubelets.
+//! The Kubernetes API server: the HTTP filter chain, the REST verbs, watches, discovery, OpenAPI and streams to kubelets.
 //!
-//! This room turns HTTP into reads and writes of the registry and back. It must never know how the store replicates, where a key lives,
-//! what a controller does with an object, or how a container runs. Kinds are data to it: whatever it does, it does from their schema.
+//! It turns HTTP requests into reads and writes of the registry. It must not depend on how the store replicates, on key layout, on
+//! controllers or on container runtimes. Kinds are data: their behaviour comes from their schemas.
+//!
+//! A module imports only modules that stand above it in this list:
+//!
+//! | module | contents |
+//! |---|---|
+//! | `blocking`, `object_meta`, `tasks`, `version` | small helpers |
+//! | `http` | connections, URL parsing, bodies and WebSockets |
+//! | `audit`, `context` | audit events, and the per-request state that carries them |
+//! | `handlers`, `storage` | a `ResourceHandler` for each served resource version, and where its objects are stored |
+//! | `codec` | content negotiation, and JSON, YAML, protobuf and CBOR |
+//! | `auth`, `allocator`, `egress` | authentication and authorization; cluster IPs and node ports; connections to kubelets and pods |
+//! | `rest` | the generic verbs, admission and the write pipeline |
+//! | `resources` | subresources, and resources that are not stored |
+//! | `apiextensions`, `discovery` | CustomResourceDefinitions; discovery and OpenAPI |
+//! | `flowcontrol`, `bootstrap` | API Priority and Fairness; the objects that every cluster has |
+//! | `metrics`, `health`, `filters` | request metrics, health endpoints, and the remaining stages of the filter chain |
+//! | `server` | wiring, the filter chain and routing: the only module that sees all components |
 
-mod access;
-mod admit;
-mod allocate;
+mod allocator;
+mod apiextensions;
 mod audit;
-mod authn;
-mod body;
+mod auth;
+mod blocking;
 mod bootstrap;
-mod cbor;
-mod chain;
-mod components;
-mod config;
+mod codec;
 mod context;
-mod convert;
-mod cors;
-mod custom;
 mod discovery;
-mod encoded;
-mod endpoint;
-mod flow;
+mod egress;
+mod filters;
+mod flowcontrol;
+mod handlers;
 mod health;
-mod heavy;
-mod info;
-mod limits;
-mod local;
-mod media;
+mod http;
 mod metrics;
-mod openapi;
-mod options;
-mod pipeline;
-mod respond;
-mod reviews;
-mod runtime_config;
-mod selectors;
-mod serve;
+mod object_meta;
+mod resources;
+mod rest;
 mod server;
-mod socket;
-mod stamp;
-mod subresources;
-mod table;
+mod storage;
+mod tasks;
 #[cfg(test)]
 mod testing;
-mod verbs;
-mod warnings;
+mod version;
 
 pub use audit::{Audit, AuditLog, AuditMode, AuditWebhook, RotatedFile, Rotation};
-pub use authn::TokenAuthenticator;
-pub use body::read_object;
-pub use config::ApiServerConfig;
-pub use cors::AllowedOrigin;
-pub use local::LocalService;
-pub use runtime_config::RuntimeConfig;
-pub use serve::Listening;
-pub use server::ApiServer;
-
-/// The version of Kubernetes whose API this is.
-pub const KUBERNETES_VERSION: &str = "v1.36.2";
-
-/// The answer of every handler.
-pub(crate) type Answer = Result<http::Response<axum::body::Body>, tricorn_meta::Status>;
-
-/// The version of Kubernetes with our own, as clients are told it.
-fn git_version() -> String {
-    format!("{KUBERNETES_VERSION}+tricorn{}", env!("CARGO_PKG_VERSION"))
-}
+pub use auth::TokenAuthenticator;
+pub use codec::decode::read_object;
+pub use filters::cors::AllowedOrigin;
+pub use handlers::RuntimeConfig;
+pub use server::{ApiServer, ApiServerConfig, Listening, LocalService};
+pub use version::KUBERNETES_VERSION;

@@ -1,142 +1,195 @@
-//! The server itself: what all requests share, and the tasks behind them.
+//! Builds the components, starts their background tasks, and sends requests through the filter chain to the router.
+//!
+//! Only this module and its children see [`Server`]. Every other module is given the components that it needs.
 
-use crate::access;
-use crate::allocate::Allocator;
-use crate::bootstrap;
-use crate::config::ApiServerConfig;
-use crate::custom;
-use crate::endpoint::{Endpoint, Endpoints};
-use crate::flow;
-use crate::limits::Limits;
-use crate::metrics::Metrics;
-use crate::verbs;
-use arc_swap::ArcSwap;
-use parking_lot::{Mutex, RwLock};
+pub(crate) mod chain;
+mod config;
+mod listener;
+mod local;
+mod router;
+
+pub use config::ApiServerConfig;
+pub use listener::Listening;
+pub use local::LocalService;
+
+use crate::allocator::{self, AllocatorConfig, ServiceAllocator};
+use crate::apiextensions::{CustomResources, controller};
+use crate::auth::{Authenticator, Authorization, authorization};
+use crate::bootstrap::{self, Bootstrap, BootstrapConfig};
+use crate::discovery::openapi::OpenApi;
+use crate::egress::Egress;
+use crate::filters::limits::Limits;
+use crate::flowcontrol;
+use crate::health::Check;
+use crate::metrics::{self, Metrics};
+use crate::resources::{Resources, TokenIssuer};
+use crate::rest::WritePipeline;
+use crate::rest::verbs::Watches;
+use crate::storage::Storage;
+use crate::tasks::Tasks;
+use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::task::JoinSet;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-use tricorn_admission::Chain;
-use tricorn_authz::Authorizer;
 use tricorn_meta::Status;
-use tricorn_registry::{ListQuery, Object, Paged, Registry, StoredResource, Version};
+use tricorn_registry::Registry;
 
-/// What all requests share.
+/// All components of one API server.
 pub(crate) struct Server {
     pub config: ApiServerConfig,
-    pub registry: Registry,
-    pub admission: Chain,
-    pub authorizer: RwLock<Authorizer>,
-    /// Set when the authorizer has seen all there is.
-    pub authorizer_ready: access::Readiness,
-    pub endpoints: ArcSwap<Endpoints>,
-    pub published: custom::Published,
+    pub storage: Arc<Storage>,
+    pub authenticator: Arc<Authenticator>,
+    pub authorization: Arc<Authorization>,
+    pub pipeline: Arc<WritePipeline>,
+    pub resources: Resources,
+    pub custom_resources: Arc<CustomResources>,
+    pub bootstrap: Arc<Bootstrap>,
     pub limits: Limits,
     pub metrics: Metrics,
-    pub allocator: Allocator,
-    /// Set when everything is there that each cluster has from its start.
-    pub bootstrapped: AtomicBool,
-    /// Cancelled when the server shuts down.
+    openapi: OpenApi,
+    /// One permit for each open connection.
+    connections: Arc<Semaphore>,
+    /// Cancelled at shutdown.
     pub stop: CancellationToken,
-    /// Cancelled then, and while the store has no leader here: watches end.
-    pub watching: ArcSwap<CancellationToken>,
-    draining: AtomicBool,
 }
 
 impl Server {
-    /// A resource in any version that is served.
-    pub(crate) fn any_version(&self, group: &str, resource: &str) -> Option<Arc<Endpoint>> {
-        self.endpoints.load().any_version(group, resource)
-    }
-
-    /// A resource in one version.
-    pub(crate) fn endpoint(&self, group: &str, version: &str, resource: &str) -> Option<Arc<Endpoint>> {
-        self.endpoints.load().get(group, version, resource)
-    }
-
-    /// All objects of a resource, as fresh as `version` asks for.
-    pub(crate) async fn all(&self, resource: &StoredResource, version: Version) -> Result<Vec<Arc<Object>>, Status> {
-        match self.registry.list(resource, &ListQuery { version, ..ListQuery::default() }).await? {
-            Paged::Page(listing) => Ok(listing.objects),
-            Paged::Expired { message, .. } => Err(Status::expired(message)),
-        }
-    }
-
-    /// A server without its tasks.
+    /// Builds the components without starting their tasks.
     pub(crate) fn new(config: ApiServerConfig, registry: Registry) -> Arc<Self> {
-        let limits = Limits::new(&config);
-        let allocator = Allocator::new(config.service_network, config.service_prefix_bits);
         let stop = CancellationToken::new();
+        let storage = Arc::new(Storage::new(registry.clone(), &config.runtime_config));
+        let authorization = Arc::new(Authorization::default());
+        let authenticator = Arc::new(Authenticator {
+            storage: storage.clone(),
+            verifier: config.service_account_verifier.clone(),
+            issuer: config.issuer.clone(),
+            fallback: config.token_authenticator.clone(),
+            allows_anonymous: config.anonymous,
+        });
+        let ApiServerConfig { service_network, service_prefix_bits, cluster_dns, reserve_cluster_dns, .. } = config;
+        let allocator = ServiceAllocator::new(
+            storage.clone(),
+            AllocatorConfig { service_network, service_prefix_bits, cluster_dns, reserve_cluster_dns },
+        );
+        let bootstrap = BootstrapConfig {
+            name: config.name.clone(),
+            advertise_address: config.advertise_address,
+            advertise_port: config.advertise_port,
+            service_address: allocator.first(),
+            runtime_config: config.runtime_config.clone(),
+        };
+        let pipeline = Arc::new(WritePipeline::new(storage.clone(), authorization.clone(), Arc::new(allocator)));
+        let resources = Resources {
+            pipeline: pipeline.clone(),
+            watches: Arc::new(Watches::new(registry, stop.clone())),
+            egress: Arc::new(Egress::new(storage.clone(), config.kubelet_tls.clone(), stop.clone())),
+            authenticator: authenticator.clone(),
+            token_issuer: TokenIssuer { name: config.issuer.clone(), key: config.service_account_key.clone() },
+        };
         Arc::new(Self {
-            registry,
-            admission: Chain::builtin(),
-            authorizer: RwLock::default(),
-            authorizer_ready: access::Readiness::default(),
-            endpoints: ArcSwap::from_pointee(Endpoints::builtin(&config.runtime_config)),
-            published: custom::Published::default(),
-            limits,
+            custom_resources: Arc::new(CustomResources::new(pipeline.clone())),
+            bootstrap: Arc::new(Bootstrap::new(pipeline.clone(), bootstrap, stop.clone())),
+            limits: Limits::new(
+                config.priority_and_fairness,
+                config.max_mutating_requests,
+                config.max_reading_requests,
+                config.max_long_running_requests,
+            ),
             metrics: Metrics::new(),
-            allocator,
-            bootstrapped: AtomicBool::new(false),
-            watching: ArcSwap::from_pointee(stop.child_token()),
-            stop,
-            draining: AtomicBool::new(false),
+            openapi: OpenApi::default(),
+            connections: Arc::new(Semaphore::new(config.max_connections)),
             config,
+            storage,
+            authenticator,
+            authorization,
+            pipeline,
+            resources,
+            stop,
         })
     }
 
-    /// `work`, begun again if it panics.
-    pub(crate) fn lasting<W, F>(self: &Arc<Self>, what: &'static str, work: W) -> impl Future<Output = ()> + use<W, F>
-    where
-        W: Fn(Arc<Self>) -> F,
-        F: Future<Output = ()>,
-    {
-        let server = self.clone();
-        tricorn_client::persist(what, self.stop.clone(), move || work(server.clone()))
+    fn spawn_tasks(&self) -> Tasks {
+        let mut tasks = Tasks::new(self.stop.clone());
+        let registry = self.storage.registry.clone();
+        authorization::spawn(&self.authorization, &registry, &mut tasks);
+        tasks.spawn("custom resources", &self.custom_resources, controller::run);
+        if let Some(flow) = &self.limits.flow {
+            tasks.spawn("flow control", flow, move |flow| flowcontrol::follow(flow, registry.clone()));
+        }
+        tasks.spawn("watch termination", &self.resources.watches, Watches::end_while_cut_off);
+        self.bootstrap.spawn(&mut tasks);
+        tasks.spawn("allocation repair", &self.pipeline.allocator, allocator::repair);
+        tasks
     }
 
-    pub(crate) fn is_draining(&self) -> bool {
-        self.draining.load(Ordering::Relaxed)
+    /// The checks of `/readyz` and `/healthz`.
+    fn ready_checks(&self) -> Vec<Check> {
+        let store = self.storage.registry.store();
+        let is_in_touch = store.leadership().borrow().is_in_touch();
+        let bootstrapped = self.bootstrap.is_ready();
+        let mut checks = vec![
+            ("ping", true),
+            ("etcd", is_in_touch),
+            ("etcd-readiness", is_in_touch && !store.is_stalled()),
+            ("informer-sync", self.authorization.is_synced()),
+            // kube-apiserver's names, for clients that ask for one of these checks.
+            ("poststarthook/crd-informer-synced", self.custom_resources.is_ready()),
+            ("poststarthook/start-system-namespaces-controller", bootstrapped),
+            ("poststarthook/rbac/bootstrap-roles", bootstrapped),
+            ("poststarthook/scheduling/bootstrap-system-priority-classes", bootstrapped),
+            ("shutdown", !self.stop.is_cancelled()),
+        ];
+        checks.extend(self.storage.registry.encryption().kms_health().map(|is_healthy| ("kms-providers", is_healthy)));
+        checks
+    }
+
+    /// Renders `/metrics`.
+    pub(crate) fn render_metrics(&self) -> Result<String, Status> {
+        let mut all = prometheus_client::registry::Registry::default();
+        self.metrics.register(&mut all);
+        self.limits.flow.iter().for_each(|flow| flow.register(&mut all));
+        self.config.audit.iter().for_each(|audit| audit.register(&mut all));
+        tricorn_client::register_metrics(&mut all);
+        metrics::register_storage_and_build(&self.storage, &mut all);
+        metrics::render(all)
     }
 }
 
-/// A Kubernetes API server. Clones share everything.
+/// A Kubernetes API server. Clones refer to the same server.
 #[derive(Clone)]
 pub struct ApiServer {
-    pub(crate) server: Arc<Server>,
-    tasks: Arc<Mutex<JoinSet<()>>>,
+    server: Arc<Server>,
+    /// Taken at shutdown.
+    tasks: Arc<Mutex<Option<Tasks>>>,
 }
 
 impl ApiServer {
-    /// Starts the server's own tasks: authorization caches, custom resources, bootstrap objects. It serves as soon as this returns; until the tasks have
-    /// seen the store, `/readyz` says no and all but members of `system:masters` get 503. Must be called within a runtime.
+    /// Starts the background tasks. Must be called within a Tokio runtime.
+    ///
+    /// The server can be used at once. Until the tasks have synced, `/readyz` fails and users outside `system:masters` get 503.
     pub fn start(config: ApiServerConfig, registry: Registry) -> Self {
         let server = Server::new(config, registry);
-        let mut tasks = JoinSet::new();
-        access::spawn(&server, &mut tasks);
-        tasks.spawn(server.lasting("custom resources", custom::run));
-        tasks.spawn(server.lasting("flow control", flow::follow));
-        tasks.spawn(server.lasting("ending watches", verbs::end_watches_when_cut_off));
-        bootstrap::spawn(&server, &mut tasks);
-        Self { server, tasks: Arc::new(Mutex::new(tasks)) }
+        let tasks = Arc::new(Mutex::new(Some(server.spawn_tasks())));
+        Self { server, tasks }
     }
 
-    /// The registry beneath.
+    /// The registry that the server reads and writes.
     pub fn registry(&self) -> &Registry {
-        &self.server.registry
+        &self.server.storage.registry
     }
 
-    /// Whether the server can serve: what `/readyz` says.
+    /// Whether every check of `/readyz` passes.
     pub fn is_ready(&self) -> bool {
-        crate::health::is_ready(&self.server)
+        self.server.ready_checks().iter().all(|(_, passes)| *passes)
     }
 
-    /// Drains: `/readyz` says no, watches end, connections close after what they are doing; then the server's own tasks end.
+    /// Shuts down gracefully: `/readyz` fails, watches end, connections close after their open requests, and the background tasks stop.
     pub async fn shutdown(&self) {
-        self.server.draining.store(true, Ordering::Relaxed);
         self.server.stop.cancel();
-        let mut tasks = std::mem::take(&mut *self.tasks.lock());
-        tasks.shutdown().await;
-        bootstrap::withdraw(&self.server).await;
+        let tasks = self.tasks.lock().take();
+        if let Some(tasks) = tasks {
+            tasks.shutdown().await;
+        }
+        bootstrap::withdraw(&self.server.bootstrap).await;
     }
 }

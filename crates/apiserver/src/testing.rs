@@ -1,9 +1,8 @@
 //! A server on a store in memory, for tests.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use crate::chain::{self, Caller};
-use crate::config::ApiServerConfig;
-use crate::server::Server;
+use crate::server::chain::Caller;
+use crate::server::{ApiServerConfig, Server, chain};
 use axum::body::Body;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{Method, Request, Response, StatusCode};
@@ -18,22 +17,22 @@ use tricorn_registry::{Encryption, Registry, Store};
 use tricorn_store::{MemoryDisk, StoreConfig};
 
 /// What takes longer than this has failed.
-const DEADLINE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// How `kubectl get` asks.
 pub(crate) const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 
 /// Waits, but not for ever.
 pub(crate) async fn within<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, what).await.expect("in time")
+    tokio::time::timeout(TIMEOUT, what).await.expect("in time")
 }
 
 /// A server that runs no tasks of its own, on a store that leads itself.
-pub(crate) struct World {
+pub(crate) struct TestApi {
     pub server: Arc<Server>,
     store: Store,
 }
 
-impl World {
+impl TestApi {
     /// With the namespace `default`.
     pub(crate) async fn start() -> Self {
         Self::with(|_| {}).await
@@ -46,9 +45,9 @@ impl World {
         let key = Arc::new(ServiceAccountKey::create().unwrap());
         let mut config = ApiServerConfig::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 6443, key);
         change(&mut config);
-        let world = Self::on(store, config);
-        world.create("/api/v1/namespaces", &json!({"metadata": {"name": "default"}})).await;
-        world
+        let api = Self::on(store, config);
+        api.create("/api/v1/namespaces", &json!({"metadata": {"name": "default"}})).await;
+        api
     }
 
     /// Another server on the same store.
@@ -60,28 +59,28 @@ impl World {
     fn on(store: Store, config: ApiServerConfig) -> Self {
         let server = Server::new(config, Registry::new(store.clone(), Encryption::default()));
         // Nobody follows the definitions, so none is waited for.
-        server.published.revision.send_replace(i64::MAX);
-        server.authorizer_ready.set(true);
+        server.custom_resources.revision.send_replace(i64::MAX);
+        server.authorization.set_synced(true);
         Self { server, store }
     }
 
     pub(crate) async fn stop(self) {
-        self.server.registry.shutdown().await;
+        self.server.storage.registry.shutdown().await;
         self.store.shutdown().await.unwrap();
     }
 
     /// A request of a superuser with headers and a body of any kind; the body of the answer may go on.
     pub(crate) async fn request(&self, request: http::request::Builder, body: impl Into<Body>) -> Response<Body> {
-        self.ask(UserInfo::new("admin", ["system:masters"]), request, body).await
+        self.request_as(UserInfo::new("admin", ["system:masters"]), request, body).await
     }
 
     /// The same of the user `eve`, who may do nothing but what [`World::allow_eve`] says.
-    pub(crate) async fn eve(&self, request: http::request::Builder, body: impl Into<Body>) -> Response<Body> {
-        self.ask(UserInfo::new("eve", ["system:authenticated"]), request, body).await
+    pub(crate) async fn as_eve(&self, request: http::request::Builder, body: impl Into<Body>) -> Response<Body> {
+        self.request_as(UserInfo::new("eve", ["system:authenticated"]), request, body).await
     }
 
     /// The same of anybody.
-    pub(crate) async fn ask(&self, user: UserInfo, request: http::request::Builder, body: impl Into<Body>) -> Response<Body> {
+    pub(crate) async fn request_as(&self, user: UserInfo, request: http::request::Builder, body: impl Into<Body>) -> Response<Body> {
         let caller = Caller::Local { user: Arc::new(user), fence: None };
         within(chain::handle(self.server.clone(), request.body(body.into()).unwrap(), caller)).await
     }
@@ -90,7 +89,7 @@ impl World {
     pub(crate) fn allow_eve(&self, rules: &Value) {
         let metadata = json!({"name": "eve"});
         let (role, subject) = (json!({"kind": "ClusterRole", "name": "eve"}), json!({"kind": "User", "name": "eve"}));
-        let mut authorizer = self.server.authorizer.write();
+        let mut authorizer = self.server.authorization.authorizer.write();
         authorizer.apply("ClusterRole", &json!({"metadata": metadata, "rules": rules}));
         authorizer.apply("ClusterRoleBinding", &json!({"metadata": metadata, "roleRef": role, "subjects": [subject]}));
     }
@@ -106,25 +105,25 @@ impl World {
     }
 
     /// The same with the whole answer, which is JSON.
-    pub(crate) async fn whole(&self, method: Method, path: &str, accept: &str, body: Option<(&str, &Value)>) -> (u16, Value) {
+    pub(crate) async fn send_json(&self, method: Method, path: &str, accept: &str, body: Option<(&str, &Value)>) -> (u16, Value) {
         let (code, body) = self.send(method, path, accept, body).await;
         let bytes = within(body.collect()).await.unwrap().to_bytes();
         (code.as_u16(), serde_json::from_slice(&bytes).unwrap())
     }
 
     pub(crate) async fn get(&self, path: &str, accept: &str) -> (u16, Value) {
-        self.whole(Method::GET, path, accept, None).await
+        self.send_json(Method::GET, path, accept, None).await
     }
 
     pub(crate) async fn post(&self, path: &str, object: &Value) -> (u16, Value) {
-        self.whole(Method::POST, path, "application/json", Some(("application/json", object))).await
+        self.send_json(Method::POST, path, "application/json", Some(("application/json", object))).await
     }
 
     /// Creates what must not be refused.
     pub(crate) async fn create(&self, path: &str, object: &Value) -> Value {
-        let (code, answer) = self.post(path, object).await;
-        assert_eq!(code, 201, "{answer}");
-        answer
+        let (code, response) = self.post(path, object).await;
+        assert_eq!(code, 201, "{response}");
+        response
     }
 
     /// Creates a pod in the namespace `default` and gives it this status.
@@ -133,20 +132,20 @@ impl World {
         // Pods run as somebody, who may be there already.
         self.post(accounts, &json!({"metadata": {"name": "default"}})).await;
         self.create(pods, &json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}})).await;
-        let (code, answer) = self.patch(&format!("{pods}/{name}/status"), &json!({"status": status})).await;
-        assert_eq!(code, 200, "{answer}");
+        let (code, response) = self.patch(&format!("{pods}/{name}/status"), &json!({"status": status})).await;
+        assert_eq!(code, 200, "{response}");
     }
 
     pub(crate) async fn put(&self, path: &str, object: &Value) -> (u16, Value) {
-        self.whole(Method::PUT, path, "application/json", Some(("application/json", object))).await
+        self.send_json(Method::PUT, path, "application/json", Some(("application/json", object))).await
     }
 
     /// A merge patch.
     pub(crate) async fn patch(&self, path: &str, patch: &Value) -> (u16, Value) {
-        self.whole(Method::PATCH, path, "application/json", Some(("application/merge-patch+json", patch))).await
+        self.send_json(Method::PATCH, path, "application/json", Some(("application/merge-patch+json", patch))).await
     }
 
     pub(crate) async fn delete(&self, path: &str) -> (u16, Value) {
-        self.whole(Method::DELETE, path, "application/json", None).await
+        self.send_json(Method::DELETE, path, "application/json", None).await
     }
 }

@@ -9,13 +9,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Events that wait take no more than this. Large ones have room of their own, so that whoever sends large objects does not crowd out the rest.
-const QUEUE_BYTES: usize = 32 << 20;
-const LARGE_BYTES: usize = 16 << 10;
+const MAX_QUEUE_BYTES: usize = 32 << 20;
+const LARGE_EVENT_BYTES: usize = 16 << 10;
 /// No more of them are handed on at once, nor a further one when they have so many bytes.
-const BATCH_EVENTS: usize = 400;
-const BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_EVENTS: usize = 400;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// A request waits for its event no longer than this.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What requests have to do with the fate of their events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,17 +46,17 @@ pub(super) trait Sink: Send + 'static {
     /// What it is called in metrics and in the log.
     const NAME: &'static str;
     /// How long events that nobody waits for gather.
-    const GATHERING: Duration;
+    const BATCH_DELAY: Duration;
 
     /// Keeps these, each of which is one line of JSON without its end.
-    fn keep(&mut self, events: Vec<Bytes>) -> impl Future<Output = Result<(), String>> + Send;
+    fn write_batch(&mut self, events: Vec<Bytes>) -> impl Future<Output = Result<(), String>> + Send;
 }
 
 struct Entry {
     /// None for who only wants to know when those before have been handed on.
     event: Option<Bytes>,
-    kept: Option<oneshot::Sender<bool>>,
-    _room: Option<OwnedSemaphorePermit>,
+    written: Option<oneshot::Sender<bool>>,
+    _budget: Option<OwnedSemaphorePermit>,
 }
 
 pub(super) struct Backend {
@@ -67,7 +67,7 @@ pub(super) struct Backend {
     /// Bounded by `rooms`.
     queue: mpsc::UnboundedSender<Entry>,
     /// For small events, and for large ones.
-    rooms: [Arc<Semaphore>; 2],
+    budgets: [Arc<Semaphore>; 2],
     _task: AbortOnDropHandle<()>,
 }
 
@@ -75,21 +75,24 @@ impl Backend {
     pub(super) fn start<S: Sink>(sink: S, mode: AuditMode) -> Self {
         let ((queue, entries), lost) = (mpsc::unbounded_channel(), Counter::default());
         let task = AbortOnDropHandle::new(tokio::spawn(run(sink, entries, lost.clone())));
-        Self { name: S::NAME, mode, lost, queue, rooms: [(); 2].map(|()| Arc::new(Semaphore::new(QUEUE_BYTES))), _task: task }
+        Self { name: S::NAME, mode, lost, queue, budgets: [(); 2].map(|()| Arc::new(Semaphore::new(MAX_QUEUE_BYTES))), _task: task }
     }
 
-    fn room(&self, event: &Bytes) -> (Arc<Semaphore>, u32) {
-        (self.rooms[usize::from(event.len() >= LARGE_BYTES)].clone(), event.len().min(QUEUE_BYTES).try_into().unwrap_or(u32::MAX))
+    fn budget(&self, event: &Bytes) -> (Arc<Semaphore>, u32) {
+        (
+            self.budgets[usize::from(event.len() >= LARGE_EVENT_BYTES)].clone(),
+            event.len().min(MAX_QUEUE_BYTES).try_into().unwrap_or(u32::MAX),
+        )
     }
 
-    fn push(&self, event: &Bytes, kept: Option<oneshot::Sender<bool>>, room: OwnedSemaphorePermit) -> bool {
-        self.queue.send(Entry { event: Some(event.clone()), kept, _room: Some(room) }).is_ok()
+    fn push(&self, event: &Bytes, written: Option<oneshot::Sender<bool>>, budget: OwnedSemaphorePermit) -> bool {
+        self.queue.send(Entry { event: Some(event.clone()), written, _budget: Some(budget) }).is_ok()
     }
 
     /// Queues an event if there is room now, and says whether there was.
     pub(super) fn offer(&self, event: &Bytes) -> bool {
-        let (room, bytes) = self.room(event);
-        let is_queued = room.try_acquire_many_owned(bytes).is_ok_and(|room| self.push(event, None, room));
+        let (budget, bytes) = self.budget(event);
+        let is_queued = budget.try_acquire_many_owned(bytes).is_ok_and(|budget| self.push(event, None, budget));
         self.lost.inc_by(u64::from(!is_queued));
         is_queued
     }
@@ -100,20 +103,20 @@ impl Backend {
             return self.offer(event);
         }
         let sent = async {
-            let (unqueued, (room, bytes), (kept, told)) = (Unqueued(&self.lost), self.room(event), oneshot::channel());
-            if room.acquire_many_owned(bytes).await.is_ok_and(|room| self.push(event, Some(kept), room)) {
-                std::mem::forget(unqueued);
+            let (guard, (budget, bytes), (written, result)) = (LossGuard(&self.lost), self.budget(event), oneshot::channel());
+            if budget.acquire_many_owned(bytes).await.is_ok_and(|budget| self.push(event, Some(written), budget)) {
+                std::mem::forget(guard);
             }
-            told.await
+            result.await
         };
-        matches!(tokio::time::timeout(PATIENCE, sent).await, Ok(Ok(true)))
+        matches!(tokio::time::timeout(WRITE_TIMEOUT, sent).await, Ok(Ok(true)))
     }
 
     /// Waits until all that has been queued has been handed on.
     pub(super) async fn flush(&self) {
-        let (kept, told) = oneshot::channel();
-        if self.queue.send(Entry { event: None, kept: Some(kept), _room: None }).is_ok()
-            && tokio::time::timeout(PATIENCE, told).await.is_err()
+        let (written, result) = oneshot::channel();
+        if self.queue.send(Entry { event: None, written: Some(written), _budget: None }).is_ok()
+            && tokio::time::timeout(WRITE_TIMEOUT, result).await.is_err()
         {
             tracing::error!(backend = self.name, "audit events that still wait are lost");
         }
@@ -121,9 +124,9 @@ impl Backend {
 }
 
 /// Counts an event as lost if whoever brings it stops waiting for room.
-struct Unqueued<'a>(&'a Counter);
+struct LossGuard<'a>(&'a Counter);
 
-impl Drop for Unqueued<'_> {
+impl Drop for LossGuard<'_> {
     fn drop(&mut self) {
         self.0.inc();
     }
@@ -132,11 +135,11 @@ impl Drop for Unqueued<'_> {
 async fn run<S: Sink>(mut sink: S, mut entries: mpsc::UnboundedReceiver<Entry>, lost: Counter) {
     let (mut is_failing, mut reported) = (false, 0);
     while let Some(first) = entries.recv().await {
-        let batch = gather(first, &mut entries, S::GATHERING).await;
+        let batch = collect_batch(first, &mut entries, S::BATCH_DELAY).await;
         let events: Vec<Bytes> = batch.iter().filter_map(|entry| entry.event.clone()).collect();
         let count = events.len() as u64;
-        let kept = if count == 0 { Ok(()) } else { sink.keep(events).await };
-        match &kept {
+        let written = if count == 0 { Ok(()) } else { sink.write_batch(events).await };
+        match &written {
             Err(why) if !is_failing => tracing::error!(backend = S::NAME, why, "audit events are being lost"),
             Ok(()) if lost.get() > reported => {
                 let before = std::mem::replace(&mut reported, lost.get());
@@ -144,23 +147,23 @@ async fn run<S: Sink>(mut sink: S, mut entries: mpsc::UnboundedReceiver<Entry>, 
             }
             _ => {}
         }
-        is_failing = kept.is_err();
+        is_failing = written.is_err();
         lost.inc_by(if is_failing { count } else { 0 });
-        for waiter in batch.into_iter().filter_map(|entry| entry.kept) {
+        for waiter in batch.into_iter().filter_map(|entry| entry.written) {
             let _gone = waiter.send(!is_failing);
         }
     }
 }
 
 /// What is there, and while nobody waits for any of it, what comes within `time`.
-async fn gather(first: Entry, entries: &mut mpsc::UnboundedReceiver<Entry>, time: Duration) -> Vec<Entry> {
+async fn collect_batch(first: Entry, entries: &mut mpsc::UnboundedReceiver<Entry>, time: Duration) -> Vec<Entry> {
     let until = tokio::time::Instant::now() + time;
     let (mut batch, mut bytes, mut is_awaited, mut next) = (Vec::new(), 0, false, Some(first));
     while let Some(entry) = next {
         bytes += entry.event.as_ref().map_or(0, Bytes::len);
-        is_awaited |= entry.kept.is_some();
+        is_awaited |= entry.written.is_some();
         batch.push(entry);
-        next = match (batch.len() >= BATCH_EVENTS || bytes >= BATCH_BYTES, is_awaited) {
+        next = match (batch.len() >= MAX_BATCH_EVENTS || bytes >= MAX_BATCH_BYTES, is_awaited) {
             (true, _) => None,
             (false, true) => entries.try_recv().ok(),
             (false, false) => tokio::time::timeout_at(until, entries.recv()).await.ok().flatten(),

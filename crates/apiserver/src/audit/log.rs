@@ -1,7 +1,7 @@
 //! Events in a file, one a line.
 
 use super::backend::{AuditMode, Sink};
-use super::rotated::{RotatedFile, Rotation};
+use super::rotated_file::{RotatedFile, Rotation};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::io;
@@ -30,9 +30,9 @@ impl Log {
 
 impl Sink for Log {
     const NAME: &'static str = "log";
-    const GATHERING: Duration = Duration::from_millis(100);
+    const BATCH_DELAY: Duration = Duration::from_millis(100);
 
-    async fn keep(&mut self, events: Vec<Bytes>) -> Result<(), String> {
+    async fn write_batch(&mut self, events: Vec<Bytes>) -> Result<(), String> {
         let file = self.0.clone();
         let write = move || {
             let lines = events.iter().flat_map(|event| [&event[..], b"\n"]).collect::<Vec<_>>().concat();

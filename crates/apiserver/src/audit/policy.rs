@@ -1,6 +1,6 @@
 //! What is written down of which request: kube-apiserver's audit `Policy`. No I/O.
 
-use crate::info::RequestInfo;
+use crate::http::RequestInfo;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use tricorn_meta::UserInfo;
@@ -64,7 +64,7 @@ struct Resources {
 
 /// What a policy wants of one request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct RuleOutcome {
     pub level: Level,
     pub omit_stages: Vec<Stage>,
     pub omit_managed_fields: bool,
@@ -73,23 +73,25 @@ pub(super) struct Wanted {
 impl Policy {
     /// Reads a file's text. An error names the field.
     pub(super) fn read(text: &str) -> Result<Self, String> {
-        let policy: Self = serde_yaml_ng::from_str(text).map_err(|error| error.to_string())?;
+        // Without a source snippet the error fits on one log line.
+        let options = serde_saphyr::options! { with_snippet: false };
+        let policy: Self = serde_saphyr::from_str_with_options(text, options).map_err(|error| error.to_string())?;
         if policy.api_version != "audit.k8s.io/v1" || policy.kind != "Policy" {
             return Err("want apiVersion audit.k8s.io/v1 and kind Policy".to_owned());
         }
         if policy.rules.is_empty() {
             return Err("loaded illegal policy with 0 rules".to_owned());
         }
-        match policy.rules.iter().enumerate().find_map(|(number, rule)| Some((number, rule.complaint()?))) {
-            Some((number, complaint)) => Err(format!("rules[{number}].{complaint}")),
+        match policy.rules.iter().enumerate().find_map(|(number, rule)| Some((number, rule.validation_error()?))) {
+            Some((number, validation_error)) => Err(format!("rules[{number}].{validation_error}")),
             None => Ok(policy),
         }
     }
 
     /// What the first rule wants that the request matches; `None`: nothing. Who could not log in is no user and in no group.
-    pub(super) fn wants(&self, user: &UserInfo, info: &RequestInfo) -> Option<Wanted> {
+    pub(super) fn evaluate(&self, user: &UserInfo, info: &RequestInfo) -> Option<RuleOutcome> {
         let rule = self.rules.iter().find(|rule| rule.matches(user, info))?;
-        Some(Wanted {
+        Some(RuleOutcome {
             level: rule.level.filter(|level| *level > Level::None)?,
             omit_stages: [&self.omit_stages[..], &rule.omit_stages].concat(),
             omit_managed_fields: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
@@ -98,8 +100,8 @@ impl Policy {
 }
 
 /// An empty list says nothing.
-fn allows(list: &[String], is_meant: impl Fn(&str) -> bool) -> bool {
-    list.is_empty() || list.iter().any(|entry| is_meant(entry))
+fn allows(list: &[String], is_match: impl Fn(&str) -> bool) -> bool {
+    list.is_empty() || list.iter().any(|entry| is_match(entry))
 }
 
 impl Rule {
@@ -107,7 +109,7 @@ impl Rule {
         !self.resources.is_empty() || !self.namespaces.is_empty()
     }
 
-    fn complaint(&self) -> Option<&'static str> {
+    fn validation_error(&self) -> Option<&'static str> {
         let is_path = |path: &String| path == "*" || (path.starts_with('/') && !path.strip_suffix('*').unwrap_or(path).contains('*'));
         let is_group = |group: &str| matches!(group, "" | "*") || tricorn_meta::names::dns1123_subdomain(group).is_empty();
         let faults = [
@@ -123,18 +125,18 @@ impl Rule {
                 "resources: using resourceNames requires at least one resource",
             ),
         ];
-        faults.into_iter().find_map(|(is_so, complaint)| is_so.then_some(complaint))
+        faults.into_iter().find_map(|(is_violated, validation_error)| is_violated.then_some(validation_error))
     }
 
     fn matches(&self, user: &UserInfo, info: &RequestInfo) -> bool {
-        let is_about = if info.is_resource {
+        let matches_request = if info.is_resource {
             let is_named = self.resources.is_empty() || self.resources.iter().any(|some| some.include(info));
             self.paths.is_empty() && is_named && allows(&self.namespaces, |namespace| namespace == info.namespace)
         } else {
-            let is_meant = |path: &str| path.strip_suffix('*').map_or(path == info.path, |start| info.path.starts_with(start));
-            !self.is_of_resources() && allows(&self.paths, is_meant)
+            let is_match = |path: &str| path.strip_suffix('*').map_or(path == info.path, |start| info.path.starts_with(start));
+            !self.is_of_resources() && allows(&self.paths, is_match)
         };
-        is_about
+        matches_request
             && allows(&self.users, |name| name == user.name)
             && allows(&self.user_groups, |group| user.in_group(group))
             && allows(&self.verbs, |verb| verb == info.verb)
@@ -143,13 +145,13 @@ impl Rule {
 
 impl Resources {
     fn include(&self, info: &RequestInfo) -> bool {
-        let is_meant = |entry: &str| match entry.split_once('/') {
+        let is_match = |entry: &str| match entry.split_once('/') {
             None => entry == "*" || (entry == info.resource && info.subresource.is_empty()),
             Some((resource, "*")) => resource == info.resource,
             Some((resource, subresource)) => (resource == "*" || resource == info.resource) && subresource == info.subresource,
         };
         (self.group == "*" || self.group == info.group)
-            && allows(&self.resources, is_meant)
+            && allows(&self.resources, is_match)
             && allows(&self.resource_names, |name| name == info.object_name())
     }
 }
@@ -158,7 +160,7 @@ impl Resources {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::info::Query;
+    use crate::http::Query;
 
     fn policy(rules: &str) -> Result<Policy, String> {
         Policy::read(&format!(
@@ -166,9 +168,9 @@ mod tests {
         ))
     }
 
-    fn wants(rules: &str, path: &str) -> Option<Wanted> {
+    fn evaluate(rules: &str, path: &str) -> Option<RuleOutcome> {
         let info = RequestInfo::parse(&http::Method::GET, path, &Query::default());
-        policy(rules).unwrap().wants(&UserInfo::new("eve", ["crew"]), &info)
+        policy(rules).unwrap().evaluate(&UserInfo::new("eve", ["crew"]), &info)
     }
 
     #[test]
@@ -198,7 +200,7 @@ mod tests {
             ("nonResourceURLs: [/healthz]", "....."),
             ("nonResourceURLs: ['*']", "....x"),
         ] {
-            let found = paths.map(|path| if wants(&format!("{{level: Metadata, {rule}}}"), path).is_some() { 'x' } else { '.' });
+            let found = paths.map(|path| if evaluate(&format!("{{level: Metadata, {rule}}}"), path).is_some() { 'x' } else { '.' });
             assert_eq!(String::from_iter(found), expected, "{rule}");
         }
     }
@@ -206,8 +208,9 @@ mod tests {
     #[test]
     fn the_first_rule_that_matches_decides() {
         let rules = "{level: None, nonResourceURLs: [/livez]}, {level: Request, omitStages: [RequestReceived], omitManagedFields: true}, {level: Metadata}";
-        let wanted = Wanted { level: Level::Request, omit_stages: vec![Stage::Panic, Stage::RequestReceived], omit_managed_fields: true };
-        assert_eq!((wants(rules, "/livez"), wants(rules, "/version")), (None, Some(wanted)));
+        let outcome =
+            RuleOutcome { level: Level::Request, omit_stages: vec![Stage::Panic, Stage::RequestReceived], omit_managed_fields: true };
+        assert_eq!((evaluate(rules, "/livez"), evaluate(rules, "/version")), (None, Some(outcome)));
     }
 
     #[test]
@@ -215,7 +218,7 @@ mod tests {
         for (rules, words) in [
             ("", "0 rules"),
             ("{}", "rules[0].level: Required"),
-            ("{level: All}", "rules[0].level: unknown variant"),
+            ("{level: All}", "unknown variant"),
             ("{level: None, user: [a]}", "unknown field `user`"),
             ("{level: None}, {level: None, nonResourceURLs: ['/a/*/b']}", "rules[1].nonResourceURLs"),
             ("{level: None, nonResourceURLs: [/a], namespaces: [a]}", "both"),

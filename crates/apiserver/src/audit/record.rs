@@ -1,9 +1,10 @@
 //! What is known of one audited request, and the events that tell it.
 
 use super::Audit;
-use super::policy::{Level, Stage, Wanted};
-use crate::info::RequestInfo;
-use crate::stamp;
+use super::policy::{Level, RuleOutcome, Stage};
+use crate::http::RequestInfo;
+use crate::http::request_body::MAX_BODY_BYTES;
+use crate::object_meta;
 use bytes::Bytes;
 use http::HeaderMap;
 use parking_lot::Mutex;
@@ -18,18 +19,18 @@ use std::time::SystemTime;
 use tricorn_meta::{Status, Timestamp, UserInfo};
 
 /// A list that is larger is left out, and the event says so.
-const MOST_LIST_BYTES: usize = 4 << 20;
+const MAX_LIST_BYTES: usize = 4 << 20;
 /// The same of anything else. As JSON, a byte of a request's body may take six.
-const MOST_OBJECT_BYTES: usize = 7 * crate::body::MAX_BODY_BYTES;
+const MAX_OBJECT_BYTES: usize = 7 * MAX_BODY_BYTES;
 /// A Status that is longer is told by its code and reason alone.
-const MOST_STATUS_BYTES: usize = 64 << 10;
-const MOST_URI_BYTES: usize = 4096;
+const MAX_STATUS_BYTES: usize = 64 << 10;
+const MAX_URI_BYTES: usize = 4096;
 /// Of what anybody may put into a header, no more than this is written down.
-const MOST_HEADER_BYTES: usize = 1024;
-const MOST_ADDRESSES: usize = 16;
+const MAX_HEADER_BYTES: usize = 1024;
+const MAX_SOURCE_IPS: usize = 16;
 
 /// What is known of a request when it comes.
-pub(crate) struct Arrival<'a> {
+pub(crate) struct RequestFacts<'a> {
     pub id: &'a str,
     pub uri: &'a str,
     pub headers: &'a HeaderMap,
@@ -75,9 +76,9 @@ struct Event {
 
 impl Event {
     /// Says something of the object, unless that is known.
-    fn refer(&mut self, field: &str, text: &str) {
+    fn set_object_ref(&mut self, field: &str, text: &str) {
         if !text.is_empty() {
-            self.object_ref.entry(field).or_insert_with(|| cut(text).into());
+            self.object_ref.entry(field).or_insert_with(|| truncate(text).into());
         }
     }
 }
@@ -85,15 +86,15 @@ impl Event {
 /// One audited request. Its end is written down however it ends: when it is dropped, at the latest.
 pub(crate) struct Record {
     audit: Arc<Audit>,
-    wanted: Wanted,
+    outcome: RuleOutcome,
     event: Mutex<Event>,
 }
 
-fn cut(text: &str) -> String {
-    cut_at(MOST_HEADER_BYTES, text)
+fn truncate(text: &str) -> String {
+    truncate_to(MAX_HEADER_BYTES, text)
 }
 
-fn cut_at(bytes: usize, text: &str) -> String {
+fn truncate_to(bytes: usize, text: &str) -> String {
     match text.char_indices().find(|(at, _)| *at >= bytes) {
         Some((at, _)) => format!("{}...TRUNCATED", &text[..at]),
         None => text.to_owned(),
@@ -104,7 +105,7 @@ fn cut_at(bytes: usize, text: &str) -> String {
 fn addresses(headers: &HeaderMap, peer: Option<IpAddr>) -> Vec<IpAddr> {
     let named = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().split(',');
     let read = |text: &str| text.trim().parse::<IpAddr>().ok();
-    let mut all: Vec<IpAddr> = named("x-forwarded-for").filter_map(read).take(MOST_ADDRESSES).collect();
+    let mut all: Vec<IpAddr> = named("x-forwarded-for").filter_map(read).take(MAX_SOURCE_IPS).collect();
     all.extend(named("x-real-ip").find_map(read).filter(|real| !all.contains(real)));
     all.extend(peer.map(|peer| peer.to_canonical()).filter(|peer| all.last() != Some(peer)));
     all
@@ -117,21 +118,21 @@ fn without_managed_fields(object: &mut Value) {
 }
 
 impl Record {
-    pub(super) fn new(audit: Arc<Audit>, wanted: Wanted, user: &UserInfo, arrival: &Arrival<'_>) -> Self {
-        let Arrival { id, uri, headers, peer, info, received } = *arrival;
+    pub(super) fn new(audit: Arc<Audit>, outcome: RuleOutcome, user: &UserInfo, arrival: &RequestFacts<'_>) -> Self {
+        let RequestFacts { id, uri, headers, peer, info, received } = *arrival;
         let agent = headers.get(http::header::USER_AGENT).map(|agent| String::from_utf8_lossy(agent.as_bytes()));
         let mut event = Event {
             kind: "Event",
             api_version: "audit.k8s.io/v1",
-            level: wanted.level,
-            audit_id: cut(id),
+            level: outcome.level,
+            audit_id: truncate(id),
             stage: Stage::RequestReceived,
-            request_uri: cut_at(MOST_URI_BYTES, uri),
-            verb: cut(&info.verb),
+            request_uri: truncate_to(MAX_URI_BYTES, uri),
+            verb: truncate(&info.verb),
             user: user.clone(),
             impersonated_user: None,
             source_ips: addresses(headers, peer),
-            user_agent: cut(&agent.unwrap_or_default()),
+            user_agent: truncate(&agent.unwrap_or_default()),
             object_ref: Map::new(),
             response_status: None,
             request_object: None,
@@ -143,9 +144,9 @@ impl Record {
         let RequestInfo { resource, namespace, group, version, subresource, .. } = info;
         let about = [resource, namespace, info.object_name(), group, version, subresource];
         for (field, text) in ["resource", "namespace", "name", "apiGroup", "apiVersion", "subresource"].into_iter().zip(about) {
-            event.refer(field, text);
+            event.set_object_ref(field, text);
         }
-        Self { audit, wanted, event: Mutex::new(event) }
+        Self { audit, outcome, event: Mutex::new(event) }
     }
 
     /// The request is made as somebody else.
@@ -159,38 +160,38 @@ impl Record {
     }
 
     /// The client has sent this object.
-    pub(crate) fn object_sent(&self, object: &Value) {
+    pub(crate) fn set_request_object(&self, object: &Value) {
         let mut event = self.event.lock();
         for field in ["namespace", "name", "uid", "resourceVersion"] {
-            event.refer(field, stamp::text(object, field));
+            event.set_object_ref(field, object_meta::text(object, field));
         }
         drop(event);
-        self.sent(object);
+        self.set_request_body(object);
     }
 
     /// The client has sent this, which may be a patch or options.
-    pub(crate) fn sent(&self, body: &Value) {
-        if self.wanted.level >= Level::Request {
-            let text = self.written(0, || Cow::Borrowed(body));
+    pub(crate) fn set_request_body(&self, body: &Value) {
+        if self.outcome.level >= Level::Request {
+            let text = self.serialize_body(0, || Cow::Borrowed(body));
             self.event.lock().request_object = text;
         }
     }
 
     /// The client is answered this, which is known to take at least so many bytes. The first answer stays.
-    pub(crate) fn answered<'a>(&self, bytes: impl FnOnce() -> usize, body: impl FnOnce() -> Cow<'a, Value>) {
-        if self.wanted.level >= Level::RequestResponse && self.event.lock().response_object.is_none() {
-            let text = self.written(bytes(), body);
+    pub(crate) fn set_response_body<'a>(&self, bytes: impl FnOnce() -> usize, body: impl FnOnce() -> Cow<'a, Value>) {
+        if self.outcome.level >= Level::RequestResponse && self.event.lock().response_object.is_none() {
+            let text = self.serialize_body(bytes(), body);
             self.event.lock().response_object = text;
         }
     }
 
     /// The client is answered a Status.
-    pub(crate) fn status(&self, status: &Value) {
+    pub(crate) fn set_status(&self, status: &Value) {
         let mut short = status.clone();
         short.as_object_mut().into_iter().for_each(|fields| fields.retain(|field, _| field != "kind" && field != "apiVersion"));
         // That of a patch shows the whole object as it would have been, with what was stored: a Secret's values, say.
         let shows_object = tricorn_meta::json::list(&status["details"], "causes").iter().any(|cause| cause["field"] == "patch");
-        if (shows_object && self.wanted.level < Level::RequestResponse) || short.to_string().len() > MOST_STATUS_BYTES {
+        if (shows_object && self.outcome.level < Level::RequestResponse) || short.to_string().len() > MAX_STATUS_BYTES {
             short.as_object_mut().into_iter().for_each(|fields| fields.retain(|field, _| field != "message" && field != "details"));
             self.annotate("audit.k8s.io/truncated", "true");
         }
@@ -198,17 +199,17 @@ impl Record {
         // What was to be answered before is not.
         (event.response_status, event.response_object) = (Some(short), None);
         drop(event);
-        self.answered(|| 0, || Cow::Borrowed(status));
+        self.set_response_body(|| 0, || Cow::Borrowed(status));
     }
 
-    fn written<'a>(&self, bytes: usize, body: impl FnOnce() -> Cow<'a, Value>) -> Option<Box<RawValue>> {
-        let text = (bytes <= MOST_LIST_BYTES).then(body).and_then(|mut body| {
-            if self.wanted.omit_managed_fields {
+    fn serialize_body<'a>(&self, bytes: usize, body: impl FnOnce() -> Cow<'a, Value>) -> Option<Box<RawValue>> {
+        let text = (bytes <= MAX_LIST_BYTES).then(body).and_then(|mut body| {
+            if self.outcome.omit_managed_fields {
                 let body = body.to_mut();
                 without_managed_fields(body);
                 body.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(without_managed_fields);
             }
-            to_raw_value(&body).ok().filter(|text| text.get().len() <= MOST_OBJECT_BYTES)
+            to_raw_value(&body).ok().filter(|text| text.get().len() <= MAX_OBJECT_BYTES)
         });
         if text.is_none() {
             self.annotate("audit.k8s.io/truncated", "true");
@@ -217,13 +218,13 @@ impl Record {
     }
 
     /// Moves on to a stage; answers its event unless the policy omits it.
-    fn reach(&self, stage: Stage, code: Option<u16>) -> Option<Bytes> {
+    fn enter_stage(&self, stage: Stage, code: Option<u16>) -> Option<Bytes> {
         let mut event = self.event.lock();
         event.stage = stage;
         if let Some(code) = code {
             event.response_status.get_or_insert_with(|| json!({"metadata": {}}))["code"] = code.into();
         }
-        if self.wanted.omit_stages.contains(&stage) {
+        if self.outcome.omit_stages.contains(&stage) {
             return None;
         }
         event.stage_timestamp = match stage {
@@ -233,16 +234,16 @@ impl Record {
         serde_json::to_vec(&*event).ok().map(Bytes::from)
     }
 
-    async fn tell(&self, stage: Stage, code: Option<u16>) -> bool {
-        match self.reach(stage, code) {
-            Some(event) => self.audit.tell(self.wanted.level, event).await,
+    async fn emit(&self, stage: Stage, code: Option<u16>) -> bool {
+        match self.enter_stage(stage, code) {
+            Some(event) => self.audit.emit(self.outcome.level, event).await,
             None => true,
         }
     }
 
     /// Writes down that the request has come. An error: that failed where it must not, and nothing is to be done for the request.
     pub(crate) async fn received(&self) -> Result<(), Status> {
-        if self.tell(Stage::RequestReceived, None).await {
+        if self.emit(Stage::RequestReceived, None).await {
             return Ok(());
         }
         self.audit.rejected.inc();
@@ -251,22 +252,22 @@ impl Record {
 
     /// Writes down that a long answer begins.
     pub(crate) async fn started(&self, code: u16) {
-        self.tell(Stage::ResponseStarted, Some(code)).await;
+        self.emit(Stage::ResponseStarted, Some(code)).await;
     }
 
     /// Writes down the end.
     pub(crate) async fn completed(&self, code: u16) {
-        self.tell(Stage::ResponseComplete, Some(code)).await;
+        self.emit(Stage::ResponseComplete, Some(code)).await;
     }
 
     /// Writes down that the request was refused before anybody had logged in. Upstream tells this as a beginning without an end.
-    pub(crate) async fn unauthenticated(self, refusal: &Status) {
-        self.status(&refusal.to_json());
+    pub(crate) async fn unauthenticated(self, err: &Status) {
+        self.set_status(&err.to_json());
         self.event.lock().response_object = None;
-        let event = self.reach(Stage::ResponseStarted, Some(refusal.code()));
+        let event = self.enter_stage(Stage::ResponseStarted, Some(err.code()));
         self.event.lock().stage = Stage::ResponseComplete;
         if let Some(event) = event {
-            self.audit.tell(self.wanted.level, event).await;
+            self.audit.emit(self.outcome.level, event).await;
         }
     }
 }
@@ -280,9 +281,9 @@ impl Drop for Record {
             // What it asked for may have been done.
             Stage::RequestReceived => (Stage::ResponseComplete, Some(Status::timeout("the client went away before its answer", 0))),
         };
-        status.iter().for_each(|status| self.status(&status.to_json()));
-        if let Some(event) = self.reach(stage, None) {
-            self.audit.tell_unawaited(self.wanted.level, &event);
+        status.iter().for_each(|status| self.set_status(&status.to_json()));
+        if let Some(event) = self.enter_stage(stage, None) {
+            self.audit.emit_nowait(self.outcome.level, &event);
         }
     }
 }

@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 use super::backend::Sink;
 use super::*;
-use crate::testing::{World, within};
+use crate::testing::{TestApi, within};
 use axum::body::Body;
 use futures::FutureExt;
 use http::Request;
@@ -17,16 +17,16 @@ struct Memory(Option<Arc<Mutex<Vec<Value>>>>);
 
 impl Sink for Memory {
     const NAME: &'static str = "memory";
-    const GATHERING: Duration = Duration::from_hours(1);
+    const BATCH_DELAY: Duration = Duration::from_hours(1);
 
-    async fn keep(&mut self, events: Vec<Bytes>) -> Result<(), String> {
+    async fn write_batch(&mut self, events: Vec<Bytes>) -> Result<(), String> {
         self.0.as_ref().ok_or("broken")?.lock().extend(events.iter().map(|event| serde_json::from_slice::<Value>(event).unwrap()));
         Ok(())
     }
 }
 
 struct Audited {
-    world: World,
+    api: TestApi,
     audit: Arc<Audit>,
     memory: Memory,
 }
@@ -36,9 +36,9 @@ impl Audited {
         let policy = Policy::read(&format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{{{rule}}}]}}")).unwrap();
         let memory = Memory(works.then(Arc::default));
         let audit = Audit::new(policy, vec![Backend::start(memory.clone(), mode)]);
-        let mut world = World::start().await;
-        Arc::get_mut(&mut world.server).unwrap().config.audit = Some(audit.clone());
-        Self { world, audit, memory }
+        let mut api = TestApi::start().await;
+        Arc::get_mut(&mut api.server).unwrap().config.audit = Some(audit.clone());
+        Self { api, audit, memory }
     }
 
     async fn events(&self) -> Vec<Value> {
@@ -58,52 +58,52 @@ impl Audited {
 #[tokio::test]
 async fn however_a_request_ends_its_end_is_told_once() {
     let audited = Audited::start("level: Metadata", AuditMode::Batch, true).await;
-    let world = &audited.world;
-    world.get(MAPS, "").await;
+    let api = &audited.api;
+    api.get(MAPS, "").await;
     assert_eq!(audited.stages().await, ["RequestReceived null", "ResponseComplete 200"]);
 
-    let watch = world.request(Request::get(format!("{MAPS}?watch=1")), "").await;
+    let watch = api.request(Request::get(format!("{MAPS}?watch=1")), "").await;
     assert_eq!(audited.stages().await, ["RequestReceived null", "ResponseStarted 200"]);
     drop(watch);
     assert_eq!(audited.stages().await, ["ResponseComplete 200"]);
 
     let endless = Body::from_stream(futures::stream::pending::<std::io::Result<&'static str>>());
-    assert!(world.request(Request::post(MAPS), endless).now_or_never().is_none());
+    assert!(api.request(Request::post(MAPS), endless).now_or_never().is_none());
     assert_eq!(audited.stages().await, ["RequestReceived null", "ResponseComplete 504"]);
 
     let fatal = futures::stream::poll_fn(|_| -> std::task::Poll<Option<std::io::Result<&'static str>>> { panic!("on purpose") });
-    world.request(Request::post(MAPS), Body::from_stream(fatal)).await;
+    api.request(Request::post(MAPS), Body::from_stream(fatal)).await;
     assert_eq!(audited.stages().await, ["RequestReceived null", "Panic 500"]);
 
-    world.eve(Request::get(MAPS).header("impersonate-user", "root"), "").await;
+    api.as_eve(Request::get(MAPS).header("impersonate-user", "root"), "").await;
     assert_eq!(audited.stages().await, ["RequestReceived null", "ResponseComplete 403"]);
 
-    world.get(&format!("{MAPS}?timeout=soon"), "").await;
+    api.get(&format!("{MAPS}?timeout=soon"), "").await;
     assert_eq!(audited.stages().await, ["ResponseStarted 400"]);
-    audited.world.stop().await;
+    audited.api.stop().await;
 }
 
 #[tokio::test]
 async fn nobody_hides_what_they_send_or_says_what_it_is_about() {
     let audited = Audited::start("level: Request, omitStages: [RequestReceived]", AuditMode::Batch, true).await;
     let padded = format!("{{metadata: {{name: a}}, data: {{a: swordfish}}, padding: \"{}\"}}", r"\0".repeat(1_000_000));
-    assert_eq!(audited.world.request(Request::post(MAPS).header("content-type", "application/yaml"), padded).await.status(), 201);
-    assert_eq!(audited.world.request(Request::delete(MAPS), r#"{"metadata": {"name": "harmless"}}"#).await.status(), 200);
+    assert_eq!(audited.api.request(Request::post(MAPS).header("content-type", "application/yaml"), padded).await.status(), 201);
+    assert_eq!(audited.api.request(Request::delete(MAPS), r#"{"metadata": {"name": "harmless"}}"#).await.status(), 200);
     let [made, deleted] = &audited.events().await[..] else { panic!("two requests, two events") };
     assert_eq!((&made["requestObject"]["data"]["a"], &deleted["objectRef"]["name"]), (&json!("swordfish"), &Value::Null));
-    audited.world.stop().await;
+    audited.api.stop().await;
 }
 
 #[tokio::test]
 async fn bodies_are_told_from_their_level_on() {
-    for (level, told) in [("Metadata", 0), ("Request", 1), ("RequestResponse", 2)] {
+    for (level, received) in [("Metadata", 0), ("Request", 1), ("RequestResponse", 2)] {
         let audited = Audited::start(&format!("level: {level}, omitStages: [RequestReceived]"), AuditMode::Blocking, true).await;
-        audited.world.create(MAPS, &json!({"metadata": {"name": "a"}, "data": {"password": "swordfish"}})).await;
+        audited.api.create(MAPS, &json!({"metadata": {"name": "a"}, "data": {"password": "swordfish"}})).await;
         // Not flushed: who has an answer finds its event.
         let event = audited.memory.0.as_ref().unwrap().lock().pop().unwrap();
         assert_eq!(event["objectRef"]["name"], "a");
-        assert_eq!(event.to_string().matches("swordfish").count(), told, "{event}");
-        audited.world.stop().await;
+        assert_eq!(event.to_string().matches("swordfish").count(), received, "{event}");
+        audited.api.stop().await;
     }
 }
 
@@ -111,11 +111,11 @@ async fn bodies_are_told_from_their_level_on() {
 async fn what_is_too_long_is_cut_and_says_so() {
     let audited = Audited::start("level: RequestResponse, verbs: [list], omitStages: [RequestReceived]", AuditMode::Batch, true).await;
     for name in ["a", "b", "c", "d", "e"] {
-        audited.world.create(MAPS, &json!({"metadata": {"name": name}, "data": {"a": "x".repeat(1_000_000)}})).await;
+        audited.api.create(MAPS, &json!({"metadata": {"name": name}, "data": {"a": "x".repeat(1_000_000)}})).await;
     }
     let (long, addresses) = ("é".repeat(100_000), "10.0.0.1,".repeat(10_000));
     audited
-        .world
+        .api
         .request(
             Request::get(format!("{MAPS}?{}", "a".repeat(60_000)))
                 .header("user-agent", long.as_bytes())
@@ -125,20 +125,20 @@ async fn what_is_too_long_is_cut_and_says_so() {
         .await;
     let [event] = &audited.events().await[..] else { panic!("one request, one event") };
     assert!(event["annotations"]["audit.k8s.io/truncated"] == "true" && event.to_string().len() < 8000, "{event}");
-    audited.world.stop().await;
+    audited.api.stop().await;
 }
 
 #[tokio::test]
 async fn only_a_strict_back_end_that_fails_stops_requests() {
     for (mode, code) in [(AuditMode::Batch, 201), (AuditMode::Blocking, 201), (AuditMode::BlockingStrict, 500)] {
-        let Audited { world, audit, .. } = Audited::start("level: Metadata, verbs: [create]", mode, false).await;
-        assert_eq!(world.post(MAPS, &json!({"metadata": {"name": "a"}})).await.0, code, "{mode:?}");
-        assert_eq!(world.get(&format!("{MAPS}/a"), "").await.0 == 404, code == 500);
+        let Audited { api, audit, .. } = Audited::start("level: Metadata, verbs: [create]", mode, false).await;
+        assert_eq!(api.post(MAPS, &json!({"metadata": {"name": "a"}})).await.0, code, "{mode:?}");
+        assert_eq!(api.get(&format!("{MAPS}/a"), "").await.0 == 404, code == 500);
         audit.flush().await;
-        let metrics = crate::metrics::all(&world.server).unwrap();
+        let metrics = api.server.render_metrics().unwrap();
         let rejected = format!("apiserver_audit_requests_rejected_total {}", u8::from(code == 500));
         assert!(metrics.contains("apiserver_audit_error_total{plugin=\"memory\"} 2") && metrics.contains(&rejected), "{metrics}");
-        world.stop().await;
+        api.stop().await;
     }
 }
 
@@ -155,10 +155,10 @@ async fn large_events_fill_their_own_room_and_blocking_ones_wait_for_it() {
 #[tokio::test]
 async fn a_webhook_is_asked_again_unless_it_has_refused() {
     let _installed = tricorn_pki::provider().install_default();
-    let (answers, (tell, mut told)) = (Arc::new(Mutex::new(vec![403, 200, 429, 503])), tokio::sync::mpsc::unbounded_channel());
+    let (responses, (emit, mut received)) = (Arc::new(Mutex::new(vec![403, 200, 429, 503])), tokio::sync::mpsc::unbounded_channel());
     let receive = async move |axum::Json(list): axum::Json<Value>| {
-        tell.send(list).unwrap();
-        http::StatusCode::from_u16(answers.lock().pop().unwrap()).unwrap()
+        emit.send(list).unwrap();
+        http::StatusCode::from_u16(responses.lock().pop().unwrap()).unwrap()
     };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let kubeconfig = json!({
@@ -171,9 +171,9 @@ async fn a_webhook_is_asked_again_unless_it_has_refused() {
     std::fs::write(&file, kubeconfig.to_string()).unwrap();
     let config = AuditWebhook { config_file: file.path().to_owned(), mode: AuditMode::Batch, initial_backoff: Duration::ZERO };
     let mut webhook = webhook::Webhook::open(&config).await.unwrap();
-    assert_eq!(within(webhook.keep(vec!["1".into(), "2".into()])).await, Ok(()));
-    assert_eq!(within(webhook.keep(vec!["3".into()])).await, Err("it answered 403 Forbidden".to_owned()));
-    let lists = std::iter::from_fn(|| told.try_recv().ok()).map(|list| format!("{} {}", list["kind"], list["items"]));
+    assert_eq!(within(webhook.write_batch(vec!["1".into(), "2".into()])).await, Ok(()));
+    assert_eq!(within(webhook.write_batch(vec!["3".into()])).await, Err("the webhook returned 403 Forbidden".to_owned()));
+    let lists = std::iter::from_fn(|| received.try_recv().ok()).map(|list| format!("{} {}", list["kind"], list["items"]));
     assert_eq!(lists.collect::<Vec<_>>(), [r#""EventList" [1,2]"#, r#""EventList" [1,2]"#, r#""EventList" [1,2]"#, r#""EventList" [3]"#]);
 }
 
@@ -181,14 +181,14 @@ async fn a_webhook_is_asked_again_unless_it_has_refused() {
 async fn a_refusal_shows_no_secret_and_is_not_long() {
     let audited = Audited::start("level: Metadata, omitStages: [RequestReceived]", AuditMode::Batch, true).await;
     let (secrets, value) = ("/api/v1/namespaces/default/secrets", "aHVudGVyMg==");
-    audited.world.create(secrets, &json!({"metadata": {"name": "a"}, "data": {"a": value}})).await;
-    let (_, refusal) = audited.world.patch(&format!("{secrets}/a"), &json!({"metadata": {"labels": {"a": 1}}})).await;
-    assert!(refusal.to_string().contains(value), "{refusal}");
-    audited.world.post(secrets, &json!({"kind": "x".repeat(100_000)})).await;
+    audited.api.create(secrets, &json!({"metadata": {"name": "a"}, "data": {"a": value}})).await;
+    let (_, err) = audited.api.patch(&format!("{secrets}/a"), &json!({"metadata": {"labels": {"a": 1}}})).await;
+    assert!(err.to_string().contains(value), "{err}");
+    audited.api.post(secrets, &json!({"kind": "x".repeat(100_000)})).await;
     let events = audited.events().await;
     assert_eq!(events.iter().map(|event| &event["responseStatus"]["code"]).collect::<Vec<_>>(), [201, 422, 400]);
     for event in events.iter().map(Value::to_string) {
         assert!(!event.contains(value) && event.len() < 8000, "{event}");
     }
-    audited.world.stop().await;
+    audited.api.stop().await;
 }

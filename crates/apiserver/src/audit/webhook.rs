@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// One attempt takes no longer.
-const DEADLINE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// So often events are posted before they are given up. Each pause is half as long again as the last.
-const ATTEMPTS: u32 = 5;
+const MAX_ATTEMPTS: u32 = 5;
 
 /// A receiver of audit events.
 #[derive(Clone, Debug)]
@@ -39,31 +39,32 @@ impl Webhook {
     /// An error says whether it is worth another attempt.
     async fn post(&self, list: Bytes) -> Result<(), (String, bool)> {
         // Without a path of its own, a request goes to the kubeconfig's very URL.
-        let request = http::Request::post("webhook").header(CONTENT_TYPE, crate::media::JSON).body(list.into());
+        let request = http::Request::post("webhook").header(CONTENT_TYPE, "application/json").body(list.into());
         let request = request.map_err(|error| (error.to_string(), false))?;
-        match tokio::time::timeout(DEADLINE, self.client.send(request)).await {
-            Ok(Ok(answer)) if answer.status().is_success() => Ok(()),
-            Ok(Ok(answer)) => {
-                Err((format!("it answered {}", answer.status()), answer.status().is_server_error() || answer.status() == 429))
-            }
+        match tokio::time::timeout(REQUEST_TIMEOUT, self.client.send(request)).await {
+            Ok(Ok(response)) if response.status().is_success() => Ok(()),
+            Ok(Ok(response)) => Err((
+                format!("the webhook returned {}", response.status()),
+                response.status().is_server_error() || response.status() == 429,
+            )),
             Ok(Err(error)) => Err((error.to_string(), true)),
-            Err(_) => Err((format!("no answer within {DEADLINE:?}"), true)),
+            Err(_) => Err((format!("no response within {} seconds", REQUEST_TIMEOUT.as_secs()), true)),
         }
     }
 }
 
 impl Sink for Webhook {
     const NAME: &'static str = "webhook";
-    const GATHERING: Duration = Duration::from_secs(1);
+    const BATCH_DELAY: Duration = Duration::from_secs(1);
 
-    async fn keep(&mut self, events: Vec<Bytes>) -> Result<(), String> {
+    async fn write_batch(&mut self, events: Vec<Bytes>) -> Result<(), String> {
         let head = br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#;
         let list = Bytes::from([&head[..], &events.join(&b','), b"]}"].concat());
         let (mut pause, mut attempts) = (self.initial_backoff, 0);
         loop {
             attempts += 1;
             match self.post(list.clone()).await {
-                Err((_, true)) if attempts < ATTEMPTS => tokio::time::sleep(pause).await,
+                Err((_, true)) if attempts < MAX_ATTEMPTS => tokio::time::sleep(pause).await,
                 done => return done.map_err(|(why, _)| why),
             }
             pause += pause / 2;
@@ -75,6 +76,7 @@ impl Sink for Webhook {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::codec::respond;
     use http::StatusCode;
     use parking_lot::Mutex;
     use std::sync::Arc;
@@ -83,17 +85,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn events_are_posted_again_while_that_may_help_and_five_times_at_most() {
         let all = [0, 8, 20, 38, 65];
-        for (codes, attempts, is_kept) in [([503, 429, 200, 0, 0], 3, true), ([500, 403, 0, 0, 0], 2, false), ([500; 5], 5, false)] {
+        for (codes, attempts, is_written) in [([503, 429, 200, 0, 0], 3, true), ([500, 403, 0, 0, 0], 2, false), ([500; 5], 5, false)] {
             let (began, seconds) = (Instant::now(), Arc::new(Mutex::new(Vec::new())));
-            let heard = seconds.clone();
+            let attempts_seen = seconds.clone();
             let receiver = tower::service_fn(move |_| {
-                let mut heard = heard.lock();
-                let code = StatusCode::from_u16(codes[heard.len()]);
-                heard.push(began.elapsed().as_secs());
-                std::future::ready(code.map(crate::respond::empty))
+                let mut attempts_seen = attempts_seen.lock();
+                let code = StatusCode::from_u16(codes[attempts_seen.len()]);
+                attempts_seen.push(began.elapsed().as_secs());
+                std::future::ready(code.map(respond::empty))
             });
             let mut webhook = Webhook { client: kube::Client::new(receiver, ""), initial_backoff: Duration::from_secs(8) };
-            assert_eq!(webhook.keep(vec!["{}".into()]).await.is_ok(), is_kept, "{codes:?}");
+            assert_eq!(webhook.write_batch(vec!["{}".into()]).await.is_ok(), is_written, "{codes:?}");
             assert_eq!(*seconds.lock(), all[..attempts], "{codes:?}");
         }
     }

@@ -1,7 +1,6 @@
 //! The servers behind the Service `kubernetes`: each announces itself under a lease of the store, and all write down who has.
 
-use super::{fields, make};
-use crate::server::Server;
+use super::{Bootstrap, ensure, fields};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,20 +11,20 @@ use tricorn_registry::{Object, Step, StoredResource, WriteOptions};
 
 /// How often a server announces itself, and for how long that holds.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
-const ANNOUNCEMENT_LASTS: Duration = Duration::from_secs(25);
+const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(25);
 /// A server that ends waits so long for its announcement to be taken back.
-const WITHDRAWAL: Duration = Duration::from_secs(1);
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn announcements() -> StoredResource {
     let mut stored = StoredResource::internal("masterleases");
-    stored.time_to_live = Some(ANNOUNCEMENT_LASTS);
+    stored.time_to_live = Some(ANNOUNCEMENT_TTL);
     stored
 }
 
 /// Announces and writes down for as long as the server runs.
-pub(super) async fn run(server: Arc<Server>) {
+pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
     let stored = announcements();
-    let cache = server.registry.cache(&stored);
+    let cache = bootstrap.storage.registry.cache(&stored);
     let mut changes = cache.changes();
     let mut ticks = tokio::time::interval(ANNOUNCE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -36,15 +35,15 @@ pub(super) async fn run(server: Arc<Server>) {
                 Ok(()) => false,
                 Err(_) => return,
             },
-            () = server.stop.cancelled() => return,
+            () = bootstrap.stop.cancelled() => return,
         };
-        if announce && let Err(error) = announce_self(&server, &stored).await {
+        if announce && let Err(error) = announce_self(&bootstrap, &stored).await {
             tracing::debug!(%error, "this server could not announce itself");
         }
         // Before the cache is read: what changes while this task writes has to be looked at again.
         changes.mark_unchanged();
         if cache.is_ready()
-            && let Err(error) = write_down(&server, &cache.all()).await
+            && let Err(error) = write_endpoints(&bootstrap, &cache.all()).await
         {
             tracing::debug!(%error, "the endpoints of the Service kubernetes could not be written");
         }
@@ -52,33 +51,34 @@ pub(super) async fn run(server: Arc<Server>) {
 }
 
 /// Takes the announcement back, so that the others take this server from behind the Service now, and not when it runs out.
-pub(crate) async fn withdraw(server: &Server) {
-    let (stored, name) = (announcements(), server.config.advertise_address.to_string());
-    let withdrawn = server.registry.update(&stored, "", &name, WriteOptions::default(), |_| std::future::ready(Ok(Step::Delete)));
-    let _runs_out_anyway = tokio::time::timeout(WITHDRAWAL, withdrawn).await;
+pub(crate) async fn withdraw(bootstrap: &Bootstrap) {
+    let (stored, name) = (announcements(), bootstrap.config.advertise_address.to_string());
+    let withdrawn =
+        bootstrap.storage.registry.update(&stored, "", &name, WriteOptions::default(), |_| std::future::ready(Ok(Step::Delete)));
+    let _expires_anyway = tokio::time::timeout(WITHDRAW_TIMEOUT, withdrawn).await;
 }
 
-async fn announce_self(server: &Server, stored: &StoredResource) -> Result<(), Status> {
-    let name = server.config.advertise_address.to_string();
+async fn announce_self(bootstrap: &Bootstrap, stored: &StoredResource) -> Result<(), Status> {
+    let name = bootstrap.config.advertise_address.to_string();
     let object = json!({
         "apiVersion": "tricorn.dev/v1", "kind": "ServerAnnouncement",
-        "metadata": {"name": name}, "spec": {"port": server.config.advertise_port},
+        "metadata": {"name": name}, "spec": {"port": bootstrap.config.advertise_port},
     });
     let options = WriteOptions::default();
-    match server.registry.create(stored, "", &name, object.clone(), options).await {
-        Err(refusal) if refusal.is_already_exists() => {
+    match bootstrap.storage.registry.create(stored, "", &name, object.clone(), options).await {
+        Err(err) if err.is_already_exists() => {
             // Written again, it comes under a new lease.
             let change = |_: Arc<Object>| {
                 let object = object.clone();
                 async move { Ok(Step::Put(object)) }
             };
-            server.registry.update(stored, "", &name, options, change).await.map(|_| ())
+            bootstrap.storage.registry.update(stored, "", &name, options, change).await.map(|_| ())
         }
         other => other.map(|_| ()),
     }
 }
 
-async fn write_down(server: &Server, announced: &[Arc<Object>]) -> Result<(), Status> {
+async fn write_endpoints(bootstrap: &Bootstrap, announced: &[Arc<Object>]) -> Result<(), Status> {
     let mut servers: Vec<(IpAddr, i64)> = announced
         .iter()
         .filter_map(|one| Some((one.name().parse().ok()?, one.value()["spec"]["port"].as_i64().unwrap_or(6443))))
@@ -95,31 +95,32 @@ async fn write_down(server: &Server, announced: &[Arc<Object>]) -> Result<(), St
         "apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "kubernetes", "namespace": "default", "labels": labels},
         "subsets": [{"addresses": addresses, "ports": [{"name": "https", "port": port, "protocol": "TCP"}]}],
     });
-    make(server, &endpoints, fields(&["subsets"])).await?;
+    ensure(bootstrap, &endpoints, fields(&["subsets"])).await?;
     let ready: Vec<Value> = servers.iter().map(|(ip, _)| json!({"addresses": [ip], "conditions": {"ready": true}})).collect();
     let slice = json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": {"name": "kubernetes", "namespace": "default", "labels": {"kubernetes.io/service-name": "kubernetes"}},
         "addressType": family, "endpoints": ready, "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
     });
-    make(server, &slice, fields(&["endpoints", "ports"])).await
+    ensure(bootstrap, &slice, fields(&["endpoints", "ports"])).await
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::{World, within};
-    use crate::{ApiServer, ApiServerConfig};
+    use crate::server::{ApiServer, ApiServerConfig};
+    use crate::testing::{TestApi, within};
 
     #[tokio::test]
-    async fn a_server_that_ends_is_announced_no_more() {
-        let world = World::start().await;
+    async fn a_server_withdraws_its_announcement_on_shutdown() {
+        let api = TestApi::start().await;
         let config = ApiServerConfig::new([192, 0, 2, 1].into(), 6443, Arc::new(tricorn_pki::ServiceAccountKey::create().unwrap()));
-        let (api, cache) = (ApiServer::start(config, world.server.registry.clone()), world.server.registry.cache(&announcements()));
+        let (running, cache) =
+            (ApiServer::start(config, api.server.storage.registry.clone()), api.server.storage.registry.cache(&announcements()));
         within(cache.changes().wait_for(|_| !cache.all().is_empty())).await.unwrap();
-        api.shutdown().await;
-        assert!(world.server.all(&announcements(), tricorn_registry::Version::Latest).await.unwrap().is_empty());
-        world.stop().await;
+        running.shutdown().await;
+        assert!(api.server.storage.list_all(&announcements(), tricorn_registry::Version::Latest).await.unwrap().is_empty());
+        api.stop().await;
     }
 }

@@ -1,8 +1,7 @@
 //! A Lease for each server in `kube-system`, by which clients count the servers and see when one has started anew (KEP-1965).
 
-use super::{RETRY_PAUSE, fields, make, remove};
-use crate::server::Server;
-use crate::stamp;
+use super::{Bootstrap, RETRY_DELAY, ensure, fields, remove};
+use crate::object_meta;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
@@ -15,63 +14,65 @@ const LABEL: &str = "apiserver.kubernetes.io/identity";
 const COMPONENT: &str = "kube-apiserver";
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// Seconds for which a Lease holds. So often those of servers that are gone are looked for, too.
-const LASTS: u32 = 3600;
+const LEASE_DURATION_SECONDS: u32 = 3600;
 
 /// Renews this server's Lease for as long as it runs. At its end that stays, as upstream's does.
-pub(super) async fn renew(server: Arc<Server>) {
-    let run = stamp::uid();
+pub(super) async fn renew_lease(bootstrap: Arc<Bootstrap>) {
+    let run_id = object_meta::uid();
     loop {
-        let renewed = make(&server, &lease(&server.config.name, &run, stamp::now()), fields(&["spec"])).await;
-        if let Err(error) = &renewed {
+        let result = ensure(&bootstrap, &lease(&bootstrap.config.name, &run_id, object_meta::now()), fields(&["spec"])).await;
+        if let Err(error) = &result {
             tracing::debug!(%error, "this server's Lease could not be renewed");
         }
-        tokio::time::sleep(if renewed.is_ok() { RENEW_INTERVAL } else { RETRY_PAUSE }).await;
+        tokio::time::sleep(if result.is_ok() { RENEW_INTERVAL } else { RETRY_DELAY }).await;
     }
 }
 
 /// Takes away the Leases of servers that are gone, for as long as this one runs.
-pub(super) async fn collect(server: Arc<Server>) {
+pub(super) async fn collect(bootstrap: Arc<Bootstrap>) {
     loop {
-        tokio::time::sleep(Duration::from_secs(LASTS.into())).await;
-        if let Err(error) = remove_expired(&server, stamp::now()).await {
+        tokio::time::sleep(Duration::from_secs(LEASE_DURATION_SECONDS.into())).await;
+        if let Err(error) = remove_expired(&bootstrap, object_meta::now()).await {
             tracing::debug!(%error, "the Leases of servers that are gone stay for now");
         }
     }
 }
 
 /// The same for every run of a server, as upstream makes it: of the first half of a hash of both names, each behind its length.
-fn lease_name(server: &str) -> String {
+fn lease_name(bootstrap: &str) -> String {
     let mut hash = Sha256::new();
-    for name in [server, COMPONENT] {
+    for name in [bootstrap, COMPONENT] {
         hash.update(u16::try_from(name.len()).unwrap_or(u16::MAX).to_be_bytes());
         hash.update(name);
     }
     format!("apiserver-{}", data_encoding::BASE32_NOPAD.encode(&hash.finalize()[..16]).to_lowercase())
 }
 
-fn lease(server: &str, run: &str, now: Timestamp) -> Value {
-    let (name, mut labels) = (lease_name(server), json!({LABEL: COMPONENT}));
-    if names::label_value(server).is_empty() {
-        labels["kubernetes.io/hostname"] = server.into();
+fn lease(bootstrap: &str, run_id: &str, now: Timestamp) -> Value {
+    let (name, mut labels) = (lease_name(bootstrap), json!({LABEL: COMPONENT}));
+    if names::label_value(bootstrap).is_empty() {
+        labels["kubernetes.io/hostname"] = bootstrap.into();
     }
     json!({
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": name, "namespace": NAMESPACE, "labels": labels},
-        "spec": {"holderIdentity": format!("{name}_{run}"), "leaseDurationSeconds": LASTS, "renewTime": now.rfc3339_micro()},
+        "spec": {"holderIdentity": format!("{name}_{run_id}"), "leaseDurationSeconds": LEASE_DURATION_SECONDS, "renewTime": now.rfc3339_micro()},
     })
 }
 
 /// One that does not say how long it holds does not.
 fn has_expired(lease: &Value, now: Timestamp) -> bool {
-    let renewed = lease["spec"]["renewTime"].as_str().and_then(Timestamp::parse);
-    renewed.zip(lease["spec"]["leaseDurationSeconds"].as_i64()).is_none_or(|(renewed, lasts)| now.seconds_since(renewed) > lasts)
+    let renew_time = lease["spec"]["renewTime"].as_str().and_then(Timestamp::parse);
+    renew_time
+        .zip(lease["spec"]["leaseDurationSeconds"].as_i64())
+        .is_none_or(|(renew_time, duration)| now.seconds_since(renew_time) > duration)
 }
 
-async fn remove_expired(server: &Server, now: Timestamp) -> Result<(), Status> {
+async fn remove_expired(bootstrap: &Bootstrap, now: Timestamp) -> Result<(), Status> {
     let query = ListQuery { namespace: Some(NAMESPACE.to_owned()), ..ListQuery::default() };
     let leases = StoredResource::builtin("coordination.k8s.io", "leases", true);
-    let Paged::Page(listing) = server.registry.list(&leases, &query).await? else { return Ok(()) };
+    let Paged::Page(listing) = bootstrap.storage.registry.list(&leases, &query).await? else { return Ok(()) };
     for lease in listing.objects.iter().filter(|lease| lease.label(LABEL) == Some(COMPONENT) && has_expired(lease.value(), now)) {
-        remove(server, lease).await?;
+        remove(bootstrap, lease).await?;
     }
     Ok(())
 }
@@ -79,7 +80,7 @@ async fn remove_expired(server: &Server, now: Timestamp) -> Result<(), Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::testing::TestApi;
 
     #[test]
     fn a_lease_has_the_name_that_upstream_gives_it_on_a_host_of_that_name() {
@@ -89,19 +90,19 @@ mod tests {
     #[tokio::test]
     async fn a_new_run_takes_over_its_lease_and_only_those_of_servers_long_silent_go() {
         const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
-        let world = World::start().await;
-        world.create("/api/v1/namespaces", &json!({"metadata": {"name": NAMESPACE}})).await;
-        world.create(LEASES, &json!({"metadata": {"name": "other"}, "spec": {"holderIdentity": "no server"}})).await;
-        let (then, long) = (stamp::now(), "no-label-".repeat(9));
-        for (server, run, seconds) in [("back", "first", 0), ("gone", "first", 0), (&long, "only", 1), ("back", "second", 1)] {
-            make(&world.server, &lease(server, run, then.plus_seconds(seconds)), fields(&["spec"])).await.unwrap();
+        let api = TestApi::start().await;
+        api.create("/api/v1/namespaces", &json!({"metadata": {"name": NAMESPACE}})).await;
+        api.create(LEASES, &json!({"metadata": {"name": "other"}, "spec": {"holderIdentity": "no server"}})).await;
+        let (then, long) = (object_meta::now(), "no-label-".repeat(9));
+        for (server, run_id, seconds) in [("back", "first", 0), ("gone", "first", 0), (&long, "only", 1), ("back", "second", 1)] {
+            ensure(&api.server.bootstrap, &lease(server, run_id, then.plus_seconds(seconds)), fields(&["spec"])).await.unwrap();
         }
-        remove_expired(&world.server, then.plus_seconds(i64::from(LASTS) + 1)).await.unwrap();
-        let left = world.get(LEASES, "").await.1;
+        remove_expired(&api.server.bootstrap, then.plus_seconds(i64::from(LEASE_DURATION_SECONDS) + 1)).await.unwrap();
+        let left = api.get(LEASES, "").await.1;
         let mut holders: Vec<_> =
             left["items"].as_array().unwrap().iter().map(|one| one["spec"]["holderIdentity"].as_str().unwrap()).collect();
         holders.sort_by_key(|holder| holder.len());
         assert_eq!(holders, ["no server".to_owned(), lease_name(&long) + "_only", lease_name("back") + "_second"]);
-        world.stop().await;
+        api.stop().await;
     }
 }

@@ -1,16 +1,16 @@
 //! The objects that every cluster has from its start, but for endpoints.
 
-use super::{flow, groups};
-use crate::server::Server;
+use super::{Bootstrap, api_services};
+use crate::flowcontrol::defaults;
 use serde_json::{Value, json};
 
 const NAMESPACES: [&str; 4] = ["kube-system", "default", "kube-public", "kube-node-lease"];
 
 /// All of them. They depend on nothing but the namespaces among them.
-pub(super) fn all(server: &Server) -> Vec<Value> {
+pub(super) fn all(bootstrap: &Bootstrap) -> Vec<Value> {
     let mut all = namespaces();
     all.extend(tricorn_authz::bootstrap_objects());
-    if server.endpoints.load().any_version("certificates.k8s.io", "clustertrustbundles").is_some() {
+    if bootstrap.storage.handlers.load().any_version("certificates.k8s.io", "clustertrustbundles").is_some() {
         all.extend(tricorn_authz::trust_bundle_objects());
     }
     for (name, value, what) in [
@@ -26,16 +26,16 @@ pub(super) fn all(server: &Server) -> Vec<Value> {
             "value": value, "globalDefault": false, "description": what, "preemptionPolicy": "PreemptLowerPriority",
         }));
     }
-    all.extend(flow::all());
-    all.extend(groups::all(&server.endpoints.load()));
-    all.push(service(server));
+    all.extend(defaults::all());
+    all.extend(api_services::all(&bootstrap.storage.handlers.load()));
+    all.push(service(bootstrap));
     all
 }
 
 /// What no cluster can do without: `kubectl delete all --all` takes the Service along by which pods find the API, and nodes are silent without the
 /// namespace of their Leases.
-pub(super) fn vital(server: &Server) -> Vec<Value> {
-    namespaces().into_iter().chain([service(server)]).collect()
+pub(super) fn essential(bootstrap: &Bootstrap) -> Vec<Value> {
+    namespaces().into_iter().chain([service(bootstrap)]).collect()
 }
 
 fn namespaces() -> Vec<Value> {
@@ -43,14 +43,14 @@ fn namespaces() -> Vec<Value> {
 }
 
 /// The Service `kubernetes`.
-fn service(server: &Server) -> Value {
-    let address = server.allocator.first().to_string();
+fn service(bootstrap: &Bootstrap) -> Value {
+    let address = bootstrap.config.service_address.to_string();
     json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": "kubernetes", "namespace": "default", "labels": {"component": "apiserver", "provider": "kubernetes"}},
         "spec": {
             "type": "ClusterIP", "clusterIP": address, "clusterIPs": [address], "sessionAffinity": "None", "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack",
-            "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": server.config.advertise_port}],
+            "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": bootstrap.config.advertise_port}],
         },
     })
 }

@@ -1,14 +1,15 @@
 //! What a request is counted under. No label has a word that a client has made up: each would take memory for good.
 
-use crate::info::{Query, RequestInfo};
+use crate::http::{Query, RequestInfo, request_body};
 use http::HeaderMap;
 use prometheus_client::encoding::EncodeLabelSet;
+use std::hash::Hash;
 
 /// Paths that are no resource and are counted by themselves, as subresources of nothing.
 const PATHS: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 
 #[derive(Clone, Debug, Default, Hash, PartialEq, Eq, EncodeLabelSet)]
-pub(super) struct About {
+pub(super) struct ResourceLabels {
     component: &'static str,
     group: String,
     resource: String,
@@ -20,20 +21,20 @@ pub(super) struct About {
 
 /// The labels of a request that has no answer yet.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-pub(crate) struct Asked {
+pub(crate) struct RequestLabels {
     pub(super) dry_run: &'static str,
     #[prometheus(flatten)]
-    pub(super) about: About,
+    pub(super) resource_labels: ResourceLabels,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-pub(super) struct Answered {
+pub(super) struct ResponseLabels {
     pub code: u16,
     #[prometheus(flatten)]
-    pub asked: Asked,
+    pub labels: RequestLabels,
 }
 
-impl Asked {
+impl RequestLabels {
     /// Without the resource, which may be made up.
     pub(crate) fn new(info: &RequestInfo, query: &Query, headers: &HeaderMap) -> Self {
         let is_one = !info.name.is_empty() || !info.selected_name.is_empty() || info.verb == "create";
@@ -44,26 +45,30 @@ impl Asked {
             "get" | "head" | "list" => "GET",
             "create" | "post" => "POST",
             "update" | "put" => "PUT",
-            "patch" if crate::body::content_type(headers).starts_with("application/apply-patch") => "APPLY",
+            "patch" if request_body::content_type(headers).starts_with("application/apply-patch") => "APPLY",
             "patch" => "PATCH",
             "delete" | "deletecollection" => "DELETE",
             _ => "other",
         };
-        let about = if info.is_resource {
+        let resource_labels = if info.is_resource {
             let many = if info.namespace.is_empty() { "cluster" } else { "namespace" };
-            About { verb, component: "apiserver", scope: if is_one { "resource" } else { many }, ..About::default() }
+            ResourceLabels { verb, component: "apiserver", scope: if is_one { "resource" } else { many }, ..ResourceLabels::default() }
         } else {
-            About { verb, subresource: PATHS.into_iter().find(|path| *path == info.path).unwrap_or_default().into(), ..About::default() }
+            ResourceLabels {
+                verb,
+                subresource: PATHS.into_iter().find(|path| *path == info.path).unwrap_or_default().into(),
+                ..ResourceLabels::default()
+            }
         };
-        Self { dry_run: query.get("dryRun").map_or("", |word| if word == "All" { "All" } else { "invalid" }), about }
+        Self { dry_run: query.get("dryRun").map_or("", |word| if word == "All" { "All" } else { "invalid" }), resource_labels }
     }
 
     /// With it, once it is known to be served.
     pub(crate) fn of(self, RequestInfo { group, version, resource, subresource, .. }: RequestInfo) -> Self {
-        Self { about: About { group, resource, subresource, version, ..self.about }, ..self }
+        Self { resource_labels: ResourceLabels { group, resource, subresource, version, ..self.resource_labels }, ..self }
     }
 
     pub(super) fn is_read(&self) -> bool {
-        matches!(self.about.verb, "GET" | "LIST")
+        matches!(self.resource_labels.verb, "GET" | "LIST")
     }
 }

@@ -1,0 +1,109 @@
+//! Where addresses come from: the blocks of all ServiceCIDRs that are open.
+
+use super::{ServiceAllocator, random_order};
+use crate::object_meta;
+use serde_json::Value;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use tricorn_meta::{ServiceAddresses, Status};
+use tricorn_registry::{Beside, Object, StoredResource, Version};
+
+/// The ServiceCIDR that every cluster has from its start.
+pub(super) const DEFAULT: &str = "kubernetes";
+/// Of each block a sixteenth is left to people who choose their addresses, within these bounds. A block of no more than the lower one has no such part.
+const MIN_STATIC_ADDRESSES: u32 = 16;
+const MAX_STATIC_ADDRESSES: u32 = 256;
+
+/// All addresses of a block, in the order in which they are given to Services that choose none.
+pub(super) fn candidates(block: &ServiceAddresses) -> impl Iterator<Item = Ipv4Addr> {
+    let numbers = block.numbers();
+    let size = numbers.end.saturating_sub(numbers.start).saturating_add(2);
+    let reserved = if size <= MIN_STATIC_ADDRESSES { 0 } else { (size / 16).clamp(MIN_STATIC_ADDRESSES, MAX_STATIC_ADDRESSES) };
+    random_order(numbers, reserved).map(Ipv4Addr::from_bits)
+}
+
+/// A block that is open for new addresses, and the ServiceCIDR that says so, as this server knows it.
+pub(super) struct ReadyRange {
+    pub block: ServiceAddresses,
+    name: String,
+    revision: i64,
+}
+
+impl ReadyRange {
+    /// That the ServiceCIDR is still the one that was looked at: once it is to go, no address is made in it.
+    pub(super) fn condition(&self, ranges: &StoredResource) -> Beside {
+        let mut conditions = Beside::default();
+        conditions.unchanged(ranges, "", &self.name, self.revision);
+        conditions
+    }
+}
+
+impl ServiceAllocator {
+    fn ready_ranges(&self, ranges: &[Arc<Object>]) -> Vec<ReadyRange> {
+        let ready_ranges = ranges.iter().filter(|range| is_ready(range.value())).flat_map(|range| {
+            let blocks = range.value()["spec"]["cidrs"].as_array().into_iter().flatten();
+            let blocks = blocks.filter_map(|cidr| ServiceAddresses::parse(cidr.as_str()?));
+            blocks.map(move |block| ReadyRange { block, name: range.name().to_owned(), revision: range.revision() })
+        });
+        let mut ready_ranges: Vec<ReadyRange> = ready_ranges.collect();
+        // The cluster's first Services may come before anybody has written down where from.
+        if !ranges.iter().any(|range| range.name() == DEFAULT) {
+            ready_ranges.push(ReadyRange { block: self.block.clone(), name: DEFAULT.to_owned(), revision: 0 });
+        }
+        ready_ranges
+    }
+}
+
+/// Whether addresses may be taken from a ServiceCIDR. The default one need not wait until a controller says so.
+fn is_ready(range: &Value) -> bool {
+    let mut conditions = range["status"]["conditions"].as_array().into_iter().flatten();
+    let ready = conditions.find(|condition| condition["type"] == "Ready").map(|condition| condition["status"] == "True");
+    !object_meta::is_terminating(range) && ready.unwrap_or_else(|| object_meta::text(range, "name") == DEFAULT)
+}
+
+impl ServiceAllocator {
+    /// What `find` finds first in the open blocks. It is asked again after a look into the store: nothing is refused because of what this server has not
+    /// heard yet.
+    pub(super) async fn find_in_ready_ranges<T>(&self, find: impl Fn(&ReadyRange) -> Option<T>) -> Result<Option<T>, Status> {
+        for version in [Version::Any, Version::Latest] {
+            if version == Version::Latest {
+                // Bring the cache up to date, so that released addresses look free.
+                self.storage.list_all(&self.addresses, version).await?;
+            }
+            let ranges = self.storage.list_all(&self.ranges, version).await?;
+            if let Some(found) = self.ready_ranges(&ranges).iter().find_map(&find) {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_gives_all_it_has_and_last_what_people_choose() {
+        // The block, how many addresses it has, and how many of them come last.
+        for (cidr, count, reserved) in [
+            ("10.1.0.0/16", 65534, 256),
+            ("10.1.0.0/22", 1022, 64),
+            ("10.1.2.0/24", 254, 16),
+            ("10.1.2.0/27", 30, 16),
+            ("10.1.2.0/28", 14, 0),
+            ("10.1.2.4/30", 2, 0),
+            ("10.1.2.4/31", 0, 0),
+            ("10.1.2.4/32", 0, 0),
+            ("255.255.255.255/32", 0, 0),
+        ] {
+            let block = ServiceAddresses::parse(cidr).unwrap();
+            let mut given: Vec<u32> = candidates(&block).map(Ipv4Addr::to_bits).collect();
+            assert_eq!(given.len(), count, "{cidr}");
+            let (early, late) = given.split_at(count - reserved);
+            assert!(late.iter().max() <= early.iter().min(), "{cidr}");
+            given.sort_unstable();
+            assert_eq!(given, block.numbers().collect::<Vec<_>>(), "{cidr}");
+        }
+    }
+}

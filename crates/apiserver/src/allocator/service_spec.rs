@@ -1,0 +1,212 @@
+//! What a Service needs, read from its spec.
+
+use serde_json::{Value, json};
+use tricorn_meta::json::{list, text};
+use tricorn_meta::{FieldError, FieldPath};
+
+pub(super) fn kind(service: &Value) -> &str {
+    service["spec"]["type"].as_str().unwrap_or("ClusterIP")
+}
+
+/// Whether the Service has an address in the cluster, be it "None".
+pub(super) fn needs_address(service: &Value) -> bool {
+    kind(service) != "ExternalName"
+}
+
+/// Whether its ports are opened on every node.
+pub(super) fn needs_ports(service: &Value) -> bool {
+    match kind(service) {
+        "NodePort" => true,
+        "LoadBalancer" => service["spec"]["allocateLoadBalancerNodePorts"] != false,
+        _ => false,
+    }
+}
+
+/// Whether nodes answer health checks for it.
+pub(super) fn needs_health_port(service: &Value) -> bool {
+    kind(service) == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local"
+}
+
+/// What it asks for that a cluster of IPv4 alone does not have. One without address and selector may say what it likes.
+pub(super) fn unconfigured(service: &Value) -> Vec<FieldError> {
+    let spec = &service["spec"];
+    if spec["clusterIP"] == "None" && spec["selector"].is_null() {
+        return Vec::new();
+    }
+    let families = spec["ipFamilies"].as_array().into_iter().flatten().enumerate().filter(|(_, family)| *family == "IPv6");
+    let refused = |(at, _)| FieldError::invalid(&FieldPath::new("spec.ipFamilies").index(at), "IPv6", "not configured on this cluster");
+    let mut errors: Vec<FieldError> = families.map(refused).collect();
+    let mut addresses = spec["clusterIPs"].as_array().into_iter().flatten();
+    if let Some(at) = addresses.position(|address| address.as_str().is_some_and(|text| text.parse::<std::net::Ipv6Addr>().is_ok())) {
+        let path = FieldPath::new("spec.clusterIPs").index(at);
+        errors.push(FieldError::invalid(&path, spec["clusterIPs"].clone(), "IPv6 is not configured on this cluster"));
+    }
+    if spec["ipFamilyPolicy"] == "RequireDualStack" {
+        let words = "this cluster is not configured for dual-stack services";
+        errors.push(FieldError::invalid(&FieldPath::new("spec.ipFamilyPolicy"), "RequireDualStack", words));
+    }
+    errors
+}
+
+/// Whether its writer has given it a list of addresses that does not begin with its address.
+pub(super) fn has_inconsistent_addresses(old: Option<&Value>, new: &Value) -> bool {
+    let listed = &new["spec"]["clusterIPs"];
+    listed.get(0).is_some_and(|first| *first != new["spec"]["clusterIP"]) && old.is_none_or(|old| old["spec"]["clusterIPs"] != *listed)
+}
+
+/// Writes the address in, with what goes with it.
+pub(super) fn set_address(service: &mut Value, address: &str) {
+    service["spec"]["clusterIP"] = address.into();
+    service["spec"]["clusterIPs"] = json!([address]);
+    if service["spec"]["ipFamilies"].as_array().is_none_or(Vec::is_empty) {
+        service["spec"]["ipFamilies"] = json!(["IPv4"]);
+    }
+    if service["spec"]["ipFamilyPolicy"].is_null() {
+        service["spec"]["ipFamilyPolicy"] = json!("SingleStack");
+    }
+}
+
+/// Its ports, where it has any. (Indexing would write a null where it has none.)
+fn ports_of(service: &mut Value) -> impl Iterator<Item = &mut Value> {
+    service.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten()
+}
+
+/// Keeps the ports that were allocated before where the client left them out. The address has been kept by the rules of the kind.
+pub(super) fn carry_over(old: Option<&Value>, new: &mut Value) {
+    let Some(old) = old else { return };
+    if (needs_ports(old) || is_load_balancer(old)) && !needs_ports(new) && !is_load_balancer(new) {
+        for port in ports_of(new) {
+            if let Some(port) = port.as_object_mut() {
+                port.shift_remove("nodePort");
+            }
+        }
+    }
+    drop_stale_fields(old, new);
+    if needs_ports(new) && needs_ports(old) {
+        let (before, taken) = (list(old, "spec.ports"), used_ports(new));
+        for port in ports_of(new).filter(|port| port["nodePort"].as_i64().unwrap_or(0) == 0) {
+            // A port is known by its name: its number may be what changes.
+            let same = before.iter().find(|other| text(other, "name") == text(port, "name"));
+            if let Some(number) = same.and_then(|other| other["nodePort"].as_i64()).filter(|number| !taken.contains(number)) {
+                port["nodePort"] = number.into();
+            }
+        }
+    }
+    if needs_health_port(new)
+        && new["spec"]["healthCheckNodePort"].as_i64().unwrap_or(0) == 0
+        && !old["spec"]["healthCheckNodePort"].is_null()
+    {
+        new["spec"]["healthCheckNodePort"] = old["spec"]["healthCheckNodePort"].clone();
+    }
+}
+
+/// Whether it is reached from outside the cluster.
+fn is_external(service: &Value) -> bool {
+    matches!(kind(service), "NodePort" | "LoadBalancer") || service["spec"]["externalIPs"].as_array().is_some_and(|all| !all.is_empty())
+}
+
+fn is_load_balancer(service: &Value) -> bool {
+    kind(service) == "LoadBalancer"
+}
+
+/// Takes out what a Service of another type had and the client has only left where it was. What the client changed is for the validation to refuse.
+fn drop_stale_fields(old: &Value, new: &mut Value) {
+    let ended = |needed: fn(&Value) -> bool| needed(old) && !needed(new);
+    let (external, balanced) = (ended(is_external), ended(is_load_balancer));
+    for (field, ended) in [
+        ("internalTrafficPolicy", ended(needs_address)),
+        ("externalTrafficPolicy", external),
+        ("allocateLoadBalancerNodePorts", balanced),
+        ("loadBalancerClass", balanced),
+        ("healthCheckNodePort", ended(needs_health_port)),
+    ] {
+        if ended
+            && old["spec"][field] == new["spec"][field]
+            && let Some(spec) = new["spec"].as_object_mut()
+        {
+            spec.shift_remove(field);
+        }
+    }
+}
+
+/// The addresses in the cluster that a Service uses.
+pub(super) fn used_addresses(service: &Value) -> Vec<String> {
+    let spec = &service["spec"];
+    let listed = spec["clusterIPs"].as_array().into_iter().flatten();
+    let mut all: Vec<String> = listed.chain([&spec["clusterIP"]]).filter_map(|address| address.as_str().map(str::to_owned)).collect();
+    all.retain(|address| !address.is_empty() && address != "None");
+    all.sort_unstable();
+    all.dedup();
+    all
+}
+
+/// The node ports that a Service uses.
+pub(super) fn used_ports(service: &Value) -> Vec<i64> {
+    let ports = service["spec"]["ports"].as_array().into_iter().flatten().map(|port| &port["nodePort"]);
+    let mut all: Vec<i64> =
+        ports.chain([&service["spec"]["healthCheckNodePort"]]).filter_map(Value::as_i64).filter(|number| *number > 0).collect();
+    all.sort_unstable();
+    all.dedup();
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_update_keeps_the_ports_that_it_leaves_out() {
+        let old = json!({"spec": {"type": "NodePort", "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30001}]}});
+        let mut new = json!({"spec": {"type": "NodePort", "ports": [{"port": 81}, {"name": "b", "port": 80}]}});
+        carry_over(Some(&old), &mut new);
+        assert_eq!(new["spec"]["ports"], json!([{"port": 81, "nodePort": 30001}, {"name": "b", "port": 80}]));
+        let ports = json!([{"port": 80}, {"name": "b", "port": 81, "nodePort": 30001}]);
+        let mut new = json!({"spec": {"type": "NodePort", "ports": ports}});
+        carry_over(Some(&old), &mut new);
+        assert_eq!(new["spec"]["ports"], ports, "another has taken it");
+    }
+
+    #[test]
+    fn a_headless_service_uses_no_address() {
+        let cases = [
+            (json!({"clusterIP": "10.43.1.1", "clusterIPs": ["10.43.1.1"]}), vec!["10.43.1.1"]),
+            (json!({"clusterIP": "10.43.1.1"}), vec!["10.43.1.1"]),
+            (json!({"clusterIP": "None", "clusterIPs": ["None"]}), vec![]),
+            (json!({"clusterIP": ""}), vec![]),
+            (json!({"type": "ExternalName"}), vec![]),
+        ];
+        for (spec, expected) in cases {
+            assert_eq!(used_addresses(&json!({"spec": spec})), expected);
+        }
+    }
+
+    #[test]
+    fn a_change_of_type_drops_what_only_the_old_type_has() {
+        let old = json!({"spec": {"type": "LoadBalancer", "externalTrafficPolicy": "Cluster", "allocateLoadBalancerNodePorts": true, "loadBalancerClass": "x/y"}});
+        // The new type, a field that the client changed, and the fields that are left.
+        let cases = [
+            ("LoadBalancer", None, vec!["allocateLoadBalancerNodePorts", "externalTrafficPolicy", "loadBalancerClass", "type"]),
+            ("NodePort", None, vec!["externalTrafficPolicy", "type"]),
+            ("ClusterIP", None, vec!["type"]),
+            ("ClusterIP", Some("externalTrafficPolicy"), vec!["externalTrafficPolicy", "type"]),
+        ];
+        for (kind, changed, expected) in cases {
+            let mut new = old.clone();
+            new["spec"]["type"] = json!(kind);
+            if let Some(field) = changed {
+                new["spec"][field] = json!("Local");
+            }
+            carry_over(Some(&old), &mut new);
+            let mut left: Vec<_> = new["spec"].as_object().into_iter().flatten().map(|(field, _)| field.as_str()).collect();
+            left.sort_unstable();
+            assert_eq!(left, expected, "{kind} {changed:?}");
+        }
+    }
+
+    #[test]
+    fn a_service_that_stops_being_a_node_port_loses_its_ports() {
+        let mut new = json!({"spec": {"type": "ClusterIP", "ports": [{"port": 80, "nodePort": 30001}]}});
+        carry_over(Some(&json!({"spec": {"type": "NodePort"}})), &mut new);
+        assert!(used_ports(&new).is_empty());
+    }
+}

@@ -1,0 +1,105 @@
+//! Which custom kinds this server serves, and how far that has come.
+
+pub(crate) mod controller;
+mod naming;
+
+use crate::handlers::ResourceHandler;
+use crate::handlers::custom::crd::{ESTABLISHED, crd_resource, holds};
+use crate::handlers::custom::{RetirementSignal, handlers, stored_handler};
+use crate::rest::WritePipeline;
+use crate::storage::Storage;
+use naming::{CrdNaming, resolve_names};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tricorn_meta::{Reason, Status, StatusDetails};
+use tricorn_registry::{Object, Predicate, Version};
+
+/// A request waits so long for the crd_resource, and then goes by those that are known.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The custom resources that this server serves.
+pub(crate) struct CustomResources {
+    storage: Arc<Storage>,
+    pipeline: Arc<WritePipeline>,
+    /// By CRD name.
+    served: Mutex<HashMap<String, ServedCrd>>,
+    /// The revision of the CRDs that the handlers reflect; 0 before the first sync.
+    pub revision: watch::Sender<i64>,
+}
+
+struct ServedCrd {
+    crd: Arc<Object>,
+    handlers: Vec<Arc<ResourceHandler>>,
+    retirement: RetirementSignal,
+}
+
+impl CustomResources {
+    pub(crate) fn new(pipeline: Arc<WritePipeline>) -> Self {
+        Self { storage: pipeline.storage.clone(), pipeline, served: Mutex::default(), revision: watch::Sender::default() }
+    }
+
+    /// Whether a kind that is not served can be said not to be there.
+    pub(crate) fn is_ready(&self) -> bool {
+        *self.revision.borrow() > 0
+    }
+
+    /// Waits for the endpoints to be as fresh as `version` says, as far as the store can tell. Refuses while no definition has been read: who is told
+    /// that a kind is not there takes its objects for gone.
+    pub(crate) async fn wait_for_sync(&self, version: Version) -> Result<(), Status> {
+        let known = async {
+            let revision = self.storage.registry.revision(&crd_resource(), version).await.ok()?;
+            self.revision.subscribe().wait_for(|at| *at >= revision).await.ok().map(drop)
+        };
+        if self.storage.registry.store().leadership().borrow().leader.is_some() {
+            let _maybe_behind = tokio::time::timeout(SYNC_TIMEOUT, known).await;
+        }
+        let why = "the request has been made before all known HTTP paths have been installed, please try again";
+        let later = || Some(StatusDetails { retry_after_seconds: 1, ..StatusDetails::default() });
+        if self.is_ready() { Ok(()) } else { Err(Status::custom(503, Reason::ServiceUnavailable, why, later())) }
+    }
+
+    /// Keeps the endpoints in step with the crd_resource, until their watch breaks.
+    async fn sync_handlers(&self) -> Result<(), Status> {
+        loop {
+            let (all, revision, mut changes) =
+                self.storage.registry.watch_list(&crd_resource(), None, Version::Any, Predicate::all()).await?;
+            self.publish(&resolve_names(&all), revision);
+            self.revision.send_replace(revision);
+            while let Some(progress) = Some(changes.next().await?).filter(|batch| batch.events.is_empty()) {
+                self.revision.send_replace(progress.revision);
+            }
+        }
+    }
+
+    /// Serves what the definitions of a revision define, as soon as nobody else can have their names. One that is on its way out is served until its
+    /// objects are gone. Those that have not changed keep their endpoints, with all that has been made of their schemas.
+    fn publish(&self, results: &[CrdNaming<'_>], revision: i64) {
+        let mut served = self.served.lock();
+        let (mut before, mut custom, mut retired) = (std::mem::take(&mut *served), Vec::new(), Vec::new());
+        for (crd, _) in results.iter().filter(|(crd, naming_result)| naming_result.conflict.is_none() || holds(crd.value(), ESTABLISHED)) {
+            let serve = |retirement| ServedCrd { crd: Arc::clone(crd), handlers: handlers(&crd.shared(), &retirement), retirement };
+            let own = match before.remove(crd.name()) {
+                Some(old) if old.crd.revision() == crd.revision() => old,
+                Some(old) if old.crd.uid() == crd.uid() && old.crd.value()["spec"] == crd.value()["spec"] => serve(old.retirement),
+                old => {
+                    retired.extend(old.map(|old| (old.retirement, crd.revision())));
+                    serve(RetirementSignal::default())
+                }
+            };
+            custom.extend(own.handlers.iter().cloned());
+            served.insert(crd.name().to_owned(), own);
+        }
+        self.storage.handlers.store(Arc::new(self.storage.handlers.load().with_custom(custom)));
+        for gone in before.into_values() {
+            stored_handler(&self.storage.handlers.load(), &gone.crd).inspect(|handler| self.storage.registry.forget(&handler.stored));
+            retired.push((gone.retirement, revision));
+        }
+        // Last, so that who watches again finds the new ones.
+        for (retirement, last) in retired {
+            retirement.send_replace(last);
+        }
+    }
+}

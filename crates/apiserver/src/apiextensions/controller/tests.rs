@@ -1,0 +1,296 @@
+#![allow(clippy::unwrap_used)]
+use super::*;
+use crate::handlers::custom::handlers;
+use crate::testing::{TestApi, within};
+use axum::body::Body;
+use http_body_util::BodyExt;
+use tokio::task::JoinHandle;
+
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const CROWNS: &str = "/apis/sea.example/v1/namespaces/default/crowns";
+
+fn definition(plural: &str, kind: &str) -> Value {
+    json!({
+        "metadata": {"name": format!("{plural}.sea.example")},
+        "spec": {
+            "group": "sea.example", "scope": "Namespaced", "names": {"plural": plural, "singular": kind.to_lowercase(), "kind": kind},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}],
+        },
+    })
+}
+
+/// A server that follows the definitions as one that leads, or does not.
+struct Fixture {
+    api: TestApi,
+    is_leader: watch::Sender<bool>,
+    task: JoinHandle<()>,
+}
+
+impl Fixture {
+    async fn start(is_leader: bool) -> Self {
+        let api = TestApi::start().await;
+        let (is_leader, mut led) = watch::channel(is_leader);
+        let server = api.server.custom_resources.clone();
+        let task = tokio::spawn(async move { run_once(&server, &mut led, |is_leader| *is_leader).await.unwrap() });
+        Self { api, is_leader, task }
+    }
+
+    /// Waits until the crd_resource, as the cache has them, are as `fine` says.
+    async fn definitions(&self, fine: impl Fn(&[Arc<Object>]) -> bool) {
+        let cache = self.api.server.storage.registry.cache(&crd_resource());
+        let mut changes = cache.changes();
+        within(async {
+            while !fine(&cache.all()) {
+                changes.changed().await.unwrap();
+            }
+        })
+        .await;
+    }
+
+    async fn desired_status(&self, name: &str) {
+        self.definitions(|all| all.iter().any(|crd| crd.name() == name && holds(crd.value(), ESTABLISHED))).await;
+    }
+
+    /// Defines crowns, of which one is held by a finalizer, and deletes the definition.
+    async fn delete_crd_with_finalized_object(&self) {
+        self.api.create(DEFINITIONS, &definition("crowns", "Crown")).await;
+        self.desired_status("crowns.sea.example").await;
+        self.api.create(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "a", "finalizers": ["sea.example/held"]}})).await;
+        self.api.create(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "b"}})).await;
+        assert_eq!(self.api.delete(&format!("{DEFINITIONS}/crowns.sea.example")).await.0, 200);
+    }
+
+    /// Gives crowns these fields of text, in two versions, and has them selected by all.
+    async fn set_fields(&self, fields: &Value) {
+        let schema = json!({"openAPIV3Schema": {"type": "object", "properties": fields}});
+        let selectable: Vec<_> = fields.as_object().unwrap().keys().map(|name| json!({"jsonPath": format!(".{name}")})).collect();
+        let version =
+            |name| json!({"name": name, "served": true, "storage": name == "v1", "schema": schema, "selectableFields": selectable});
+        let change = json!({"spec": {"versions": [version("v1"), version("v2")]}});
+        let (code, response) = self.api.patch(&format!("{DEFINITIONS}/crowns.sea.example"), &change).await;
+        assert_eq!(code, 200, "{response}");
+    }
+
+    async fn watch(&self, path: &str) -> Body {
+        let (code, events) = self.api.send(http::Method::GET, path, "", None).await;
+        assert_eq!(code, 200);
+        events
+    }
+
+    async fn remove_finalizer(&self) {
+        assert_eq!(self.api.patch(&format!("{CROWNS}/a"), &json!({"metadata": {"finalizers": null}})).await.0, 200);
+    }
+
+    async fn stop(self) {
+        self.task.abort();
+        assert!(self.task.await.is_err_and(|error| error.is_cancelled()), "following the definitions ended");
+        self.api.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_held_holds_up_nobody_else() {
+    let fixture = Fixture::start(true).await;
+    fixture.delete_crd_with_finalized_object().await;
+    // Named to come after the one that is held.
+    fixture.api.create(DEFINITIONS, &definition("tridents", "Trident")).await;
+    fixture.desired_status("tridents.sea.example").await;
+    assert_eq!(fixture.api.get("/apis/sea.example/v1/tridents", "application/json").await.0, 200);
+    // No definition changes any more: letting the object go is enough.
+    fixture.remove_finalizer().await;
+    fixture.definitions(|all| all.iter().map(|crd| crd.name()).eq(["tridents.sea.example"])).await;
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_goes_on_with_a_cleanup() {
+    let fixture = Fixture::start(false).await;
+    fixture.delete_crd_with_finalized_object().await;
+    fixture.remove_finalizer().await;
+    // Who does not lead leaves alone what is left; the definition that is established next shows that it has been looked at.
+    fixture.api.create(DEFINITIONS, &definition("tridents", "Trident")).await;
+    fixture.desired_status("tridents.sea.example").await;
+    assert_eq!(fixture.api.get(&format!("{CROWNS}/b"), "application/json").await.0, 200);
+    fixture.is_leader.send_replace(true);
+    fixture.definitions(|all| all.iter().map(|crd| crd.name()).eq(["tridents.sea.example"])).await;
+    fixture.stop().await;
+}
+
+/// As by a leader that was paused while another finished its work.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_cleanup_spares_the_next_definition_of_that_name() {
+    let fixture = Fixture::start(true).await;
+    let (api, name) = (&fixture.api, "crowns.sea.example");
+    fixture.delete_crd_with_finalized_object().await;
+    let ending = api.server.storage.registry.read(&crd_resource(), "", name).await.unwrap();
+    fixture.remove_finalizer().await;
+    fixture.definitions(|all| all.is_empty()).await;
+    api.create(DEFINITIONS, &definition("crowns", "Crown")).await;
+    fixture.desired_status(name).await;
+    api.create(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "b"}})).await;
+    let before = api.server.storage.registry.store().revision();
+    assert!(finalize(&api.server.pipeline, &ending).await.unwrap());
+    assert_eq!((api.get(&format!("{CROWNS}/b"), "").await.0, api.server.storage.registry.store().revision()), (200, before));
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_new_comes_of_a_kind_that_ends() {
+    let fixture = Fixture::start(true).await;
+    fixture.delete_crd_with_finalized_object().await;
+    let (code, err) = fixture.api.post(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "c"}})).await;
+    let why = "crowns.sea.example \"c\" is forbidden: create not allowed while custom resource definition is terminating";
+    assert_eq!((code, err["message"].as_str()), (403, Some(why)));
+    let (_, definition) = fixture.api.get(&format!("{DEFINITIONS}/crowns.sea.example"), "").await;
+    assert_eq!((&definition["metadata"]["finalizers"], holds(&definition, TERMINATING)), (&json!([CLEANUP_FINALIZER]), true));
+    fixture.remove_finalizer().await;
+    fixture.definitions(|all| all.is_empty()).await;
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_schema_of_everything_has_what_was_defined_since_somebody_read_it() {
+    let fixture = Fixture::start(true).await;
+    let has_crowns = async || fixture.api.get("/openapi/v2", "").await.1["definitions"].get("example.sea.v1.Crown").is_some();
+    assert!(!has_crowns().await);
+    fixture.api.create(DEFINITIONS, &definition("crowns", "Crown")).await;
+    fixture.desired_status("crowns.sea.example").await;
+    assert!(has_crowns().await);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kind_is_not_made_anew_when_another_is_defined() {
+    let fixture = Fixture::start(true).await;
+    let crowns = || fixture.api.server.storage.handlers.load().get("sea.example", "v1", "crowns").unwrap();
+    let mut seen = Vec::new();
+    for (plural, kind) in [("crowns", "Crown"), ("tridents", "Trident"), ("shells", "Shell")] {
+        fixture.api.create(DEFINITIONS, &definition(plural, kind)).await;
+        fixture.desired_status(&format!("{plural}.sea.example")).await;
+        seen.push(crowns());
+    }
+    // The first may be of before it was established.
+    assert!(Arc::ptr_eq(&seen[1], &seen[2]));
+    fixture.stop().await;
+}
+
+/// What a definition says of itself.
+fn conditions_of(crd: &Value) -> String {
+    let text = |condition: &Value, field: &str| condition[field].as_str().unwrap().to_owned();
+    let conditions = crd["status"]["conditions"].as_array().unwrap().iter();
+    conditions.map(|one| ["type", "status", "reason"].map(|field| text(one, field)).join(" ")).collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn a_definition_says_how_far_it_is() {
+    let names = || json!({"plural": "crowns", "kind": "Crown"});
+    let (free, taken) = (
+        NamingResult { accepted: names(), conflict: None },
+        NamingResult { accepted: names(), conflict: Some(("KindConflict", "\"Crown\" is already in use".to_owned())) },
+    );
+    let next = |crd: &Value, results| json!({"status": desired_status(crd, results)});
+    let refused = next(&definition("crowns", "Crown"), &taken);
+    assert_eq!(conditions_of(&refused), "NamesAccepted False KindConflict, Established False NotAccepted");
+    let served = next(&refused, &free);
+    assert_eq!(conditions_of(&served), "NamesAccepted True NoConflicts, Established True InitialNamesAccepted");
+    // It goes on under the names that it has.
+    let renamed = next(&served, &taken);
+    assert_eq!(conditions_of(&renamed), "NamesAccepted False KindConflict, Established True InitialNamesAccepted");
+    assert_eq!(next(&renamed, &taken), renamed);
+}
+
+#[test]
+fn who_uses_a_group_of_kubernetes_says_with_whose_leave() {
+    for (group, note, expected) in [
+        ("x.k8s.io", "https://example.com/1", Some((true, "ApprovedAnnotation", "approved in https://example.com/1"))),
+        ("x.k8s.io", "unapproved, a trial", Some((false, "UnapprovedAnnotation", "not approved: \"unapproved, a trial\""))),
+        ("sea.example", "unapproved, a trial", None),
+    ] {
+        let crd = json!({"metadata": {"annotations": {"api-approved.kubernetes.io": note}}, "spec": {"group": group}});
+        let found = approval(&crd);
+        assert_eq!(found.as_ref().map(|(is_approved, reason, text)| (*is_approved, *reason, text.as_str())), expected, "{group}: {note}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cleanup_finds_objects_of_a_version_that_is_not_served() {
+    let api = TestApi::start().await;
+    let mut crd = definition("crowns", "Crown");
+    crd["spec"]["versions"][0]["served"] = json!(false);
+    let crd = Object::unstored(crd).unwrap();
+    assert!(handlers(&crd.shared(), &Default::default()).is_empty());
+    assert_eq!(&*stored_handler(&api.server.storage.handlers.load(), &crd).unwrap().stored.prefix, "/registry/sea.example/crowns/");
+    api.stop().await;
+}
+
+/// The types and names of all events, once their watch has ended.
+async fn all_events(events: Body) -> Vec<String> {
+    let text = within(events.collect()).await.unwrap().to_bytes();
+    let events = serde_json::Deserializer::from_slice(&text).into_iter::<Value>().map(Result::unwrap);
+    events.map(|event| format!("{} {}", event["type"].as_str().unwrap(), object_meta::text(&event["object"], "name"))).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_tells_all_that_happened_under_its_spec_and_nothing_after() {
+    let fixture = Fixture::start(true).await;
+    let (api, crd) = (&fixture.api, format!("{DEFINITIONS}/crowns.sea.example"));
+    api.create(DEFINITIONS, &definition("crowns", "Crown")).await;
+    fixture.desired_status("crowns.sea.example").await;
+    fixture.set_fields(&json!({"metal": {"type": "string"}})).await;
+    let watch = async || {
+        let paths = ["crowns?", "namespaces/default/crowns?", "crowns?fieldSelector=metal%3Dgold&"];
+        futures::future::join_all(paths.map(async |path| fixture.watch(&format!("/apis/sea.example/v2/{path}watch=true")).await)).await
+    };
+    let make =
+        async |name| api.create(CROWNS, &json!({"kind": "Crown", "metadata": {"name": name}, "metal": "gold", "jewel": "ruby"})).await;
+    let before = watch().await;
+    assert_eq!(api.patch(&crd, &json!({"metadata": {"labels": {"no": "matter"}}})).await.0, 200);
+    assert!(make("a").await.get("jewel").is_none());
+    fixture.set_fields(&json!({"metal": {"type": "string"}, "jewel": {"type": "string"}})).await;
+    assert_eq!(make("b").await["jewel"], "ruby");
+    for events in before {
+        assert_eq!(all_events(events).await, ["ADDED a"]);
+    }
+
+    let (after, stored) = (watch().await, api.server.storage.any_version("sea.example", "crowns").unwrap().stored.clone());
+    assert_eq!(api.delete(&crd).await.0, 200);
+    for events in after {
+        let mut seen = all_events(events).await;
+        seen.sort();
+        assert_eq!(seen, ["ADDED a", "ADDED b", "DELETED a", "DELETED b"]);
+    }
+    assert_eq!(api.server.storage.registry.count(&stored), None, "their cache is let go");
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn objects_are_selected_by_what_they_are_shown_with() {
+    let fixture = Fixture::start(true).await;
+    fixture.api.create(DEFINITIONS, &definition("crowns", "Crown")).await;
+    fixture.desired_status("crowns.sea.example").await;
+    fixture.api.create(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "a"}})).await;
+    for (metal, golden) in [(json!({"type": "string"}), 0), (json!({"type": "string", "default": "gold"}), 1)] {
+        fixture.set_fields(&json!({"metal": metal})).await;
+        let (_, list) = fixture.api.get(&format!("{CROWNS}?fieldSelector=metal%3Dgold"), "").await;
+        assert_eq!(list["items"].as_array().unwrap().len(), golden, "{metal}");
+    }
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_has_not_read_the_definitions_does_not_say_that_there_are_none() {
+    let fixture = Fixture::start(true).await;
+    fixture.api.create(DEFINITIONS, &definition("crowns", "Crown")).await;
+    fixture.desired_status("crowns.sea.example").await;
+    let new = fixture.api.another_server();
+    new.server.custom_resources.revision.send_replace(0);
+    let paths = [CROWNS, "/apis", "/apis/sea.example/v1", "/openapi/v3", "/readyz/poststarthook/crd-informer-synced"];
+    let codes = || futures::future::join_all(paths.map(async |path| new.send(http::Method::GET, path, "", None).await.0.as_u16()));
+    assert_eq!(codes().await, [503, 503, 503, 503, 500]);
+    tokio::select! {
+        ended = new.server.custom_resources.sync_handlers() => panic!("{ended:?}"),
+        code = new.get(CROWNS, "") => assert_eq!(code.0, 200),
+    }
+    new.server.storage.registry.shutdown().await;
+    fixture.stop().await;
+}

@@ -1,0 +1,8 @@
+//! Authentication and authorization.
+
+pub(crate) mod authentication;
+pub(crate) mod authorization;
+
+pub(crate) use authentication::Authenticator;
+pub use authentication::TokenAuthenticator;
+pub(crate) use authorization::Authorization;

@@ -1,0 +1,260 @@
+//! What the authorizer knows: it is fed from the registry's watches of roles, bindings and what pods use.
+
+use crate::blocking;
+use crate::context::RequestContext;
+use crate::tasks::Tasks;
+use parking_lot::RwLock;
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tricorn_authz::{Attributes, Authorizer, Decision};
+use tricorn_meta::{Reason, Status, StatusDetails};
+use tricorn_registry::{ChangeKind, Object, Predicate, Registry, StoredResource, Version, WatchEvent};
+
+/// What decisions depend on: group, resource, whether it is namespaced.
+const SOURCES: [(&str, &str, bool); 11] = [
+    ("rbac.authorization.k8s.io", "clusterroles", false),
+    ("rbac.authorization.k8s.io", "clusterrolebindings", false),
+    ("rbac.authorization.k8s.io", "roles", true),
+    ("rbac.authorization.k8s.io", "rolebindings", true),
+    ("", "pods", true),
+    ("", "persistentvolumes", false),
+    ("", "persistentvolumeclaims", true),
+    ("", "serviceaccounts", true),
+    ("storage.k8s.io", "volumeattachments", false),
+    ("resource.k8s.io", "resourceslices", false),
+    ("resource.k8s.io", "resourceclaims", true),
+];
+
+/// Pause before a source that broke is read again.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// The RBAC and Node authorizers, and whether their inputs have been loaded.
+#[derive(Default)]
+pub(crate) struct Authorization {
+    pub authorizer: RwLock<Authorizer>,
+    /// How many of [`SOURCES`] are in sync.
+    synced: AtomicUsize,
+}
+
+impl Authorization {
+    pub(crate) fn is_synced(&self) -> bool {
+        self.synced.load(Ordering::Relaxed) >= SOURCES.len()
+    }
+
+    /// Fails with 503 until roles and bindings are loaded.
+    pub(crate) fn require_synced(&self) -> Result<(), Status> {
+        if self.is_synced() {
+            return Ok(());
+        }
+        let why = "this server has not loaded its authorization rules yet; retry, or use another server";
+        Err(Status::custom(
+            503,
+            Reason::ServiceUnavailable,
+            why,
+            Some(StatusDetails { retry_after_seconds: 1, ..StatusDetails::default() }),
+        ))
+    }
+
+    /// For tests that feed the authorizer directly.
+    #[cfg(test)]
+    pub(crate) fn set_synced(&self, is_synced: bool) {
+        self.synced.store(if is_synced { SOURCES.len() } else { 0 }, Ordering::Relaxed);
+    }
+
+    /// Asks the authorizer. Before it has synced, a denial may be wrong and becomes a 503: clients retry that, but give up on a 403.
+    pub(crate) fn authorize(&self, attributes: &Attributes<'_>) -> Result<Decision, Status> {
+        // Checked first, since the sync may finish right after the decision.
+        let synced = self.require_synced();
+        let decision = self.authorizer.read().authorize(attributes);
+        if decision.allowed() { Ok(decision) } else { synced.map(|()| decision) }
+    }
+
+    /// Authorizes a request and records the decision in its audit event.
+    pub(crate) fn authorize_request(&self, context: &RequestContext) -> Result<(), Status> {
+        let attributes = attributes(context);
+        let decision = self.authorize(&attributes)?;
+        context.with_audit(|record| {
+            record.annotate("authorization.k8s.io/decision", if decision.allowed() { "allow" } else { "forbid" });
+            record.annotate("authorization.k8s.io/reason", decision.reason());
+        });
+        require_allowed(&attributes, decision)
+    }
+
+    /// Also requires the `create` verb: for an update or apply that creates its object, and for exec, attach and port-forward over GET.
+    pub(crate) fn authorize_create(&self, context: &RequestContext) -> Result<(), Status> {
+        let attributes = Attributes { verb: "create", ..attributes(context) };
+        require_allowed(&attributes, self.authorize(&attributes)?)
+    }
+}
+
+fn require_allowed(attributes: &Attributes<'_>, decision: Decision) -> Result<(), Status> {
+    match decision {
+        Decision::Allow(_) => Ok(()),
+        Decision::Deny(reason) | Decision::NoOpinion(reason) => Err(attributes.forbidden(&reason)),
+    }
+}
+
+fn attributes(context: &RequestContext) -> Attributes<'_> {
+    let info = &context.info;
+    if !info.is_resource {
+        return Attributes::path(&context.user, &info.verb, &info.path);
+    }
+    Attributes {
+        namespace: &info.namespace,
+        api_version: &info.version,
+        subresource: &info.subresource,
+        name: info.object_name(),
+        path: &info.path,
+        field_selector: context.query.get("fieldSelector").unwrap_or_default(),
+        ..Attributes::resource(&context.user, &info.verb, &info.group, &info.resource)
+    }
+}
+
+/// Starts one task for each source.
+pub(crate) fn spawn(authorization: &Arc<Authorization>, registry: &Registry, tasks: &mut Tasks) {
+    for (group, plural, namespaced) in SOURCES {
+        let registry = registry.clone();
+        let sync = move |authorization| run(authorization, registry.clone(), StoredResource::builtin(group, plural, namespaced));
+        tasks.spawn("authorization", authorization, sync);
+    }
+}
+
+/// What the authorizer has been given of one source.
+#[derive(Default)]
+struct SourceState {
+    keys: HashSet<Arc<str>>,
+    is_synced: bool,
+    /// Whether a failure has been logged and the recovery has not.
+    is_failing: bool,
+}
+
+async fn run(authorization: Arc<Authorization>, registry: Registry, stored: StoredResource) {
+    let mut state = SourceState::default();
+    loop {
+        if let Some(Err(error)) =
+            tricorn_client::survive("authorization", list_and_watch(&authorization, &registry, &stored, &mut state)).await
+            && !std::mem::replace(&mut state.is_failing, true)
+        {
+            tracing::warn!(resource = %stored.plural, %error, "the authorizer's watch failed; retrying");
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn list_and_watch(
+    authorization: &Authorization,
+    registry: &Registry,
+    stored: &StoredResource,
+    state: &mut SourceState,
+) -> Result<(), Status> {
+    let SourceState { keys: known, is_synced, is_failing } = state;
+    let listed = registry.watch_list(stored, None, Version::Any, Predicate::all()).await;
+    // What cannot be read gives no rights: they may have been taken away.
+    let objects = listed.as_ref().map_or(&[][..], |(objects, ..)| objects);
+    let kind = kind_of(&stored.plural);
+    let apply = |object: &Object| {
+        // Every request waits while the authorizer is written to, so the object is read before.
+        let tree = object.excerpt(Authorizer::reads(kind));
+        authorization.authorizer.write().apply(kind, &tree);
+    };
+    let present: HashSet<Arc<str>> = objects.iter().map(|object| object.key().clone()).collect();
+    for gone in known.difference(&present) {
+        let mut parts = gone.rsplit('/');
+        let (name, namespace) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        authorization.authorizer.write().remove(kind, if stored.namespaced { namespace } else { "" }, name);
+    }
+    *known = present;
+    blocking::run_if_large(objects.iter().map(|object| object.body().len()).sum(), || objects.iter().for_each(|object| apply(object)));
+    if std::mem::replace(is_synced, listed.is_ok()) != *is_synced {
+        let count = if *is_synced { AtomicUsize::fetch_add } else { AtomicUsize::fetch_sub };
+        count(&authorization.synced, 1, Ordering::Relaxed);
+    }
+    let mut watch = listed.map(|(.., watch)| watch)?;
+    if std::mem::take(is_failing) {
+        tracing::info!(resource = %stored.plural, "the authorizer's watch recovered");
+    }
+    loop {
+        for WatchEvent { kind: change, object } in watch.next().await?.events {
+            if change == ChangeKind::Deleted {
+                known.remove(object.key());
+                authorization.authorizer.write().remove(kind, object.namespace(), object.name());
+            } else {
+                known.insert(object.key().clone());
+                apply(&object);
+            }
+        }
+    }
+}
+
+fn kind_of(plural: &str) -> &'static str {
+    match plural {
+        "clusterroles" => "ClusterRole",
+        "clusterrolebindings" => "ClusterRoleBinding",
+        "roles" => "Role",
+        "rolebindings" => "RoleBinding",
+        "pods" => "Pod",
+        "persistentvolumes" => "PersistentVolume",
+        "persistentvolumeclaims" => "PersistentVolumeClaim",
+        "serviceaccounts" => "ServiceAccount",
+        "volumeattachments" => "VolumeAttachment",
+        "resourceslices" => "ResourceSlice",
+        "resourceclaims" => "ResourceClaim",
+        _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::testing::{TestApi, within};
+    use serde_json::json;
+    use tokio_util::sync::CancellationToken;
+    use tricorn_proto::etcdserverpb::PutRequest;
+
+    #[tokio::test]
+    async fn nothing_is_forbidden_until_the_rules_are_loaded() {
+        let api = TestApi::start().await;
+        let list = || http::Request::get("/api/v1/configmaps");
+        let reviews = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+        let review = json!({"spec": {"user": "eve", "resourceAttributes": {"verb": "list", "resource": "configmaps"}}});
+        for (is_ready, invalid_token, reviewed) in [(false, 503, 503), (true, 403, 201)] {
+            api.server.authorization.set_synced(is_ready);
+            let response = api.as_eve(list(), "").await;
+            assert_eq!((response.status().as_u16(), response.headers().contains_key("retry-after")), (invalid_token, !is_ready));
+            assert_eq!(api.as_eve(list().header("impersonate-user", "bob"), "").await.status(), invalid_token);
+            assert_eq!(api.post(reviews, &review).await.0, reviewed);
+            assert_eq!(api.request(list(), "").await.status(), 200, "system:masters needs no rule");
+        }
+        api.stop().await;
+    }
+
+    #[tokio::test]
+    async fn bindings_that_cannot_be_followed_give_no_rights() {
+        let (api, mut tasks) = (TestApi::start().await, Tasks::new(CancellationToken::new()));
+        let (rbac, metadata) = ("/apis/rbac.authorization.k8s.io/v1", json!({"name": "eve"}));
+        api.create(
+            &format!("{rbac}/clusterroles"),
+            &json!({"metadata": metadata, "rules": [{"verbs": ["get"], "nonResourceURLs": ["*"]}]}),
+        )
+        .await;
+        let (role, subjects) = (json!({"kind": "ClusterRole", "name": "eve"}), json!([{"kind": "User", "name": "eve"}]));
+        api.create(&format!("{rbac}/clusterrolebindings"), &json!({"metadata": metadata, "roleRef": role, "subjects": subjects})).await;
+        api.server.authorization.set_synced(false);
+        spawn(&api.server.authorization, &api.server.storage.registry, &mut tasks);
+        let wait_for = async |code: u16, is_ready: bool| {
+            while api.as_eve(http::Request::get("/version"), "").await.status() != code || api.server.authorization.is_synced() != is_ready
+            {
+                tokio::task::yield_now().await;
+            }
+        };
+        within(wait_for(200, true)).await;
+        let sealed =
+            PutRequest { key: "/registry/clusterrolebindings/a".into(), value: "k8s:enc:aesgcm:v1:new:".into(), ..PutRequest::default() };
+        api.server.storage.registry.store().put(sealed, None).await.unwrap();
+        within(wait_for(503, false)).await;
+        api.stop().await;
+    }
+}

@@ -1,0 +1,243 @@
+//! What every cluster has from its start: namespaces, roles, priority classes, flow schemas, APIServices, the Service `kubernetes` with all servers behind it, a Lease
+//! for each of them. Every server makes what is missing; making it twice does no harm.
+
+mod api_services;
+mod endpoints;
+mod identity;
+mod objects;
+mod obsolete;
+
+pub(crate) use endpoints::withdraw;
+
+use crate::context::RequestContext;
+use crate::flowcontrol::defaults;
+use crate::handlers::{ResourceHandler, RuntimeConfig, Target};
+use crate::object_meta;
+use crate::rest::WritePipeline;
+use crate::rest::options::{DeleteParameters, WriteParameters};
+use crate::rest::pipeline::Write;
+use crate::rest::verbs::delete_object;
+use crate::storage::Storage;
+use crate::tasks::Tasks;
+use futures::future::join_all;
+use serde_json::Value;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use tricorn_meta::{GroupVersionKind, Status, UserInfo};
+use tricorn_registry::Object;
+use tricorn_schema::catalog;
+
+/// Objects that are looked at or made at once. There are nearly two hundred, and a server is not ready before it has seen to them.
+const MAX_CONCURRENT_WRITES: usize = 16;
+
+/// Pause before what failed is tried again.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// How often objects of flow control that have been deleted or changed are put right.
+const FLOW_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The same for the system's namespaces and the Service `kubernetes`.
+const ESSENTIAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The settings that bootstrap objects depend on. All but `service_address` are fields of `ApiServerConfig`.
+pub(crate) struct BootstrapConfig {
+    pub name: String,
+    pub advertise_address: IpAddr,
+    pub advertise_port: u16,
+    /// The cluster IP of the `kubernetes` Service.
+    pub service_address: Ipv4Addr,
+    pub runtime_config: RuntimeConfig,
+}
+
+/// Creates and maintains the objects that every cluster has.
+pub(crate) struct Bootstrap {
+    storage: Arc<Storage>,
+    pipeline: Arc<WritePipeline>,
+    config: BootstrapConfig,
+    /// Cancelled at shutdown.
+    stop: CancellationToken,
+    is_ready: AtomicBool,
+}
+
+impl Bootstrap {
+    pub(crate) fn new(pipeline: Arc<WritePipeline>, config: BootstrapConfig, stop: CancellationToken) -> Self {
+        Self { storage: pipeline.storage.clone(), pipeline, config, stop, is_ready: AtomicBool::new(false) }
+    }
+
+    /// Whether the system namespaces exist and every other object has been tried once.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.is_ready.load(Ordering::Relaxed)
+    }
+
+    /// Starts the background tasks.
+    pub(crate) fn spawn(self: &Arc<Self>, tasks: &mut Tasks) {
+        tasks.spawn("bootstrap objects", self, ensure_all);
+        // Without its FlowSchema, a system component would compete with ordinary users.
+        tasks.spawn("flow control objects", self, |bootstrap| reconcile_periodically(bootstrap, defaults::all(), FLOW_INTERVAL));
+        tasks.spawn("essential objects", self, |bootstrap| {
+            reconcile_periodically(bootstrap.clone(), objects::essential(&bootstrap), ESSENTIAL_INTERVAL)
+        });
+        tasks.spawn("endpoint reconciler", self, endpoints::run);
+        tasks.spawn("APIService registration", self, api_services::run);
+        tasks.spawn("identity lease renewal", self, identity::renew_lease);
+        tasks.spawn("identity lease cleanup", self, identity::collect);
+    }
+}
+
+async fn ensure_all(bootstrap: Arc<Bootstrap>) {
+    let wanted = objects::all(&bootstrap);
+    let mut left: Vec<&Value> = wanted.iter().collect();
+    loop {
+        let (namespaces, rest) = left.into_iter().partition(|object| object["kind"] == "Namespace");
+        let mut failed = ensure_each(&bootstrap, namespaces).await;
+        let missing = !failed.is_empty();
+        failed.extend(ensure_each(&bootstrap, rest).await);
+        // A new cluster has all of them then. An older one serves without those that this release has brought: its store may be full.
+        if !missing {
+            bootstrap.is_ready.store(true, Ordering::Relaxed);
+        }
+        if failed.is_empty() {
+            tracing::info!(objects = wanted.len(), "all bootstrap objects are there");
+            if let Err(error) = obsolete::remove_all(&bootstrap).await {
+                tracing::debug!(%error, "what an earlier release made stays for now");
+            }
+            return;
+        }
+        left = failed;
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Makes objects that do not depend on each other; those that have failed.
+async fn ensure_each<'a>(bootstrap: &Bootstrap, objects: Vec<&'a Value>) -> Vec<&'a Value> {
+    let mut failed = Vec::new();
+    for some in objects.chunks(MAX_CONCURRENT_WRITES) {
+        for (object, made) in some.iter().zip(join_all(some.iter().map(|object| ensure(bootstrap, object, updated))).await) {
+            if let Err(error) = made {
+                tracing::debug!(kind = %object["kind"], name = %object["metadata"]["name"], %error, "a bootstrap object could not be made yet");
+                failed.push(*object);
+            }
+        }
+    }
+    failed
+}
+
+/// Puts these right again and again.
+async fn reconcile_periodically(bootstrap: Arc<Bootstrap>, objects: Vec<Value>, interval: Duration) {
+    loop {
+        tokio::time::sleep(interval).await;
+        reconcile(&bootstrap, &objects).await;
+    }
+}
+
+async fn reconcile(bootstrap: &Bootstrap, objects: &[Value]) {
+    for object in objects {
+        ensure_each(bootstrap, vec![object]).await;
+    }
+}
+
+/// The server itself as a user.
+fn context() -> RequestContext {
+    RequestContext::internal(UserInfo::new("system:apiserver", ["system:masters", "system:authenticated"]))
+}
+
+/// Where objects of the same built-in kind are served.
+fn handler_of(bootstrap: &Bootstrap, object: &Value) -> Result<Arc<ResourceHandler>, Status> {
+    let kind = GroupVersionKind::of(object);
+    let handler =
+        catalog().kind(&kind).and_then(|resource| bootstrap.storage.handler(&resource.group, &resource.version, &resource.plural));
+    handler.ok_or_else(|| Status::internal(format_args!("{kind} is not served")))
+}
+
+/// Makes an object, or brings the one that is there up to date. `updated` is shown both, and says what that is to be unless it stays as it is.
+async fn ensure(
+    bootstrap: &Bootstrap,
+    wanted: &Value,
+    updated: impl Fn(&Value, &Value) -> Option<Value> + Send + Sync,
+) -> Result<(), Status> {
+    let (handler, context) = (handler_of(bootstrap, wanted)?, &context());
+    let text = |field: &str| object_meta::text(wanted, field).to_owned();
+    let (namespace, name) = (text("namespace"), text("name"));
+    let target = Target { handler: &handler, subresource: "", namespace: &namespace, name: &name };
+    let parameters = WriteParameters::internal();
+    let write = Write::new(context, target, &parameters);
+    match bootstrap.storage.registry.read(&handler.stored, &namespace, &name).await {
+        Ok(existing) => {
+            if updated(existing.value(), wanted).is_none() {
+                return Ok(());
+            }
+            bootstrap.pipeline.update_object(write, |old: &Object| Ok(updated(old.value(), wanted))).await.map(|_| ())
+        }
+        Err(err) if err.is_not_found() => match bootstrap.pipeline.create_object(write, wanted.clone()).await {
+            Err(err) if !err.is_already_exists() => Err(err),
+            _ => Ok(()),
+        },
+        Err(err) => Err(err),
+    }
+}
+
+/// For [`make`]: these fields are as they are wanted, and all others stay.
+fn fields(names: &[&str]) -> impl Fn(&Value, &Value) -> Option<Value> {
+    |existing, wanted| {
+        let mut next = existing.clone();
+        names.iter().for_each(|name| next[*name] = wanted[*name].clone());
+        (next != *existing).then_some(next)
+    }
+}
+
+/// Deletes an object, unless it has changed since it was read.
+async fn remove(bootstrap: &Bootstrap, object: &Object) -> Result<(), Status> {
+    let handler = handler_of(bootstrap, object.value())?;
+    let target = Target { handler: &handler, subresource: "", namespace: object.namespace(), name: object.name() };
+    let parameters = DeleteParameters { resource_version: Some(object.revision().to_string()), ..DeleteParameters::default() };
+    match delete_object(&bootstrap.pipeline, &context(), target, &parameters).await {
+        Err(err) if !matches!(err.code(), 404 | 409) => Err(err),
+        _ => Ok(()),
+    }
+}
+
+/// The object that is there with what it lacks; `None` if it lacks nothing, or is left as it is.
+fn updated(existing: &Value, wanted: &Value) -> Option<Value> {
+    if defaults::is_flow_control_object(wanted) {
+        return defaults::update(existing, wanted);
+    }
+    let is_role = GroupVersionKind::of(wanted).group == "rbac.authorization.k8s.io";
+    let next = tricorn_authz::reconcile(existing, wanted).filter(|_| is_role)?;
+    Some(next).filter(|next| next["roleRef"] == existing["roleRef"])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flowcontrol;
+    use crate::testing::TestApi;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn flow_schemas_that_were_deleted_or_changed_are_put_right() {
+        let api = TestApi::start().await;
+        reconcile(&api.server.bootstrap, &defaults::all()).await;
+        let [deleted, changed] = ["probes", "system-nodes"].map(|name| format!("/apis/{}/v1/flowschemas/{name}", flowcontrol::GROUP));
+        assert_eq!(api.delete(&deleted).await.0, 200);
+        assert_eq!(api.patch(&changed, &json!({"spec": {"matchingPrecedence": 7}})).await.0, 200);
+        reconcile(&api.server.bootstrap, &defaults::all()).await;
+        for (path, precedence) in [(deleted, 2), (changed, 500)] {
+            assert_eq!(api.get(&path, "").await.1["spec"]["matchingPrecedence"], precedence, "{path}");
+        }
+        api.stop().await;
+    }
+
+    #[tokio::test]
+    async fn what_no_cluster_can_do_without_comes_back() {
+        let api = TestApi::start().await;
+        for _ in 0..2 {
+            reconcile(&api.server.bootstrap, &objects::essential(&api.server.bootstrap)).await;
+            assert_eq!(api.get("/api/v1/namespaces/kube-node-lease", "").await.0, 200);
+            assert_eq!(api.delete("/api/v1/namespaces/default/services/kubernetes").await.0, 200);
+        }
+        api.stop().await;
+    }
+}

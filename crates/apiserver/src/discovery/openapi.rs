@@ -1,0 +1,265 @@
+//! `/openapi/v2` and `/openapi/v3`: what `kubectl explain` reads, and where clients look up what a request may say.
+
+use super::{hash, with_etag};
+use crate::blocking;
+use crate::codec::respond::CachedBody;
+use crate::codec::{media, respond};
+use crate::context::RequestContext;
+use crate::handlers::{HandlerTable, ResourceHandler};
+use crate::http::HandlerResult;
+use crate::storage::Storage;
+use axum::body::Body;
+use http::header::{ACCEPT, CACHE_CONTROL, HeaderValue, LOCATION, VARY};
+use http::{Response, StatusCode};
+use parking_lot::Mutex;
+use serde_json::{Map, Value, json};
+use std::fmt::Write;
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
+use tokio::sync::Semaphore;
+use tricorn_meta::Status;
+use tricorn_schema::{openapi, openapi_proto};
+
+/// What the documents are called in protobuf: first as answers are, then as older clients ask for them.
+const PROTOBUF_V2: [&str; 2] =
+    ["application/com.github.proto-openapi.spec.v2.v1.0+protobuf", "application/com.github.proto-openapi.spec.v2@v1.0+protobuf"];
+const PROTOBUF_V3: [&str; 2] =
+    ["application/com.github.proto-openapi.spec.v3.v1.0+protobuf", "application/com.github.proto-openapi.spec.v3@v1.0+protobuf"];
+/// For how long clients may keep a document whose address changes with it: a year, which is as long as there is.
+const CACHE_IMMUTABLE: &str = "public, immutable, max-age=31536000";
+
+/// All definitions, once; they are asked for rarely.
+static DEFINITIONS: LazyLock<Map<String, Value>> = LazyLock::new(openapi::described_definitions);
+
+/// Changes with the built-in types, and with the way in which documents are written, of which one is enough to tell.
+static BUILTIN_HASH: LazyLock<String> = LazyLock::new(|| {
+    let one = openapi::v3("api/v1", &DEFINITIONS, tricorn_schema::catalog().resources(), &[]);
+    let text = format!("{one}{}", serde_json::to_string(&*DEFINITIONS).unwrap_or_default());
+    hash(&[text.as_bytes(), &openapi_proto::encode_v3(&one)].concat())
+});
+
+/// The v2 document of everything that is served. Each of its forms is written for the first who asks for it, and kept.
+#[derive(Default)]
+struct V2Document {
+    /// The text, and the tag of both forms.
+    text: OnceLock<(CachedBody, String)>,
+    protobuf: OnceLock<CachedBody>,
+}
+
+impl V2Document {
+    fn text(&self, handlers: &HandlerTable) -> &(CachedBody, String) {
+        self.text.get_or_init(|| {
+            let text = build_v2(handlers).to_string();
+            let tag = hash(text.as_bytes());
+            (CachedBody::new(text.into()), tag)
+        })
+    }
+
+    fn protobuf(&self, handlers: &HandlerTable) -> &CachedBody {
+        self.protobuf.get_or_init(|| CachedBody::new(openapi_proto::encode(&build_v2(handlers)).into()))
+    }
+}
+
+fn build_v2(handlers: &HandlerTable) -> Value {
+    let mut definitions = DEFINITIONS.clone();
+    for off in tricorn_schema::catalog().resources().filter(|one| handlers.get(&one.group, &one.version, &one.plural).is_none()) {
+        definitions.retain(|name, _| !name.starts_with(&off.definition));
+    }
+    let customs: Vec<_> = handlers.all().iter().filter_map(|handler| handler.published()).collect();
+    openapi::v2(&definitions, handlers.resources(), &customs)
+}
+
+/// Whether a path is one of these documents'.
+pub(crate) fn is_document(path: &str) -> bool {
+    matches!(path.trim_end_matches('/'), "/openapi/v2" | "/openapi/v3") || path.starts_with("/openapi/v3/")
+}
+
+/// Serves the OpenAPI documents.
+#[derive(Default)]
+pub(crate) struct OpenApi {
+    /// The v2 document, and the handler table that it describes.
+    v2: Mutex<(Weak<HandlerTable>, Arc<V2Document>)>,
+}
+
+impl OpenApi {
+    /// With hundreds of CRDs, generating a document takes seconds, so at most two are generated at a time.
+    pub(crate) async fn serve(&self, storage: &Storage, context: &RequestContext) -> HandlerResult {
+        static GENERATORS: Semaphore = Semaphore::const_new(2);
+        let _permit = GENERATORS.acquire().await.map_err(Status::internal)?;
+        let handlers = storage.handlers.load_full();
+        blocking::run(|| match context.info.path.starts_with("/openapi/v2") {
+            true => v2(&self.v2_document(&handlers), &handlers, context),
+            false => v3(&handlers, context),
+        })
+    }
+
+    fn v2_document(&self, handlers: &Arc<HandlerTable>) -> Arc<V2Document> {
+        let mut cached = self.v2.lock();
+        if cached.0.as_ptr() != Arc::as_ptr(handlers) {
+            *cached = (Arc::downgrade(handlers), Arc::default());
+        }
+        cached.1.clone()
+    }
+}
+
+fn v2(document: &V2Document, handlers: &HandlerTable, context: &RequestContext) -> HandlerResult {
+    let form = form(context.header(ACCEPT), PROTOBUF_V2)?;
+    let (text, tag) = document.text(handlers);
+    with_etag(context, tag, || {
+        let cached = if form == media::JSON { text } else { document.protobuf(handlers) };
+        Ok(cached.respond(context, StatusCode::OK, form))
+    })
+}
+
+fn v3(handlers: &HandlerTable, context: &RequestContext) -> HandlerResult {
+    let roots = openapi::v3_roots(handlers.resources());
+    let root = context.info.path.trim_start_matches("/openapi/v3").trim_matches('/');
+    if root.is_empty() {
+        let url = |root| json!({"serverRelativeURL": address(root, &document_hash(handlers, root))});
+        let paths: Value = roots.iter().map(|root| (root, url(root))).collect();
+        // It is JSON whatever the client would like.
+        let text = serde_json::to_vec(&json!({"paths": paths})).map_err(Status::internal)?;
+        return with_etag(context, &hash(&text), || Ok(respond::bytes(context, StatusCode::OK, media::JSON, text.into())));
+    }
+    if !roots.contains(root) {
+        return Err(Status::path_not_found());
+    }
+    let form = form(context.header(ACCEPT), PROTOBUF_V3)?;
+    let (requested, current) = (context.query.get("hash"), document_hash(handlers, root));
+    if requested.is_some_and(|requested| requested != current) {
+        let moved = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(LOCATION, address(root, &current));
+        return moved.header(VARY, "Accept").body(Body::empty()).map_err(Status::internal);
+    }
+    let mut response = with_etag(context, &current, || {
+        let customs: Vec<_> = under(handlers, root).filter_map(ResourceHandler::published).collect();
+        let document = openapi::v3(root, &DEFINITIONS, handlers.resources(), &customs);
+        let body = if form == media::JSON { document.to_string().into_bytes() } else { openapi_proto::encode_v3(&document) };
+        Ok(respond::bytes(context, StatusCode::OK, form, body.into()))
+    })?;
+    if requested.is_some() {
+        // Another document would have another address.
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static(CACHE_IMMUTABLE));
+    }
+    Ok(response)
+}
+
+/// The form that a client likes best of a document's two, JSON and protobuf, by the name that the answer has.
+fn form(accept: &str, protobuf: [&'static str; 2]) -> Result<&'static str, Status> {
+    let preferred = media::clauses(accept).find_map(|clause| match clause.media {
+        "" | "*/*" | "application/*" | media::JSON => Some(media::JSON),
+        name => protobuf.contains(&name).then_some(protobuf[0]),
+    });
+    preferred.ok_or_else(|| Status::not_acceptable(&[media::JSON, protobuf[0]]))
+}
+
+/// Where a document is that will never be another.
+fn address(root: &str, hash: &str) -> String {
+    format!("/openapi/v3/{root}?hash={hash}")
+}
+
+/// Changes whenever the v3 document of `root` does.
+pub(crate) fn document_hash(handlers: &HandlerTable, root: &str) -> String {
+    let mut text = BUILTIN_HASH.clone();
+    for handler in under(handlers, root) {
+        let _ = write!(text, "{:?}{:?}", handler.resource, handler.custom_kind().map(|kind| (kind.hash(), &kind.list_kind)));
+    }
+    hash(text.as_bytes())
+}
+
+fn under<'a>(handlers: &'a HandlerTable, root: &'a str) -> impl Iterator<Item = &'a ResourceHandler> {
+    handlers.all().iter().map(AsRef::as_ref).filter(move |one: &&ResourceHandler| openapi::is_under(root, &one.resource))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::testing::{TestApi, within};
+    use http::Request;
+    use http::header::{ACCEPT_ENCODING, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
+    use http_body_util::BodyExt;
+
+    const APPS: &str = "/openapi/v3/apis/apps/v1";
+
+    async fn current(api: &TestApi) -> String {
+        let (_, index) = api.get("/openapi/v3", "").await;
+        index["paths"]["apis/apps/v1"]["serverRelativeURL"].as_str().unwrap().to_owned()
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_schema_that_is_asked_for_by_its_hash_is_kept_for_good() {
+        let api = TestApi::start().await;
+        let current = &*current(&api).await;
+        for (url, code, cached, moved) in [
+            (current, 200, CACHE_IMMUTABLE, None),
+            (APPS, 200, "no-cache, private", None),
+            (&format!("{APPS}?hash=0"), 301, "no-cache, private", Some(current)),
+        ] {
+            let response = api.request(Request::get(url), Body::empty()).await;
+            let header = |name| response.headers().get(name).map(|value: &HeaderValue| value.to_str().unwrap());
+            assert_eq!((response.status().as_u16(), header(CACHE_CONTROL), header(LOCATION)), (code, Some(cached), moved), "{url}");
+        }
+        api.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_schema_comes_in_the_form_that_is_asked_for() {
+        const BOTH: &str = "text/html, application/com.github.proto-openapi.spec.v3.v1.0+protobuf, application/json";
+        const RATHER_JSON: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf;q=0.5, application/json";
+        let api = TestApi::start().await;
+        let ([two, old_two], [three, old_three]) = (PROTOBUF_V2, PROTOBUF_V3);
+        for (path, accept, code, form, begins) in [
+            ("/openapi/v2", media::JSON, 200, media::JSON, b"{\""),
+            ("/openapi/v2", two, 200, two, b"\x0a\x03"),
+            ("/openapi/v2", old_two, 200, two, b"\x0a\x03"),
+            ("/openapi/v2", "text/html", 406, media::JSON, b"{\""),
+            (APPS, "", 200, media::JSON, b"{\""),
+            (APPS, "*/*", 200, media::JSON, b"{\""),
+            (APPS, three, 200, three, b"\x0a\x05"),
+            (APPS, old_three, 200, three, b"\x0a\x05"),
+            (APPS, BOTH, 200, three, b"\x0a\x05"),
+            (APPS, RATHER_JSON, 200, media::JSON, b"{\""),
+            (APPS, two, 406, media::JSON, b"{\""),
+        ] {
+            let response = api.request(Request::get(path).header(ACCEPT, accept), Body::empty()).await;
+            assert_eq!((response.status().as_u16(), response.headers()[CONTENT_TYPE].to_str().unwrap()), (code, form), "{path}: {accept}");
+            let bytes = within(response.into_body().collect()).await.unwrap().to_bytes();
+            assert!(bytes.starts_with(begins), "{path}: {accept}");
+        }
+        api.stop().await;
+    }
+
+    /// To write it takes many times longer than to send it.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_schema_of_everything_is_written_once() {
+        let api = TestApi::start().await;
+        let ask = async |accept: &str, coding: &str| {
+            let request = Request::get("/openapi/v2").header(ACCEPT, accept).header(ACCEPT_ENCODING, coding);
+            within(api.request(request, Body::empty()).await.into_body().collect()).await.unwrap().to_bytes()
+        };
+        for accept in [media::JSON, PROTOBUF_V2[0]] {
+            for coding in ["", "gzip"] {
+                // Both are there: what lies in the same place is the same.
+                let (one, other) = (ask(accept, coding).await, ask(accept, coding).await);
+                assert!(!one.is_empty() && one.as_ptr() == other.as_ptr(), "{accept} {coding}");
+                assert_eq!(one.starts_with(&[0x1f, 0x8b]), coding == "gzip", "{accept}");
+            }
+        }
+        api.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_hash_is_the_tag_of_every_form() {
+        let api = TestApi::start().await;
+        let current = current(&api).await;
+        let tag = format!("\"{}\"", current.split_once("?hash=").unwrap().1);
+        for accept in [media::JSON, PROTOBUF_V3[0]] {
+            for (known, code) in [("\"another\"", 200), (&*tag, 304), (&*format!("\"another\", W/{tag}"), 304)] {
+                let request = Request::get(&current).header(ACCEPT, accept).header(IF_NONE_MATCH, known);
+                let response = api.request(request, Body::empty()).await;
+                let header = |name: http::HeaderName| response.headers()[name].to_str().unwrap();
+                assert_eq!((response.status().as_u16(), header(ETAG), header(VARY)), (code, &*tag, "Accept"), "{accept}: {known}");
+            }
+        }
+        api.stop().await;
+    }
+}

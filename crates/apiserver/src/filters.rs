@@ -1,0 +1,7 @@
+//! Stages of the filter chain that need no module of their own. `server::chain` puts them in order with authentication, audit and authorization.
+
+pub(crate) mod cors;
+pub(crate) mod impersonation;
+pub(crate) mod limits;
+pub(crate) mod timeout;
+pub(crate) mod warning_headers;

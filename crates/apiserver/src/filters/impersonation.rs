@@ -1,0 +1,102 @@
+//! Acting as somebody else, where one may.
+
+use crate::auth::Authorization;
+use crate::auth::authentication::split_service_account_name;
+use crate::context::RequestContext;
+use http::{HeaderMap, HeaderValue};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tricorn_authz::Attributes;
+use tricorn_meta::{Status, UserInfo};
+
+const GROUP: &str = "impersonate-group";
+const EXTRA_PREFIX: &str = "impersonate-extra-";
+
+/// The user that the request wants to be, if the one it comes from may be that user; `None`: it wants to be nobody else.
+pub(crate) fn impersonated(authorization: &Authorization, context: &RequestContext) -> Result<Option<Arc<UserInfo>>, Status> {
+    let Some(requested) = requested(&context.headers)? else { return Ok(None) };
+    let allowed = |group: &str, resource: &str, namespace: &str, subresource: &str, name: &str| {
+        let attributes = Attributes { namespace, subresource, name, ..Attributes::resource(&context.user, "impersonate", group, resource) };
+        let decision = authorization.authorize(&attributes)?;
+        if decision.allowed() { Ok(()) } else { Err(attributes.forbidden(decision.reason())) }
+    };
+    match split_service_account_name(&requested.name) {
+        Some((namespace, name)) => allowed("", "serviceaccounts", namespace, "", name)?,
+        None => allowed("", "users", "", "", &requested.name)?,
+    }
+    for group in &requested.groups {
+        allowed("", "groups", "", "", group)?;
+    }
+    if !requested.uid.is_empty() {
+        allowed("authentication.k8s.io", "uids", "", "", &requested.uid)?;
+    }
+    for (key, values) in &requested.extra {
+        for value in values {
+            allowed("authentication.k8s.io", "userextras", "", key, value)?;
+        }
+    }
+    Ok(Some(Arc::new(with_implied_groups(requested))))
+}
+
+fn requested(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
+    let one = |name: &str| headers.get(name).map(|value| text(name, value)).transpose().map(Option::unwrap_or_default);
+    let groups: Vec<String> = headers.get_all(GROUP).iter().map(|value| text(GROUP, value)).collect::<Result<_, _>>()?;
+    let mut extra = BTreeMap::<String, Vec<String>>::new();
+    for (name, value) in headers {
+        if let Some(key) = name.as_str().strip_prefix(EXTRA_PREFIX) {
+            let key = percent_encoding::percent_decode_str(key).decode_utf8_lossy().into_owned();
+            extra.entry(key).or_default().push(text(name.as_str(), value)?);
+        }
+    }
+    let (name, uid) = (one("impersonate-user")?, one("impersonate-uid")?);
+    if name.is_empty() {
+        if groups.is_empty() && extra.is_empty() && uid.is_empty() {
+            return Ok(None);
+        }
+        return Err(Status::bad_request("requested impersonation of groups, uid or extra without impersonating a user"));
+    }
+    Ok(Some(UserInfo { name, uid, groups, extra }))
+}
+
+/// What a header says. One that is not understood must not be left out: the request would be made with all that its sender may do.
+fn text(name: &str, value: &HeaderValue) -> Result<String, Status> {
+    String::from_utf8(value.as_bytes().to_vec()).map_err(|_| Status::bad_request(format!("the header {name} is not UTF-8")))
+}
+
+/// Adds the groups that a real login would have brought.
+fn with_implied_groups(mut user: UserInfo) -> UserInfo {
+    if user.groups.is_empty()
+        && let Some((namespace, name)) = split_service_account_name(&user.name)
+    {
+        user.groups = UserInfo::service_account(namespace, name).groups;
+    }
+    // Who says that somebody has not logged in wants to see what they may do then.
+    let is_unknown = user.name == "system:anonymous" || user.in_group("system:unauthenticated");
+    let group = if is_unknown { "system:unauthenticated" } else { "system:authenticated" };
+    if !user.in_group(group) {
+        user.groups.push(group.to_owned());
+    }
+    user
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use http::header::HeaderName;
+
+    /// They were left out, and who sent them stayed who they were.
+    #[test]
+    fn headers_beyond_ascii_count() {
+        for name in ["impersonate-user", "impersonate-uid", GROUP, "impersonate-extra-team"] {
+            let with = |value: &[u8]| {
+                let mut headers = HeaderMap::from_iter([(HeaderName::from_static("impersonate-user"), HeaderValue::from_static("eve"))]);
+                headers.insert(HeaderName::from_static(name), HeaderValue::from_bytes(value).unwrap());
+                requested(&headers)
+            };
+            let UserInfo { name: user, uid, groups, extra } = with("zoë".as_bytes()).unwrap().unwrap();
+            assert!([user, uid].iter().chain(&groups).chain(extra.values().flatten()).any(|text| text == "zoë"), "{name}");
+            assert_eq!(with(b"\xff").unwrap_err().code(), 400, "{name}");
+        }
+    }
+}

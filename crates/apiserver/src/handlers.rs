@@ -1,0 +1,160 @@
+//! A resource in one served version: what the handlers know of a kind. Everything here is data; built-in and custom resources differ in where it came from.
+
+pub(crate) mod conversion;
+pub(crate) mod custom;
+mod fields;
+mod pod_subresources;
+mod runtime_config;
+mod strategy;
+mod table;
+mod target;
+mod versions;
+pub(crate) mod warnings;
+
+pub use runtime_config::RuntimeConfig;
+pub(crate) use table::{HandlerTable, preference};
+pub(crate) use target::Target;
+
+use custom::{CustomKind, VERBS};
+use serde_json::Value;
+use std::sync::Arc;
+use tricorn_meta::{GroupVersionKind, GroupVersionResource, Timestamp, gvk};
+use tricorn_registry::StoredResource;
+use tricorn_schema::{Node, Resource};
+
+/// Where the replicas of a kind are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ScalePaths {
+    pub spec_replicas: Vec<String>,
+    pub status_replicas: Vec<String>,
+    pub selector: Option<Vec<String>>,
+}
+
+/// Where the kind's schema is.
+enum Source {
+    Builtin(Node<'static>),
+    Custom(Arc<CustomKind>),
+}
+
+/// A resource in one served version.
+pub(crate) struct ResourceHandler {
+    pub group: String,
+    pub version: String,
+    pub kind: String,
+    pub plural: String,
+    pub namespaced: bool,
+    pub resource: Resource,
+    pub stored: StoredResource,
+    source: Source,
+}
+
+impl ResourceHandler {
+    fn builtin(resource: &Resource) -> Option<Self> {
+        let stored = StoredResource::builtin(&resource.group, &resource.plural, resource.namespaced);
+        Some(Self::new(resource.clone(), stored, Source::Builtin(resource.schema()?)))
+    }
+
+    /// A version of a custom resource.
+    pub(crate) fn custom(resource: Resource, kind: Arc<CustomKind>) -> Self {
+        let stored = StoredResource::custom(&resource.group, &resource.plural, resource.namespaced);
+        Self::new(resource, stored, Source::Custom(kind))
+    }
+
+    fn new(resource: Resource, stored: StoredResource, source: Source) -> Self {
+        Self {
+            group: resource.group.clone(),
+            version: resource.version.clone(),
+            kind: resource.kind.clone(),
+            plural: resource.plural.clone(),
+            namespaced: resource.namespaced,
+            resource,
+            stored,
+            source,
+        }
+    }
+
+    pub(crate) fn api_version(&self) -> String {
+        gvk::join_api_version(&self.group, &self.version)
+    }
+
+    pub(crate) fn gvk(&self) -> GroupVersionKind {
+        self.resource.gvk()
+    }
+
+    pub(crate) fn gvr(&self) -> GroupVersionResource {
+        GroupVersionResource::new(&*self.group, &*self.version, &*self.plural)
+    }
+
+    pub(crate) fn list_kind(&self) -> String {
+        match &self.source {
+            Source::Builtin(_) => format!("{}List", self.kind),
+            Source::Custom(kind) => kind.list_kind.clone(),
+        }
+    }
+
+    pub(crate) fn is_builtin(&self) -> bool {
+        matches!(self.source, Source::Builtin(_))
+    }
+
+    /// Whether it is this resource, in whichever version.
+    pub(crate) fn is(&self, group: &str, plural: &str) -> bool {
+        self.group == group && self.plural == plural
+    }
+
+    /// The custom kind that it is a version of.
+    pub(crate) fn custom_kind(&self) -> Option<&CustomKind> {
+        match &self.source {
+            Source::Builtin(_) => None,
+            Source::Custom(kind) => Some(kind),
+        }
+    }
+
+    /// Whether objects are served by this verb, whatever discovery says.
+    pub(crate) fn has_verb(&self, verb: &str) -> bool {
+        if self.is_builtin() { self.resource.has_verb(verb) } else { VERBS.contains(&verb) }
+    }
+
+    pub(crate) fn has_subresource(&self, name: &str) -> bool {
+        self.resource.subresource(name).is_some()
+    }
+
+    pub(crate) fn has_status(&self) -> bool {
+        self.has_subresource("status")
+    }
+
+    /// The schema of the objects.
+    pub(crate) fn node(&self) -> Node<'_> {
+        match &self.source {
+            Source::Builtin(node) => *node,
+            Source::Custom(kind) => kind.node(),
+        }
+    }
+
+    /// What OpenAPI says of it is made of this, if it is a custom kind.
+    pub(crate) fn published(&self) -> Option<tricorn_schema::openapi::Custom<'_>> {
+        self.custom_kind().map(CustomKind::published)
+    }
+
+    /// The objects as a meta.k8s.io/v1 Table, without the objects in its rows.
+    pub(crate) fn table(&self, objects: &[&Value], now: Timestamp) -> Value {
+        match &self.source {
+            Source::Builtin(_) => tricorn_schema::columns::table(&self.group, &self.kind, objects, now),
+            Source::Custom(kind) => kind.table(objects, now),
+        }
+    }
+
+    pub(crate) fn scale_paths(&self) -> Option<ScalePaths> {
+        match &self.source {
+            Source::Custom(kind) => kind.scale.clone(),
+            Source::Builtin(_) if self.has_subresource("scale") => {
+                let path = |text: &str| text.split('.').map(str::to_owned).collect::<Vec<_>>();
+                Some(ScalePaths {
+                    spec_replicas: path("spec.replicas"),
+                    status_replicas: path("status.replicas"),
+                    selector: Some(path("spec.selector")),
+                })
+            }
+            Source::Builtin(_) => None,
+        }
+    }
+}

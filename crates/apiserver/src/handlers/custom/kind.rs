@@ -1,0 +1,492 @@
+//! One version of one custom kind.
+
+use super::columns;
+use super::schemas::Schema;
+use crate::handlers::{HandlerTable, ResourceHandler, ScalePaths, preference};
+use crate::object_meta;
+use serde_json::Value;
+use std::sync::Arc;
+use tricorn_meta::json::printed;
+use tricorn_meta::{FieldError, GroupVersionKind, Timestamp, gvk};
+use tricorn_registry::Object;
+use tricorn_schema::openapi::Custom;
+use tricorn_schema::{Node, Resource, Subresource, custom, kinds, normalize_metadata, prune, prune_unknown};
+
+/// Ends the watches of a CRD's handlers when those are replaced. It holds 0 until the CRD's spec changes or the CRD is deleted, and then
+/// the last revision that the old handlers may serve.
+pub(crate) type RetirementSignal = tokio::sync::watch::Sender<i64>;
+
+/// What can be done with custom objects.
+pub(crate) const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
+
+/// One version of one custom kind.
+pub(crate) struct CustomKind {
+    schema: Arc<Schema>,
+    /// Those of all versions, served or not.
+    schemas: Arc<[Arc<Schema>]>,
+    /// Whether versions differ in what they know. Where a webhook converts, which nobody asks here, each keeps what the others have.
+    prunes: bool,
+    /// The revision of the definition: what was written later was held to it.
+    pub since: i64,
+    pub retirement: RetirementSignal,
+    pub list_kind: String,
+    pub scale: Option<ScalePaths>,
+    /// Fields that objects may be selected by, each with a name that no other spec or version has for it: they may fill in something else.
+    pub selectable: Vec<(String, String)>,
+    /// What clients are told who still use this version, where it is going away.
+    pub deprecation: Option<String>,
+    columns: Vec<columns::Column>,
+}
+
+impl CustomKind {
+    pub(crate) fn node(&self) -> Node<'_> {
+        self.schema.node()
+    }
+
+    /// The type of another version, served or not.
+    pub(crate) fn node_in(&self, api_version: &str) -> Option<Node<'_>> {
+        let is_of_group = gvk::split_api_version(api_version).0 == self.schema.resource.group;
+        self.schemas.iter().find(|schema| is_of_group && schema.is_of(api_version)).map(|schema| schema.node())
+    }
+
+    /// What OpenAPI says of it is made of this.
+    pub(crate) fn published(&self) -> Custom<'_> {
+        Custom { resource: &self.schema.resource, list_kind: &self.list_kind, version: self.schema.version() }
+    }
+
+    /// Changes when the type does.
+    pub(crate) fn hash(&self) -> &str {
+        self.schema.hash()
+    }
+
+    /// Makes of an object, which may have been stored for another version or under an older schema, one that could be written now. `is_own`: it was stored
+    /// for this version. Its defaults are those of the version that it was stored for, whichever is read.
+    pub(crate) fn apply_current_schema(&self, value: &mut Value, is_own: bool) {
+        let is_current = is_own && object_meta::text(value, "resourceVersion").parse::<i64>().is_ok_and(|revision| revision > self.since);
+        if let Some(schema) = self.defaults_of(object_meta::api_version(value)) {
+            custom::default(schema, value);
+        }
+        if self.prunes && !is_current {
+            prune(self.node(), value);
+        }
+    }
+
+    /// Takes out what an apply has put into an object that has no fields by the schema: the merge lets that through.
+    pub(crate) fn prune_applied(&self, value: &mut Value) {
+        if self.prunes {
+            prune_unknown(self.node(), value);
+        }
+    }
+
+    /// Leaves of an object what the version knows in which it is stored.
+    pub(crate) fn prune_for_storage(&self, value: &mut Value) {
+        if let Some(stored) = self.schemas.iter().find(|schema| self.prunes && schema.version()["storage"] == true) {
+            prune(stored.node(), value);
+        }
+    }
+
+    /// Whether a stored object of this version has anything that the schema does not know by now.
+    pub(crate) fn has_unknown(&self, object: &Object) -> bool {
+        let schema = self.schema.written();
+        let keeps = schema.is_null() || schema["x-kubernetes-preserve-unknown-fields"] == true;
+        let is_known = |(name, field): (&String, &Value)| {
+            let own = matches!(name.as_str(), "apiVersion" | "kind" | "metadata");
+            own || schema["properties"].get(name).map_or(keeps, |property| custom::is_pruned(property, field))
+        };
+        self.prunes && object.revision() <= self.since && !object.value().as_object().into_iter().flatten().all(is_known)
+    }
+
+    pub(crate) fn default(&self, value: &mut Value) {
+        normalize_metadata(value);
+        custom::default(self.schema.written(), value);
+    }
+
+    /// Whether a stored object lacks what the schema of its version has defaults for by now.
+    pub(crate) fn lacks_defaults(&self, object: &Object) -> bool {
+        // Most have none, and are served without being read.
+        self.defaults_of(object.api_version()).is_some_and(|schema| !custom::is_defaulted(schema, object.value()))
+    }
+
+    /// The schema of a version, if it has defaults.
+    fn defaults_of(&self, api_version: &str) -> Option<&Value> {
+        self.schemas.iter().find(|schema| schema.is_of(api_version) && schema.has_defaults()).map(|schema| schema.written())
+    }
+
+    /// Whether [`Self::validate`] is known to make no large machines.
+    pub(crate) fn is_without_large_patterns(&self) -> bool {
+        self.schema.is_without_large_patterns()
+    }
+
+    /// What is wrong with an object that was `old` before, if it was anything.
+    pub(crate) fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+        let Resource { group, kind, namespaced, .. } = &self.schema.resource;
+        let mut errors = match old {
+            None => kinds::validate_create(group, kind, *namespaced, new),
+            Some(old) => kinds::validate_update(group, kind, new, old, None),
+        };
+        self.schema.check(new, old, &mut errors);
+        // What a Scale is made of has to fit into one.
+        let at = |path: &Vec<String>| (format!(".{}", path.join(".")), path.iter().fold(new, |at, field| &at[field]));
+        for (path, replicas) in self.scale.iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas]).map(at) {
+            let words = match replicas.as_i64() {
+                Some(..0) => "should be a non-negative integer".to_owned(),
+                Some(0x8000_0000..) => "should be less than or equal to 2147483647".to_owned(),
+                None if !replicas.is_null() => format!("{path} accessor error: {}, expected int64", describe_type(replicas)),
+                _ => continue,
+            };
+            errors.push(FieldError::invalid(&path.as_str().into(), replicas.as_i64().unwrap_or(0), words));
+        }
+        if let Some((path, selector)) = self.scale.as_ref().and_then(|scale| scale.selector.as_ref()).map(at)
+            && !matches!(selector, Value::Null | Value::String(_))
+        {
+            errors.push(FieldError::invalid(
+                &path.as_str().into(),
+                "",
+                format!("{path} accessor error: {}, expected string", describe_type(selector)),
+            ));
+        }
+        errors
+    }
+
+    pub(crate) fn table(&self, objects: &[&Value], now: Timestamp) -> Value {
+        columns::table(&self.columns, objects, now)
+    }
+}
+
+/// What a value is, by the name that its type has in Go.
+fn describe_type(value: &Value) -> String {
+    let name = match value {
+        Value::String(_) => "string",
+        Value::Bool(_) => "bool",
+        Value::Array(_) => "[]interface {}",
+        Value::Object(_) => "map[string]interface {}",
+        _ if value.is_i64() => "int64",
+        _ => "float64",
+    };
+    format!("{} is of the type {name}", printed(value))
+}
+
+/// The endpoints of a CustomResourceDefinition: one a served version.
+pub(crate) fn handlers(crd: &Arc<Value>, retirement: &RetirementSignal) -> Vec<Arc<ResourceHandler>> {
+    versions(crd, retirement, |version| version["served"] == true)
+}
+
+/// The version that objects are stored in, whether it is served or not. None where built-in objects lie in the place of those of the definition.
+pub(crate) fn stored_handler(served: &HandlerTable, crd: &Object) -> Option<Arc<ResourceHandler>> {
+    let stored = versions(&crd.shared(), &RetirementSignal::default(), |version| version["storage"] == true).pop();
+    stored.filter(|handler| !served.any_version(&handler.group, &handler.plural).is_some_and(|served| served.is_builtin()))
+}
+
+fn words(value: &Value) -> Vec<String> {
+    value.as_array().into_iter().flatten().filter_map(|word| word.as_str().map(str::to_owned)).collect()
+}
+
+/// The names that a definition has. Until somebody has looked at them they are those that it asks for.
+fn names(crd: &Value) -> &Value {
+    let accepted = &crd["status"]["acceptedNames"];
+    let has = |name: &str| accepted[name].as_str().is_some_and(|name| !name.is_empty());
+    if has("plural") && has("kind") { accepted } else { &crd["spec"]["names"] }
+}
+
+/// The versions of a definition that are wanted. All of its versions are known to each.
+fn versions(crd: &Arc<Value>, retirement: &RetirementSignal, is_requested: fn(&Value) -> bool) -> Vec<Arc<ResourceHandler>> {
+    let all = crd["spec"]["versions"].as_array().into_iter().flatten().enumerate();
+    let schemas: Arc<[_]> =
+        all.filter_map(|(index, version)| Some(Arc::new(Schema::new(crd.clone(), index, resource(crd, version)?)))).collect();
+    let handler = |schema: &Arc<Schema>| {
+        Arc::new(ResourceHandler::custom(schema.resource.clone(), Arc::new(custom_kind(crd, schema, &schemas, retirement))))
+    };
+    schemas.iter().filter(|schema| is_requested(schema.version())).map(handler).collect()
+}
+
+fn resource(crd: &Value, version: &Value) -> Option<Resource> {
+    let (spec, names) = (&crd["spec"], names(crd));
+    let (group, plural, kind, name) =
+        (spec["group"].as_str()?, names["plural"].as_str()?, names["kind"].as_str()?, version["name"].as_str()?);
+    let stored = spec["versions"].as_array()?.iter().find(|version| version["storage"] == true)?;
+    // Discovery says that objects of a definition on its way out can only be looked at and deleted.
+    let is_advertised = |verb: &&str| !(object_meta::is_terminating(crd) && matches!(*verb, "patch" | "create" | "update"));
+    Some(Resource {
+        group: group.to_owned(),
+        version: name.to_owned(),
+        plural: plural.to_owned(),
+        singular: names["singular"].as_str().map_or_else(|| kind.to_lowercase(), str::to_owned),
+        kind: kind.to_owned(),
+        namespaced: spec["scope"] == "Namespaced",
+        verbs: VERBS.into_iter().filter(is_advertised).map(str::to_owned).collect(),
+        short_names: words(&names["shortNames"]),
+        categories: words(&names["categories"]),
+        subresources: subresources(version, GroupVersionKind::new(group, name, kind)),
+        storage_version: stored["name"].as_str()?.to_owned(),
+        definition: type_name(group, name, kind),
+    })
+}
+
+/// What the type of a version is called in OpenAPI.
+fn type_name(group: &str, version: &str, kind: &str) -> String {
+    let reversed: Vec<&str> = group.split('.').rev().collect();
+    format!("{}.{version}.{kind}", reversed.join("."))
+}
+
+fn subresources(version: &Value, kind: GroupVersionKind) -> Vec<Subresource> {
+    let verbs = || ["get", "patch", "update"].map(str::to_owned).to_vec();
+    let mut all = Vec::new();
+    if version["subresources"].get("status").is_some() {
+        all.push(Subresource { name: "status".to_owned(), kind, verbs: verbs() });
+    }
+    if version["subresources"].get("scale").is_some() {
+        all.push(Subresource { name: "scale".to_owned(), kind: GroupVersionKind::new("autoscaling", "v1", "Scale"), verbs: verbs() });
+    }
+    all
+}
+
+/// The definition's own words on a version that is going away, or those that name a better one.
+fn deprecation(spec: &Value, version: &Value) -> Option<String> {
+    if version["deprecated"] != true {
+        return None;
+    }
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    if version["deprecationWarning"].is_string() {
+        return Some(text(&version["deprecationWarning"]));
+    }
+    let (group, kind, old) = (text(&spec["group"]), text(&spec["names"]["kind"]), text(&version["name"]));
+    let others = spec["versions"].as_array().into_iter().flatten().filter(|other| other["served"] == true && other["deprecated"] != true);
+    let newer = others.filter_map(|other| other["name"].as_str()).filter(|name| preference(name) < preference(&old));
+    let instead = newer.min_by_key(|name| preference(name)).map(|name| format!("; use {group}/{name} {kind}"));
+    Some(format!("{group}/{old} {kind} is deprecated{}", instead.unwrap_or_default()))
+}
+
+fn custom_kind(crd: &Value, schema: &Arc<Schema>, schemas: &Arc<[Arc<Schema>]>, retirement: &RetirementSignal) -> CustomKind {
+    let (spec, version, resource) = (&crd["spec"], schema.version(), &schema.resource);
+    // These are called JSONPaths too, but upstream only cuts them at their dots.
+    let path = |text: &str| text.strip_prefix('.').unwrap_or(text).split('.').map(str::to_owned).collect::<Vec<_>>();
+    let scale = version["subresources"].get("scale").map(|scale| ScalePaths {
+        spec_replicas: path(scale["specReplicasPath"].as_str().unwrap_or_default()),
+        status_replicas: path(scale["statusReplicasPath"].as_str().unwrap_or_default()),
+        selector: scale["labelSelectorPath"].as_str().filter(|text| !text.is_empty()).map(path),
+    });
+    let selectable = version["selectableFields"].as_array().into_iter().flatten();
+    let named = |field: &str| (field.to_owned(), format!("{} {} {field}", crd["metadata"]["generation"], resource.version));
+    CustomKind {
+        schema: schema.clone(),
+        schemas: schemas.clone(),
+        prunes: spec["conversion"]["strategy"] != "Webhook",
+        since: object_meta::text(crd, "resourceVersion").parse().unwrap_or(0),
+        retirement: retirement.clone(),
+        list_kind: names(crd)["listKind"].as_str().map_or_else(|| format!("{}List", resource.kind), str::to_owned),
+        scale,
+        selectable: selectable.filter_map(|one| Some(named(one["jsonPath"].as_str()?.trim_start_matches('.')))).collect(),
+        deprecation: deprecation(spec, version),
+        columns: columns::read(&version["additionalPrinterColumns"]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::blocking;
+    use crate::handlers::runtime_config::RuntimeConfig;
+    use serde_json::json;
+
+    fn served(crd: Value) -> Vec<Arc<ResourceHandler>> {
+        handlers(&Arc::new(crd), &RetirementSignal::default())
+    }
+
+    #[test]
+    fn a_custom_kind_is_printed_as_its_definition_says() {
+        let crd = json!({"spec": {
+            "group": "sea.example", "scope": "Namespaced", "names": {"plural": "crowns", "kind": "Crown"},
+            "versions": [
+                {"name": "v1", "served": true, "storage": true, "additionalPrinterColumns": [
+                    {"name": "Pearls", "type": "integer", "jsonPath": ".spec.pearls"},
+                    {"name": "Owner", "type": "string", "jsonPath": ".spec.owner", "priority": 1},
+                ]},
+                {"name": "v2", "served": true, "storage": false},
+            ],
+        }});
+        let crown = json!({"metadata": {"name": "a"}, "spec": {"pearls": 3, "owner": "x"}});
+        let expected = [
+            (json!([["Name", 0], ["Pearls", 0], ["Owner", 1]]), json!(["a", 3, "x"])),
+            (json!([["Name", 0], ["Age", 0]]), json!(["a", null])),
+        ];
+        for (handler, (columns, cells)) in served(crd).iter().zip(expected) {
+            let table = handler.table(&[&crown], Timestamp::from_seconds(0));
+            let found: Vec<_> =
+                table["columnDefinitions"].as_array().unwrap().iter().map(|column| json!([column["name"], column["priority"]])).collect();
+            assert_eq!((json!(found), &table["rows"][0]["cells"]), (columns, &cells), "{}", handler.version);
+        }
+    }
+
+    #[tokio::test]
+    async fn only_kinds_with_large_patterns_wait_for_their_turn_and_hold_no_thread_meanwhile() {
+        for (pattern, is_checked) in [("^[a-z]+$", true), (r"^\pL{1,256}$", false)] {
+            let schema = json!({"openAPIV3Schema": {"properties": {"a": {"pattern": pattern}}}});
+            let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema});
+            let kinds =
+                served(json!({"spec": {"group": "sea.example", "names": {"plural": "crowns", "kind": "Crown"}, "versions": [version]}}));
+            let object = json!({"metadata": {"name": "a"}, "a": "1"});
+            let wrong = || kinds[0].run_validation(|| kinds[0].validate_create(&object).len());
+            assert_eq!(wrong().await, 1);
+            let meanwhile = blocking::run_exclusive(|| futures::FutureExt::now_or_never(wrong())).await;
+            assert_eq!(meanwhile.is_some(), is_checked, "{pattern}");
+        }
+    }
+
+    #[test]
+    fn a_scale_without_a_path_to_its_selector_has_none() {
+        let scale = |selector: &str| {
+            let paths =
+                json!({"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas", "labelSelectorPath": selector});
+            let version = json!({"name": "v1", "served": true, "storage": true, "subresources": {"scale": paths}});
+            let crd = json!({"spec": {"group": "sea.example", "names": {"plural": "crowns", "kind": "Crown"}, "versions": [version]}});
+            served(crd)[0].scale_paths().unwrap()
+        };
+        assert_eq!((scale("").spec_replicas, scale("").selector), (vec!["spec".to_owned(), "replicas".to_owned()], None));
+        assert_eq!(scale(".status.selector").selector, Some(vec!["status".to_owned(), "selector".to_owned()]));
+    }
+
+    #[test]
+    fn whatever_changes_a_schema_changes_its_hash() {
+        let hash = |plural: &str, more: Value| {
+            let mut version = json!({"name": "v1", "served": true, "storage": true});
+            version.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+            let crd = json!({"spec": {"group": "sea.example", "names": {"plural": plural, "kind": "Crown"}, "versions": [version]}});
+            let all = HandlerTable::builtin(&RuntimeConfig::default()).with_custom(served(crd));
+            crate::discovery::openapi::document_hash(&all, "apis/sea.example/v1")
+        };
+        let plain = hash("crowns", json!({}));
+        assert_eq!(plain, hash("crowns", json!({"additionalPrinterColumns": []})));
+        assert_ne!(plain, hash("crowns", json!({"selectableFields": [{"jsonPath": ".a"}]})));
+        assert_ne!(plain, hash("crownlets", json!({})));
+        assert_ne!(plain, hash("crowns", json!({"subresources": {"status": {}}})));
+        assert_ne!(plain, hash("crowns", json!({"schema": {"openAPIV3Schema": {"type": "object"}}})));
+    }
+
+    #[test]
+    fn groups_of_definitions_come_by_name_behind_the_built_in_ones() {
+        let crd = |group: &str| {
+            let names = json!({"plural": "crowns", "kind": "Crown"});
+            let version = json!({"name": "v1", "served": true, "storage": true});
+            json!({"spec": {"group": group, "scope": "Cluster", "names": names, "versions": [version]}})
+        };
+        let custom: Vec<_> = ["sea.example", "air.example"].into_iter().flat_map(|group| served(crd(group))).collect();
+        // What has no namespace cannot be selected by it.
+        assert_eq!(["metadata.name", "metadata.namespace"].map(|field| custom[0].selects_by(field)), [true, false]);
+        let all = HandlerTable::builtin(&RuntimeConfig::default()).with_custom(custom);
+        let groups: Vec<_> = all.groups().into_iter().map(|(group, _)| group).collect();
+        assert!(groups.ends_with(&["resource.k8s.io", "air.example", "sea.example"]), "{groups:?}");
+    }
+
+    #[test]
+    fn versions_that_are_going_away_say_so() {
+        let version = |name: &str, more: Value| {
+            let mut version = json!({"name": name, "served": true, "storage": name == "v1"});
+            version.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+            version
+        };
+        let crd = json!({"spec": {"group": "sea.example", "names": {"plural": "crowns", "kind": "Crown"}, "versions": [
+            version("v1", json!({})),
+            version("v1beta1", json!({"deprecated": true})),
+            version("v2", json!({"deprecated": true})),
+            version("v1alpha1", json!({"deprecated": true, "deprecationWarning": "use pearls"})),
+        ]}});
+        let messages: Vec<_> = served(crd).iter().map(|handler| handler.deprecation().unwrap_or_default()).collect();
+        let expected =
+            ["", "sea.example/v1beta1 Crown is deprecated; use sea.example/v1 Crown", "sea.example/v2 Crown is deprecated", "use pearls"];
+        assert_eq!(messages, expected);
+    }
+
+    /// The endpoint of a kind with this schema of its spec.
+    fn of_spec(spec: &Value) -> Arc<ResourceHandler> {
+        let schema = json!({"type": "object", "properties": {"spec": spec}});
+        let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
+        let names = json!({"plural": "crowns", "kind": "Crown"});
+        let crd = json!({"spec": {"group": "sea.example", "scope": "Namespaced", "names": names, "versions": [version]}});
+        served(crd).remove(0)
+    }
+
+    fn crown(spec: &Value) -> Value {
+        let metadata = json!({"name": "a", "namespace": "n", "uid": "u", "generation": 1});
+        json!({"apiVersion": "sea.example/v1", "kind": "Crown", "metadata": metadata, "spec": spec})
+    }
+
+    #[test]
+    fn what_was_stored_without_defaults_is_shown_with_them() {
+        let handler =
+            of_spec(&json!({"type": "object", "properties": {"pearls": {"type": "integer", "default": 3}, "name": {"type": "string"}}}));
+        let (old, whole) = (crown(&json!({"name": "x"})), crown(&json!({"name": "x", "pearls": 3})));
+        let served = |value: &Value| handler.serves_as_stored(&Object::unstored(value.clone()).unwrap());
+        assert!(!served(&old) && served(&whole));
+        assert_eq!(handler.to_served_version(&old), whole);
+        // To write down what was shown is no change of what is wanted.
+        let mut new = whole.clone();
+        handler.prepare_for_update(&mut new, &handler.with_current_schema(&old), "");
+        assert_eq!(new["metadata"]["generation"], 1);
+    }
+
+    #[test]
+    fn to_be_stored_in_another_version_is_no_change_of_what_is_wanted() {
+        let handler = of_spec(&json!({"type": "object"}));
+        let (mut old, mut new) = (crown(&json!({})), crown(&json!({})));
+        old["apiVersion"] = json!("sea.example/v1alpha1");
+        handler.prepare_for_update(&mut new, &handler.with_current_schema(&old), "");
+        assert_eq!(new["metadata"]["generation"], 1);
+    }
+
+    #[test]
+    fn what_the_schema_no_longer_knows_is_not_shown() {
+        let handler = of_spec(&json!({"type": "object", "properties": {"name": {"type": "string"}}}));
+        let (now, then) = (crown(&json!({"name": "x"})), crown(&json!({"name": "x", "pearls": 3})));
+        let served = |value: &Value| handler.serves_as_stored(&Object::unstored(value.clone()).unwrap());
+        assert!(served(&now) && !served(&then));
+        assert_eq!(handler.to_served_version(&then), now);
+    }
+
+    /// Where a webhook would convert, nothing is lost though nobody asks it.
+    #[test]
+    fn each_version_has_its_own_fields() {
+        let version = |name: &str, own: &str| {
+            let fields = json!({"both": {"type": "string"}, (own): {"type": "string"}});
+            let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": fields}}});
+            json!({"name": name, "served": true, "storage": name == "v1", "schema": {"openAPIV3Schema": schema}})
+        };
+        let (stored, sent) = (json!({"both": "a", "old": "b"}), json!({"both": "a", "new": "c"}));
+        for (strategy, served_form, kept) in
+            [("None", json!({"both": "a"}), json!({"both": "a"})), ("Webhook", stored.clone(), sent.clone())]
+        {
+            let crd = json!({"spec": {
+                "group": "sea.example", "scope": "Namespaced", "names": {"plural": "crowns", "kind": "Crown"},
+                "conversion": {"strategy": strategy}, "versions": [version("v1", "old"), version("v2", "new")],
+            }});
+            let newer = served(crd).remove(1);
+            assert_eq!(newer.to_served_version(&crown(&stored))["spec"], served_form, "{strategy}");
+            let mut written = crown(&sent);
+            newer.prune_for_storage(&mut written);
+            assert_eq!(written["spec"], kept, "{strategy}");
+        }
+    }
+
+    #[test]
+    fn an_update_is_held_to_what_it_changes() {
+        let handler =
+            of_spec(&json!({"type": "object", "properties": {"pearls": {"type": "integer", "maximum": 5}, "name": {"type": "string"}}}));
+        let messages = |new: &Value, old: &Value| {
+            let errors = handler.validate_update(new, old, "");
+            errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("|")
+        };
+        let old = crown(&json!({"pearls": 9}));
+        assert_eq!(messages(&crown(&json!({"pearls": 9, "name": "x"})), &old), "");
+        assert_eq!(
+            messages(&crown(&json!({"pearls": 8})), &old),
+            "spec.pearls: Invalid value: 8: spec.pearls in body should be less than or equal to 5"
+        );
+        let mut other = old.clone();
+        other["metadata"]["uid"] = json!("v");
+        assert_eq!(messages(&other, &old), "metadata.uid: Invalid value: \"v\": field is immutable");
+        // What a schema wants is for the schema to say; what metadata is, is known.
+        assert_eq!(handler.mismatch(&crown(&json!({"pearls": "many"}))), None);
+        let text = handler.mismatch(&json!({"metadata": {"labels": {"a": 1}}})).unwrap();
+        assert!(text.reason.contains("json: cannot unmarshal number into Go struct field"), "{text:?}");
+    }
+}

@@ -1,0 +1,59 @@
+//! What objects may be selected by.
+
+use super::{ResourceHandler, Source};
+use serde_json::Value;
+use tricorn_meta::json::get;
+use tricorn_registry::Object;
+use tricorn_schema::fields;
+
+impl ResourceHandler {
+    /// Whether objects may be selected by this field.
+    pub(crate) fn selects_by(&self, field: &str) -> bool {
+        match &self.source {
+            Source::Builtin(_) => fields::supported(&self.group, &self.kind).contains(&field),
+            Source::Custom(kind) => match field {
+                "metadata.name" => true,
+                "metadata.namespace" => self.namespaced,
+                _ => kind.selectable.iter().any(|(one, _)| one == field),
+            },
+        }
+    }
+
+    /// Why objects may not be selected by this field.
+    pub(crate) fn unselectable(&self, field: &str) -> String {
+        match &self.source {
+            Source::Builtin(_) => fields::refusal(&self.group, &self.kind, field),
+            Source::Custom(_) => format!("field label not supported: {field}"),
+        }
+    }
+
+    /// What an object has in a field that it may be selected by.
+    pub(crate) fn field<'o>(&self, object: &'o Object, field: &str) -> &'o str {
+        match field {
+            "metadata.name" => object.name(),
+            "metadata.namespace" => object.namespace(),
+            _ => object.field(self.field_name(field), || self.read_field(object, field)),
+        }
+    }
+
+    /// What a field is called where it is kept for others who select by it.
+    pub(crate) fn field_name<'a>(&'a self, field: &'a str) -> &'a str {
+        let custom = self.custom_kind().and_then(|kind| kind.selectable.iter().find(|(one, _)| one == field));
+        custom.map_or(field, |(_, name)| name)
+    }
+
+    fn read_field(&self, object: &Object, field: &str) -> String {
+        let at = |tree: &Value, path: &str| get(tree, path).cloned().unwrap_or_default();
+        let stored = |path: &str| at(&object.excerpt(&[path]), path);
+        let builtin = |at: &dyn Fn(&str) -> Value| fields::value(&self.group, &self.kind, field, at).unwrap_or_default();
+        match self.source {
+            Source::Builtin(_) if self.is_version(object.api_version()) => builtin(&stored),
+            Source::Builtin(_) => {
+                let served_form = self.to_served_version(&object.glance());
+                builtin(&|path| at(&served_form, path))
+            }
+            Source::Custom(_) if self.serves_as_stored(object) => fields::compared(stored(field)),
+            Source::Custom(_) => fields::compared(at(&self.to_served_version(&object.glance()), field)),
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Which built-in versions are served: all that are stable, and the betas that are asked for.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use tricorn_schema::{Resource, catalog};
+
+/// kube-apiserver's `--runtime-config`, such as `certificates.k8s.io/v1beta1=true`. Of several keys for one resource the narrowest counts.
+#[derive(Clone, Debug, Default)]
+pub struct RuntimeConfig(BTreeMap<String, bool>);
+
+/// What a resource can be called, the narrowest first.
+fn keys(resource: &Resource) -> [String; 4] {
+    let (version, stage) = (resource.api_version(), if resource.is_beta() { "api/beta" } else { "api/ga" });
+    [format!("{version}/{}", resource.plural), version, stage.to_owned(), "api/all".to_owned()]
+}
+
+impl RuntimeConfig {
+    pub(crate) fn serves(&self, resource: &Resource) -> bool {
+        keys(resource).iter().find_map(|key| self.0.get(key).copied()).unwrap_or(!resource.is_beta())
+    }
+}
+
+impl FromStr for RuntimeConfig {
+    type Err = String;
+
+    /// Refuses to switch on what is not there, and to switch off what is stable: the controllers need it.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut config = Self::default();
+        for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+            let (key, value) = part.split_once('=').unwrap_or((part, "true"));
+            let is_on = value.parse().map_err(|_| format!("{key} must be true or false"))?;
+            if is_on && !catalog().resources().flat_map(keys).any(|known| known == key) {
+                let betas: Vec<_> = catalog().resources().filter(|resource| resource.is_beta()).map(Resource::api_version).collect();
+                return Err(format!("{key} is not implemented; what can be switched on: {}", betas.join(", ")));
+            }
+            config.0.insert(key.to_owned(), is_on);
+        }
+        match catalog().resources().find(|resource| !resource.is_beta() && !config.serves(resource)) {
+            Some(stable) => Err(format!("switching off {} is not implemented: only betas can be", stable.api_version())),
+            None => Ok(config),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestApi;
+
+    #[test]
+    fn the_narrowest_key_counts_and_what_cannot_be_is_refused() {
+        let bundles = catalog().resource("certificates.k8s.io", "v1beta1", "clustertrustbundles").unwrap();
+        for (text, expected) in [
+            ("", Ok(false)),
+            ("api/alpha=false, apps/v1=true", Ok(false)),
+            ("api/all=true", Ok(true)),
+            ("certificates.k8s.io/v1beta1,api/beta=false", Ok(true)),
+            ("certificates.k8s.io/v1beta1/clustertrustbundles=false,certificates.k8s.io/v1beta1=true", Ok(false)),
+            ("api/beta=yes", Err("api/beta must be true or false")),
+            ("batch/v1=false", Err("switching off batch/v1 is not implemented: only betas can be")),
+            ("api/alpha=true", Err("api/alpha is not implemented; what can be switched on: certificates.k8s.io/v1beta1")),
+        ] {
+            assert_eq!(text.parse().map(|config: RuntimeConfig| config.serves(bundles)), expected.map_err(str::to_owned), "{text}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn nothing_tells_of_a_beta_that_is_off() {
+        for is_on in [false, true] {
+            let api = TestApi::with(|config| config.runtime_config = format!("api/beta={is_on}").parse().unwrap()).await;
+            let version = "certificates.k8s.io/v1beta1";
+            for (path, word) in [("/apis", version), ("/openapi/v3", version), ("/openapi/v2", "v1beta1.ClusterTrustBundle")] {
+                assert_eq!(api.get(path, "application/json").await.1.to_string().contains(word), is_on, "{path}");
+            }
+            assert_eq!(api.get(&format!("/apis/{version}/clustertrustbundles"), "application/json").await.0, if is_on { 200 } else { 404 });
+            api.stop().await;
+        }
+    }
+}

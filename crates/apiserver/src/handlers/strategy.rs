@@ -1,0 +1,220 @@
+//! What happens to an object that is written, in this order: pruned, defaulted, prepared, validated; and what only some kinds let their writers do.
+
+use super::{ResourceHandler, Source, pod_subresources};
+use crate::blocking;
+use crate::object_meta;
+use serde_json::{Value, json};
+use tricorn_meta::{FieldError, Timestamp};
+use tricorn_schema::Mismatch;
+
+impl ResourceHandler {
+    /// Takes out what the kind does not know; answers the paths.
+    pub(crate) fn prune(&self, value: &mut Value) -> Vec<String> {
+        tricorn_schema::prune(self.node(), value)
+    }
+
+    /// Why the object cannot be read: what has the wrong JSON type. Of custom kinds only metadata is read; the rest is for the schema to refuse.
+    pub(crate) fn mismatch(&self, value: &Value) -> Option<Mismatch> {
+        match self.source {
+            Source::Builtin(_) => tricorn_schema::mismatch(self.node(), value),
+            Source::Custom(_) => tricorn_schema::mismatch_of_custom(self.node(), value),
+        }
+    }
+
+    pub(crate) fn default(&self, value: &mut Value) {
+        match &self.source {
+            Source::Builtin(_) => tricorn_schema::defaults::default(self.stored_group(), &self.kind, value),
+            Source::Custom(kind) => kind.default(value),
+        }
+    }
+
+    pub(crate) fn prepare_for_create(&self, value: &mut Value) {
+        match &self.source {
+            Source::Builtin(_) => tricorn_schema::kinds::prepare_for_create(self.stored_group(), &self.kind, value),
+            Source::Custom(_) => {
+                if self.has_status()
+                    && let Some(object) = value.as_object_mut()
+                {
+                    object.shift_remove("status");
+                }
+                value["metadata"]["generation"] = json!(1);
+            }
+        }
+    }
+
+    /// Whether what prepares such an object for the store only fills in what the server wants to be there. Of other kinds it also reads what the writer
+    /// said in other words, such as the texts of a Secret, and the writer owns what becomes of that.
+    pub(crate) fn only_fills_in(&self, subresource: &str, is_new: bool) -> bool {
+        self.is_builtin()
+            && subresource.is_empty()
+            && match (self.group.as_str(), self.plural.as_str()) {
+                ("", "namespaces" | "persistentvolumeclaims" | "pods" | "services") | ("batch", "jobs") => true,
+                // Who makes one owns the count of its templates, as upstream has it, and nobody who changes them.
+                ("apps", "daemonsets") => !is_new,
+                _ => false,
+            }
+    }
+
+    /// Works out what depends on what admission may have filled in: limits of a namespace decide about the class of a new pod, and what an update left
+    /// out and was put back is no new generation.
+    pub(crate) fn recompute_after_admission(&self, value: &mut Value, old: Option<&Value>, subresource: &str) {
+        match old {
+            _ if !self.is_builtin() => {}
+            Some(old) => tricorn_schema::kinds::count_generation(self.stored_group(), &self.kind, value, old, subresource.is_empty()),
+            None if self.is("", "pods") => {
+                // What a pod asks for as a whole follows from what its containers do.
+                if value.pointer("/spec/resources").is_some() {
+                    self.default(value);
+                }
+                value["status"]["qosClass"] = tricorn_schema::kinds::qos_class(value).into();
+            }
+            None => {}
+        }
+    }
+
+    /// Brings what the server has put into an object into the normal form too.
+    pub(crate) fn normalize(&self, value: &mut Value) {
+        if self.is_builtin() {
+            tricorn_schema::normalize_builtin(value);
+        } else {
+            // To Go all of it is maps, which are written by their keys.
+            value.sort_all_objects();
+        }
+    }
+
+    /// Keeps what this way of updating may not change of `old`, which is [`Endpoint::as_read`].
+    pub(crate) fn prepare_for_update(&self, new: &mut Value, old: &Value, subresource: &str) {
+        if let Some(confined) = pod_subresources::restrict_update(subresource, new, old) {
+            *new = confined;
+        }
+        match &self.source {
+            Source::Builtin(_) => {
+                let subresource = Some(subresource).filter(|name| !name.is_empty());
+                tricorn_schema::kinds::prepare_for_update(self.stored_group(), &self.kind, new, old, subresource);
+            }
+            Source::Custom(_) => self.prepare_custom(new, old, subresource),
+        }
+    }
+
+    /// Writes down when what an object says came about, where its writer has not said so.
+    pub(crate) fn set_transition_times(&self, new: &mut Value, old: &Value, subresource: &str, now: Timestamp) {
+        if self.is_builtin() {
+            tricorn_schema::kinds::date(&self.group, &self.kind, new, old, subresource, now);
+        }
+    }
+
+    fn prepare_custom(&self, new: &mut Value, old: &Value, subresource: &str) {
+        let take = |into: &mut Value, from: &Value, field: &str| {
+            if let Some(object) = into.as_object_mut() {
+                object_meta::put_field(object, field, from.get(field).cloned());
+            }
+        };
+        if subresource == "status" {
+            let mut result = old.clone();
+            take(&mut result, new, "apiVersion");
+            take(&mut result, new, "status");
+            if let Some(managed) = new["metadata"].get("managedFields") {
+                result["metadata"]["managedFields"] = managed.clone();
+            }
+            *new = result;
+            return;
+        }
+        if self.has_status() {
+            take(new, old, "status");
+        }
+        // A status of its own is the old one by now. Who only has an object stored in another version asks for nothing new.
+        let lacks = |one: &Value, other: &Value| {
+            other
+                .as_object()
+                .into_iter()
+                .flatten()
+                .any(|(name, value)| !matches!(name.as_str(), "metadata" | "apiVersion") && one.get(name) != Some(value))
+        };
+        if lacks(new, old) || lacks(old, new) {
+            let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
+            new["metadata"]["generation"] = json!(generation + 1);
+        }
+    }
+
+    /// Leaves of an object, which is ready otherwise, what the version knows in which it is stored.
+    pub(crate) fn prune_for_storage(&self, value: &mut Value) {
+        if let Source::Custom(kind) = &self.source
+            && self.version != self.resource.storage_version
+        {
+            kind.prune_for_storage(value);
+        }
+    }
+
+    pub(crate) fn validate_create(&self, value: &Value) -> Vec<FieldError> {
+        match &self.source {
+            Source::Builtin(_) => tricorn_schema::kinds::validate_create(&self.group, &self.kind, self.namespaced, value),
+            Source::Custom(kind) => kind.validate(value, None),
+        }
+    }
+
+    pub(crate) fn validate_update(&self, new: &Value, old: &Value, subresource: &str) -> Vec<FieldError> {
+        match &self.source {
+            Source::Builtin(_) => {
+                let subresource = Some(subresource).filter(|name| !name.is_empty());
+                tricorn_schema::kinds::validate_update(&self.group, &self.kind, new, old, subresource)
+            }
+            Source::Custom(kind) => kind.validate(new, Some(old)),
+        }
+    }
+
+    /// Runs one of the two above: [alone](blocking::run_exclusive), where it may read large patterns.
+    pub(crate) async fn run_validation<T>(&self, validate: impl FnOnce() -> T) -> T {
+        let is_light = match &self.source {
+            Source::Builtin(_) => !self.is("apiextensions.k8s.io", "customresourcedefinitions"),
+            Source::Custom(kind) => kind.is_without_large_patterns(),
+        };
+        if is_light { validate() } else { blocking::run_exclusive(validate).await }
+    }
+
+    /// Whether an update may leave out the version that it was made for.
+    pub(crate) fn allows_unconditional_update(&self) -> bool {
+        self.is_builtin()
+            && match self.group.as_str() {
+                "admissionregistration.k8s.io" | "apiextensions.k8s.io" | "apiregistration.k8s.io" => false,
+                "coordination.k8s.io" | "node.k8s.io" | "policy" => false,
+                "certificates.k8s.io" => self.plural != "clustertrustbundles",
+                "storage.k8s.io" => matches!(self.plural.as_str(), "storageclasses" | "volumeattributesclasses"),
+                _ => true,
+            }
+    }
+
+    /// Whether an update of what is not there creates it.
+    pub(crate) fn allows_create_on_update(&self) -> bool {
+        matches!(
+            (self.stored_group(), self.plural.as_str()),
+            ("", "limitranges" | "events" | "endpoints" | "services")
+                | ("coordination.k8s.io", "leases")
+                | ("rbac.authorization.k8s.io", _)
+                | ("node.k8s.io", "runtimeclasses")
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use crate::handlers::runtime_config::RuntimeConfig;
+    use crate::handlers::table::HandlerTable;
+
+    #[test]
+    fn some_kinds_are_updated_in_a_version_that_is_named() {
+        let builtin = HandlerTable::builtin(&RuntimeConfig::default());
+        for (group, plural, expected) in [
+            ("", "services", true),
+            ("admissionregistration.k8s.io", "validatingwebhookconfigurations", false),
+            ("coordination.k8s.io", "leases", false),
+            ("policy", "poddisruptionbudgets", false),
+            ("resource.k8s.io", "resourceclaims", true),
+            ("storage.k8s.io", "csistoragecapacities", false),
+            ("storage.k8s.io", "storageclasses", true),
+        ] {
+            let handler = builtin.get(group, "v1", plural).unwrap();
+            assert_eq!(handler.allows_unconditional_update(), expected, "{plural}");
+        }
+    }
+}

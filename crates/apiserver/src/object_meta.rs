@@ -1,0 +1,200 @@
+//! What the server itself writes into metadata.
+
+use rand::RngExt;
+use serde_json::{Map, Value, json};
+use tricorn_meta::json::field;
+use tricorn_meta::{Timestamp, UserInfo};
+
+/// Letters and digits that spell no words.
+const SUFFIX_LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
+const SUFFIX_BYTES: usize = 5;
+/// A generated name is at most this long.
+const MAX_NAME_BYTES: usize = 63;
+
+/// The moment, as metadata has it.
+pub(crate) fn now() -> Timestamp {
+    let elapsed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    Timestamp::from_millis(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))
+}
+
+/// `base` with a random suffix.
+pub(crate) fn generated_name(base: &str) -> String {
+    let keep = base.len().min(MAX_NAME_BYTES - SUFFIX_BYTES);
+    let mut name: String = base.chars().take(keep).collect();
+    let mut random = rand::rng();
+    for _ in 0..SUFFIX_BYTES {
+        name.push(char::from(SUFFIX_LETTERS[random.random_range(0..SUFFIX_LETTERS.len())]));
+    }
+    name
+}
+
+/// Writes into a request for a certificate who makes it: nobody may ask in another's name.
+pub(crate) fn requester(value: &mut Value, user: &UserInfo) {
+    let Some(spec) = value.get_mut("spec").and_then(Value::as_object_mut) else { return };
+    for (field, of) in
+        [("username", json!(user.name)), ("uid", json!(user.uid)), ("groups", json!(user.groups)), ("extra", json!(user.extra))]
+    {
+        let empty = of.as_str().is_some_and(str::is_empty) || of.as_array().is_some_and(Vec::is_empty) || of == json!({});
+        put_field(spec, field, (!empty).then_some(of));
+    }
+}
+
+/// metadata, made if it is not there.
+pub(crate) fn metadata(value: &mut Value) -> Option<&mut Map<String, Value>> {
+    let object = value.as_object_mut()?;
+    let metadata = object.entry("metadata").or_insert_with(|| Value::Object(Map::new()));
+    if metadata.is_null() {
+        *metadata = Value::Object(Map::new());
+    }
+    metadata.as_object_mut()
+}
+
+/// A field of metadata as text; empty if it is not there.
+pub(crate) fn text<'a>(value: &'a Value, field: &str) -> &'a str {
+    get(value, field).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// A field of metadata.
+pub(crate) fn get<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
+    field(field(value, "metadata")?, name)
+}
+
+/// Writes a field, or takes it out where there is no value for it.
+pub(crate) fn put_field(fields: &mut Map<String, Value>, name: &str, value: Option<Value>) {
+    match value {
+        Some(value) => fields.insert(name.to_owned(), value),
+        None => fields.shift_remove(name),
+    };
+}
+
+/// Puts a condition into the status, in the place of any of its type. It holds from now on, unless that one had the same `status`.
+pub(crate) fn put_condition(object: &mut Value, mut condition: Value) {
+    let mut all = tricorn_meta::json::list(object, "status.conditions").to_vec();
+    let old = all.iter().position(|old| old["type"] == condition["type"]).map(|place| all.remove(place));
+    let since = old.filter(|old| old["status"] == condition["status"]).map(|old| old["lastTransitionTime"].clone());
+    condition["lastTransitionTime"] = since.filter(Value::is_string).unwrap_or_else(|| now().rfc3339().into());
+    all.push(condition);
+    object["status"]["conditions"] = all.into();
+}
+
+/// The API version that an object is written in; empty if it does not say so.
+pub(crate) fn api_version(value: &Value) -> &str {
+    field(value, "apiVersion").and_then(Value::as_str).unwrap_or_default()
+}
+
+/// A random UUID. The dice are the thread's own, which saves a system call.
+pub(crate) fn uid() -> String {
+    uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
+}
+
+/// Writes what every new object gets.
+pub(crate) fn create(value: &mut Value, now: Timestamp) {
+    if let Some(metadata) = metadata(value) {
+        for unset in ["deletionTimestamp", "deletionGracePeriodSeconds", "resourceVersion", "selfLink"] {
+            metadata.shift_remove(unset);
+        }
+        metadata.insert("uid".to_owned(), uid().into());
+        metadata.insert("creationTimestamp".to_owned(), now.rfc3339().into());
+    }
+}
+
+/// Carries over what no update changes. What would begin a deletion stays, for validation to refuse: its writer would wait for one that never comes.
+pub(crate) fn update(new: &mut Value, old: &Value, subresource: &str) {
+    let Some(metadata) = metadata(new) else { return };
+    metadata.shift_remove("resourceVersion");
+    metadata.shift_remove("selfLink");
+    let of_deletion =
+        ["deletionTimestamp", "deletionGracePeriodSeconds"].into_iter().filter(|_| is_terminating(old) || !subresource.is_empty());
+    for field in ["uid", "creationTimestamp", "generation"].into_iter().chain(of_deletion) {
+        put_field(metadata, field, get(old, field).cloned());
+    }
+}
+
+/// An object that says which version it has.
+pub(crate) fn versioned(mut value: Value, revision: i64) -> Value {
+    if let Some(metadata) = metadata(&mut value) {
+        metadata.insert("resourceVersion".to_owned(), revision.to_string().into());
+    }
+    value
+}
+
+/// An object that says nothing of its version: there is none yet.
+pub(crate) fn unversioned(mut value: Value) -> Value {
+    if let Some(metadata) = metadata(&mut value) {
+        metadata.shift_remove("resourceVersion");
+    }
+    value
+}
+
+/// metadata.finalizers.
+pub(crate) fn finalizers(value: &Value) -> Vec<String> {
+    let list = get(value, "finalizers").and_then(Value::as_array);
+    list.into_iter().flatten().filter_map(|name| name.as_str().map(str::to_owned)).collect()
+}
+
+pub(crate) fn set_finalizers(value: &mut Value, finalizers: Vec<String>) {
+    if let Some(metadata) = metadata(value) {
+        if finalizers.is_empty() {
+            metadata.shift_remove("finalizers");
+        } else {
+            metadata.insert("finalizers".to_owned(), finalizers.into());
+        }
+    }
+}
+
+/// Whether the object is on its way out.
+pub(crate) fn is_terminating(value: &Value) -> bool {
+    get(value, "deletionTimestamp").is_some_and(|at| !at.is_null())
+}
+
+/// What [`is_terminating`] and [`may_vanish`] look at.
+pub(crate) const DELETION_FIELDS: &[&str] =
+    &["kind", "metadata.deletionTimestamp", "metadata.deletionGracePeriodSeconds", "metadata.finalizers", "spec.finalizers"];
+
+/// Whether nothing holds a terminating object any more.
+pub(crate) fn is_removable(value: &Value) -> bool {
+    let grace = value["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
+    let held = value["kind"] == "Namespace" && value["spec"]["finalizers"].as_array().is_some_and(|list| !list.is_empty());
+    is_terminating(value) && grace == 0 && finalizers(value).is_empty() && !held
+}
+
+/// One more generation.
+pub(crate) fn bump_generation(value: &mut Value) {
+    if let Some(metadata) = metadata(value) {
+        let generation = metadata.get("generation").and_then(Value::as_i64).unwrap_or(0);
+        if generation > 0 {
+            metadata.insert("generation".to_owned(), (generation + 1).into());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn generated_names_stay_short() {
+        let name = generated_name(&"a".repeat(100));
+        assert_eq!(name.len(), MAX_NAME_BYTES);
+        assert_eq!(generated_name("x-").len(), 7);
+    }
+
+    #[test]
+    fn an_update_keeps_what_belongs_to_the_server() {
+        let old = json!({"metadata": {"uid": "u", "generation": 3}});
+        let mut new = json!({"metadata": {"uid": "v", "deletionTimestamp": "x", "resourceVersion": "1", "labels": {}}});
+        update(&mut new, &old, "");
+        assert!(is_terminating(&new));
+        update(&mut new, &old, "status");
+        assert_eq!(new, json!({"metadata": {"uid": "u", "generation": 3, "labels": {}}}));
+    }
+
+    #[test]
+    fn a_namespace_is_held_by_its_own_finalizers() {
+        let mut namespace = json!({"kind": "Namespace", "metadata": {"deletionTimestamp": "x"}, "spec": {"finalizers": ["kubernetes"]}});
+        assert!(!is_removable(&namespace));
+        namespace["spec"]["finalizers"] = json!([]);
+        assert!(is_removable(&namespace));
+    }
+}

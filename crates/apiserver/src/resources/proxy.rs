@@ -1,0 +1,191 @@
+//! `nodes/proxy`, `pods/proxy` and `services/proxy`.
+
+use crate::context::RequestContext;
+use crate::egress::{Egress, Upstream};
+use crate::handlers::{ResourceHandler, Target};
+use crate::http::HandlerResult;
+use axum::body::Body;
+use http::header::{HeaderValue, LOCATION, UPGRADE};
+use http::{Method, Request, Response, StatusCode};
+use tricorn_meta::Status;
+
+/// nodes/proxy, pods/proxy, services/proxy.
+pub(super) async fn serve(egress: &Egress, context: &RequestContext, handler: &ResourceHandler, request: Request<Body>) -> HandlerResult {
+    let upstream = resolve(egress, Target::new(handler, context)).await?;
+    let (path, rest) = (context.info.path.as_str(), context.info.rest.as_str());
+    let query = if context.query.raw.is_empty() { String::new() } else { format!("?{}", context.query.raw) };
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    if rest.is_empty() && is_read && !request.headers().contains_key(UPGRADE) {
+        // Without its slash, the links of the page would lead away from the proxy.
+        let moved = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(LOCATION, format!("{path}/{query}").into_bytes());
+        return moved.body(Body::empty()).map_err(Status::internal);
+    }
+    let (prefix, authority) = (path.strip_suffix(rest).unwrap_or(path), format!("//{}:{}", upstream.host, upstream.port));
+    let rest = if rest.is_empty() { "/" } else { rest };
+    let mut response = egress.forward(upstream, &format!("{rest}{query}"), request, None).await?;
+    let location = response.headers().get(LOCATION).and_then(|location| redirected(prefix, &authority, location.to_str().ok()?));
+    if let Some(location) = location {
+        response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).map_err(Status::internal)?);
+    }
+    Ok(response)
+}
+
+/// Where a redirect to another path of the other side's leads through the proxy at `prefix`; `None`: where it says.
+fn redirected(prefix: &str, authority: &str, location: &str) -> Option<String> {
+    let own = ["http:", "https:", ""].into_iter().find_map(|scheme| location.strip_prefix(scheme)?.strip_prefix(authority));
+    let path = own.unwrap_or(location);
+    if !path.starts_with('/') || path.starts_with("//") {
+        return None;
+    }
+    // Some know that they are behind a proxy, and where.
+    Some(if path.starts_with(prefix) { path.to_owned() } else { format!("{prefix}{path}") })
+}
+
+/// `[scheme:]name[:port]`, as proxy paths have it of a `kind`.
+fn split<'a>(kind: &str, asked: &'a str) -> Result<(bool, &'a str, &'a str), Status> {
+    let parts = match *asked.split(':').collect::<Vec<_>>() {
+        [scheme @ ("https" | "http" | ""), name, port] => Some((scheme == "https", name, port)),
+        [name, port] => Some((false, name, port)),
+        [name] => Some((false, name, "")),
+        _ => None,
+    };
+    parts.filter(|(_, name, _)| !name.is_empty()).ok_or_else(|| Status::bad_request(format!("invalid {kind} request {asked:?}")))
+}
+
+/// Finds the upstream that a proxy path names.
+async fn resolve(egress: &Egress, target: Target<'_>) -> Result<Upstream, Status> {
+    match target.handler.plural.as_str() {
+        "nodes" => {
+            let (tls, name, port) = split("node", target.name)?;
+            let kubelet = egress.kubelet(name).await?;
+            match port.parse() {
+                _ if port.is_empty() => Ok(kubelet),
+                Ok(port) if port == kubelet.port => Ok(kubelet),
+                // Any other port of the node is not shown the server's client certificate.
+                Ok(port) => Upstream::untrusted(&kubelet.host, port, tls),
+                Err(_) => Err(Status::bad_request(format!("invalid node request {:?}", target.name))),
+            }
+        }
+        "pods" => {
+            let (tls, name, port) = split("pod", target.name)?;
+            egress.pod(target.namespace, name, port.parse().ok(), tls).await
+        }
+        _ => {
+            let (tls, name, port) = split("service", target.name)?;
+            egress.service(target.namespace, name, port, tls).await
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::testing::{TestApi, within};
+    use serde_json::json;
+    use std::sync::Arc;
+    use std::time::{Duration, SystemTime};
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+    use tricorn_pki::{Authorities, Authority, ClientAuth, Profile, RotatingIdentity, server_config};
+
+    /// Answers one request, over TLS by an authority that nobody knows, with a redirect to `/login`; what was asked.
+    pub(in crate::resources) async fn redirect_one(listener: TcpListener) -> String {
+        let (now, day) = (SystemTime::now(), Duration::from_hours(24));
+        let authority = Authority::create("nobody", now, day).unwrap();
+        let identity = authority.issue(&Profile::server("pod", vec!["pod".to_owned()], day), now).unwrap();
+        let clients = ClientAuth::Optional(Authorities::new(authority.certificate_pem()).unwrap());
+        let config = server_config(RotatingIdentity::new(&identity).unwrap(), &clients, &["http/1.1"]).unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let mut stream = BufReader::new(TlsAcceptor::from(Arc::new(config)).accept(stream).await.unwrap());
+        let mut asked = String::new();
+        while !asked.ends_with("\r\n\r\n") {
+            assert_ne!(stream.read_line(&mut asked).await.unwrap(), 0, "{asked}");
+        }
+        stream.write_all(b"HTTP/1.1 302 Found\r\nlocation: /login\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+        stream.shutdown().await.unwrap();
+        asked
+    }
+
+    #[tokio::test]
+    async fn a_pod_that_signs_for_itself_gets_the_path_as_it_was_sent() {
+        let api = TestApi::start().await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        // No client could write this address.
+        let address = json!({"ip": "127.0.0.1", "targetRef": {"kind": "Pod", "namespace": "default", "name": "a"}});
+        api.create_pod("a", &json!({"podIP": "127.0.0.1"})).await;
+        let behind = json!({"metadata": {"name": "a"}, "subsets": [{"addresses": [address], "ports": [{"port": port}]}]});
+        let endpoints = api.server.storage.any_version("", "endpoints").unwrap();
+        api.server.storage.registry.create(&endpoints.stored, "default", "a", behind, Default::default()).await.unwrap();
+        let proxy = "/api/v1/namespaces/default/services/https:a:/proxy";
+        let bare = api.request(Request::get(format!("{proxy}?c=d")), Body::empty()).await;
+        assert_eq!((bare.status(), bare.headers()[LOCATION].to_str().unwrap()), (StatusCode::MOVED_PERMANENTLY, &*format!("{proxy}/?c=d")));
+        let site = tokio::spawn(redirect_one(listener));
+        let response = api.request(Request::get(format!("{proxy}/a%2Fb/?c=%64")), Body::empty()).await;
+        assert_eq!((response.status(), response.headers()[LOCATION].to_str().unwrap()), (StatusCode::FOUND, &*format!("{proxy}/login")));
+        let asked = within(site).await.unwrap();
+        assert!(asked.starts_with("GET /a%2Fb/?c=%64 HTTP/1.1\r\n"), "{asked}");
+        api.stop().await;
+    }
+
+    #[tokio::test]
+    async fn who_wants_a_stream_is_not_sent_elsewhere() {
+        let api = TestApi::start().await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (port, tls) = (listener.local_addr().unwrap().port(), Some(Arc::new(tricorn_pki::unverified_client_config().unwrap())));
+        let request = Request::post("/").header(UPGRADE, "SPDY/3.1").body(Body::empty()).unwrap();
+        let asked = api.server.resources.egress.forward(
+            Upstream { host: "127.0.0.1".into(), port, tls, user: None, tunnel: None },
+            "/",
+            request,
+            None,
+        );
+        let err = within(futures::future::join(asked, redirect_one(listener))).await.0.unwrap_err();
+        assert!(err.message().ends_with("invalid upgrade response: status code 302"), "{err}");
+        api.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_pod_leads_to_nothing_that_only_the_server_reaches() {
+        let api = TestApi::start().await;
+        let addresses =
+            [("10.42.0.2", 301), ("fd00::2", 301), ("127.0.0.1", 400), ("169.254.169.254", 400), ("0.0.0.0", 400), ("::1", 400)];
+        for (name, (address, expected)) in addresses.into_iter().enumerate() {
+            api.create_pod(&format!("p{name}"), &json!({"podIP": address})).await;
+            let response =
+                api.request(Request::get(format!("/api/v1/namespaces/default/pods/p{name}/proxy?town=Zürich")), Body::empty()).await;
+            assert_eq!(response.status(), expected, "{address}");
+        }
+        let pods = api.server.storage.any_version("", "pods").unwrap();
+        let target = Target { handler: &pods, subresource: "proxy", namespace: "default", name: "https:p0:8443" };
+        let Upstream { host, port, tls, .. } = resolve(&api.server.resources.egress, target).await.unwrap();
+        assert_eq!((host.as_str(), port, tls.is_some()), ("10.42.0.2", 8443, true));
+        api.stop().await;
+    }
+
+    #[test]
+    fn redirects_of_the_other_side_stay_behind_the_proxy() {
+        for (location, expected) in [
+            ("/login?a=//b", Some("/p/login?a=//b")),
+            ("http://10.0.0.2:80/login", Some("/p/login")),
+            ("//10.0.0.2:80/p/login", Some("/p/login")),
+            ("http://10.0.0.2:8080/login", None),
+            ("//example.com/login", None),
+            ("login", None),
+        ] {
+            assert_eq!(redirected("/p", "//10.0.0.2:80", location).as_deref(), expected, "{location}");
+        }
+    }
+
+    #[test]
+    fn proxy_names_may_carry_scheme_and_port() {
+        assert!(["ftp:a:1", "a:b:c:d", ":1"].iter().all(|wrong| split("pod", wrong).is_err()));
+        let split = |name| split("pod", name).unwrap();
+        assert_eq!(split("a"), (false, "a", ""));
+        assert_eq!(split("a:80"), (false, "a", "80"));
+        assert_eq!(split("https:a:web"), (true, "a", "web"));
+        assert_eq!(split("https:a:"), (true, "a", ""));
+    }
+}

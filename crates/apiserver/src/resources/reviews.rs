@@ -1,0 +1,61 @@
+//! Questions that are posted like objects and answered at once: may this be done, whose token is this, who am I.
+
+mod access;
+mod identity;
+
+use crate::auth::{Authenticator, Authorization};
+use crate::codec::{decode, respond};
+use crate::context::RequestContext;
+use crate::handlers::ResourceHandler;
+use crate::http::{HandlerResult, request_body};
+use crate::object_meta;
+use axum::body::Body;
+use http::{Request, StatusCode};
+use serde_json::json;
+use tricorn_meta::Status;
+
+/// Whether a resource is such a question.
+pub(crate) fn is_review(group: &str, resource: &str) -> bool {
+    matches!(
+        (group, resource),
+        (
+            "authorization.k8s.io",
+            "subjectaccessreviews" | "selfsubjectaccessreviews" | "localsubjectaccessreviews" | "selfsubjectrulesreviews"
+        ) | ("authentication.k8s.io", "tokenreviews" | "selfsubjectreviews")
+    )
+}
+
+pub(super) async fn serve(
+    authenticator: &Authenticator,
+    authorization: &Authorization,
+    context: &RequestContext,
+    handler: &ResourceHandler,
+    request: Request<Body>,
+) -> HandlerResult {
+    let info = &context.info;
+    if info.verb != "create" {
+        return Err(Status::method_not_supported(&info.group, &info.resource, &info.verb));
+    }
+    let bytes = request_body::read(request).await?;
+    let mut review = decode::unstored(context, &bytes, (&info.group, &info.version, &handler.kind))?;
+    if info.group == "authorization.k8s.io" {
+        access::check(&handler.kind, &info.namespace, &review)?;
+    }
+    let status = match info.resource.as_str() {
+        "subjectaccessreviews" | "localsubjectaccessreviews" => access::subject(authorization, &review["spec"])?,
+        "selfsubjectaccessreviews" => access::decide(authorization, &context.user, &review["spec"])?,
+        "selfsubjectrulesreviews" => access::rules(authorization, context, &review["spec"])?,
+        "tokenreviews" => identity::token(authenticator, &review["spec"]).await?,
+        _ => {
+            review = json!({"metadata": {"creationTimestamp": object_meta::now().rfc3339()}});
+            identity::own(context)
+        }
+    };
+    review["status"] = status;
+    review["kind"] = handler.kind.as_str().into();
+    review["apiVersion"] = handler.api_version().into();
+    if let Some(metadata) = object_meta::metadata(&mut review).filter(|_| handler.namespaced) {
+        metadata.insert("namespace".to_owned(), info.namespace.as_str().into());
+    }
+    respond::value(context, StatusCode::CREATED, &review)
+}

@@ -1,0 +1,120 @@
+//! May this be done?
+
+use crate::auth::Authorization;
+use crate::context::RequestContext;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, HashSet};
+use tricorn_authz::{Attributes, Decision};
+use tricorn_meta::json::get;
+use tricorn_meta::{FieldError, FieldPath, Status, UserInfo};
+
+const AMBIGUOUS: &str = "may not specified at the same time as requirements";
+
+fn text<'a>(value: &'a Value, field: &str) -> &'a str {
+    value[field].as_str().unwrap_or_default()
+}
+
+fn strings(value: &Value) -> Vec<String> {
+    value.as_array().into_iter().flatten().filter_map(|word| word.as_str().map(str::to_owned)).collect()
+}
+
+/// Refuses a review of this kind, sent to this namespace, that does not ask one thing about somebody.
+pub(super) fn check(kind: &str, namespace: &str, review: &Value) -> Result<(), Status> {
+    let spec = &review["spec"];
+    let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let is_local = kind == "LocalSubjectAccessReview";
+    let lacks_subject = !kind.starts_with("Self") && text(spec, "user").is_empty() && strings(&spec["groups"]).is_empty();
+    let is_ambiguous =
+        |selector: &str| !text(&resource[selector], "rawSelector").is_empty() && resource[selector]["requirements"].get(0).is_some();
+    let rules = [
+        (resource.is_object() && path.is_object(), "nonResourceAttributes", "cannot be specified in combination with resourceAttributes"),
+        (
+            !resource.is_object() && !path.is_object() && kind != "SelfSubjectRulesReview",
+            "resourceAttributes",
+            "exactly one of nonResourceAttributes or resourceAttributes must be specified",
+        ),
+        (lacks_subject, "user", "at least one of user or group must be specified"),
+        (is_ambiguous("fieldSelector"), "resourceAttributes.fieldSelector.rawSelector", AMBIGUOUS),
+        (is_ambiguous("labelSelector"), "resourceAttributes.labelSelector.rawSelector", AMBIGUOUS),
+        (
+            is_local && resource.is_object() && text(resource, "namespace") != namespace,
+            "resourceAttributes.namespace",
+            "must match metadata.namespace",
+        ),
+        (is_local && path.is_object(), "nonResourceAttributes", "disallowed on this kind of request"),
+    ];
+    let broken = |(_, field, why): (bool, &str, &str)| {
+        let absent = if field == "resourceAttributes" { Value::Null } else { json!("") };
+        FieldError::invalid(&FieldPath::new(format!("spec.{field}").as_str()), get(spec, field).cloned().unwrap_or(absent), why)
+    };
+    let mut errors: Vec<FieldError> = rules.into_iter().filter(|(is_broken, ..)| *is_broken).map(broken).collect();
+    let mut metadata =
+        ["name", "generateName", "uid", "resourceVersion", "labels", "annotations"].into_iter().map(|field| &review["metadata"][field]);
+    if kind != "SelfSubjectRulesReview" && metadata.any(|value| !value.is_null() && value != "" && *value != json!({})) {
+        let why = if is_local { "must be empty except for namespace" } else { "must be empty" };
+        errors.push(FieldError::invalid(&FieldPath::new("metadata"), review["metadata"].clone(), why));
+    }
+    if errors.is_empty() { Ok(()) } else { Err(Status::invalid("authorization.k8s.io", kind, "", errors)) }
+}
+
+/// SubjectAccessReview, and the local one: about anybody.
+pub(super) fn subject(authorization: &Authorization, spec: &Value) -> Result<Value, Status> {
+    let extra: BTreeMap<String, Vec<String>> =
+        spec["extra"].as_object().into_iter().flatten().map(|(key, values)| (key.to_lowercase(), strings(values))).collect();
+    let (mut groups, mut seen) = (strings(&spec["groups"]), HashSet::new());
+    groups.retain(|group| seen.insert(group.clone()));
+    let user = UserInfo { name: text(spec, "user").to_owned(), uid: text(spec, "uid").to_owned(), groups, extra };
+    decide(authorization, &user, spec)
+}
+
+/// Whether a user may do what a review asks about.
+pub(super) fn decide(authorization: &Authorization, user: &UserInfo, spec: &Value) -> Result<Value, Status> {
+    let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let attributes = if resource.is_object() {
+        Attributes {
+            namespace: text(resource, "namespace"),
+            api_version: text(resource, "version"),
+            subresource: text(resource, "subresource"),
+            name: text(resource, "name"),
+            ..Attributes::resource(user, text(resource, "verb"), text(resource, "group"), text(resource, "resource"))
+        }
+    } else {
+        Attributes::path(user, text(path, "verb"), text(path, "path"))
+    };
+    let decision = authorization.authorize(&attributes)?;
+    let mut status = json!({"allowed": decision.allowed()});
+    if matches!(decision, Decision::Deny(_)) {
+        status["denied"] = json!(true);
+    }
+    if !decision.reason().is_empty() {
+        status["reason"] = json!(decision.reason());
+    }
+    Ok(status)
+}
+
+/// SelfSubjectRulesReview: all that the asker may do in a namespace.
+pub(super) fn rules(authorization: &Authorization, context: &RequestContext, spec: &Value) -> Result<Value, Status> {
+    let namespace = text(spec, "namespace");
+    if namespace.is_empty() {
+        return Err(Status::bad_request("no namespace on request"));
+    }
+    authorization.require_synced()?;
+    let rules = authorization.authorizer.read().rules_for(&context.user, namespace);
+    let pick = |rule: &tricorn_authz::Rule, fields: &[&str]| {
+        let all = serde_json::to_value(rule).unwrap_or_default();
+        let mut out = serde_json::Map::new();
+        for field in fields {
+            if let Some(value) = all.get(field).filter(|value| !value.is_null()) {
+                out.insert((*field).to_owned(), value.clone());
+            }
+        }
+        Value::Object(out)
+    };
+    let resources: Vec<_> = rules.resources.iter().map(|rule| pick(rule, &["verbs", "apiGroups", "resources", "resourceNames"])).collect();
+    let paths: Vec<_> = rules.paths.iter().map(|rule| pick(rule, &["verbs", "nonResourceURLs"])).collect();
+    let mut status = json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": !rules.errors.is_empty()});
+    if !rules.errors.is_empty() {
+        status["evaluationError"] = json!(rules.errors.join(", "));
+    }
+    Ok(status)
+}

@@ -1,0 +1,298 @@
+//! How admission sees the cluster, and the rules that no plugin knows: no one may grant more than they hold.
+
+use crate::auth::Authorization;
+use crate::blocking;
+use crate::context::RequestContext;
+use crate::handlers::Target;
+use crate::object_meta;
+use crate::storage::Storage;
+use async_trait::async_trait;
+use serde_json::Value;
+use std::sync::Arc;
+use tricorn_admission::{Chain, List, Objects, Operation, Request, See};
+use tricorn_authz::{Attributes, Decision};
+use tricorn_meta::{FieldError, Status};
+use tricorn_registry::{Beside, ListQuery, Object, Paged, Version};
+use tricorn_schema::kinds::{ADMIN_ACCESS, admin_access};
+
+/// The admission chain, and the view of the cluster that its plugins read.
+pub(crate) struct Admission {
+    chain: Chain,
+    storage: Arc<Storage>,
+    authorization: Arc<Authorization>,
+}
+
+impl Admission {
+    pub(crate) fn new(storage: Arc<Storage>, authorization: Arc<Authorization>) -> Self {
+        Self { chain: Chain::builtin(), storage, authorization }
+    }
+
+    /// Builds an admission request without objects.
+    pub(crate) fn request<'a>(context: &'a RequestContext, target: Target<'a>, operation: Operation, dry_run: bool) -> Request<'a> {
+        let handler = target.handler;
+        let namespace = if handler.is("", "namespaces") { target.name } else { target.namespace };
+        let mut request = Request::new(operation, handler.gvk(), handler.gvr(), namespace, target.name, context.user.as_ref());
+        request.subresource = target.subresource;
+        request.dry_run = dry_run;
+        request
+    }
+
+    /// Runs the mutating plugins.
+    pub(super) async fn mutate(&self, request: &mut Request<'_>) -> Result<(), Status> {
+        self.chain.mutate(request, self).await
+    }
+
+    /// Runs the validating plugins, and passes the warnings and audit annotations of all plugins on to `context`.
+    pub(super) async fn validate(&self, context: &RequestContext, request: &mut Request<'_>) -> Result<(), Status> {
+        let verdict = self.chain.validate(request, self).await;
+        context.with_audit(|record| request.annotations.iter().for_each(|(key, value)| record.annotate(key, value)));
+        verdict.inspect(|()| request.warnings.drain(..).for_each(|text| context.warn(text)))
+    }
+
+    /// Admits an object that is never stored, such as a Binding or PodExecOptions, and returns it as mutated.
+    pub(crate) async fn admit_unstored(&self, mut request: Request<'_>, object: Value) -> Result<Value, Status> {
+        request.object = Some(object);
+        self.chain.mutate(&mut request, self).await?;
+        self.chain.validate(&mut request, self).await?;
+        Ok(request.object.unwrap_or_default())
+    }
+
+    /// What the quotas of the namespace are charged for a write, to be stored with it, if they and the namespace are still what this server knows of them.
+    pub(crate) async fn charge(&self, request: &Request<'_>) -> Result<Beside, Status> {
+        let charges = self.chain.charge(request, self).await?;
+        let mut beside = charges.turn.map_or_else(Beside::default, Beside::holding);
+        let revision = |object: &Value| object_meta::text(object, "resourceVersion").parse().unwrap_or(0);
+        if let (Some(namespace), Some(handler)) = (&charges.namespace, self.storage.any_version("", "namespaces")) {
+            beside.unchanged(&handler.stored, "", request.namespace, revision(namespace));
+        }
+        if let (Some(as_of), Some(handler)) = (charges.as_of, self.storage.any_version("", "resourcequotas")) {
+            beside.none_newer(&handler.stored, request.namespace, as_of);
+            for quota in &charges.unsettled {
+                beside.unchanged(&handler.stored, request.namespace, object_meta::text(quota, "name"), revision(quota));
+            }
+            for quota in &charges.quotas {
+                beside.put(&handler.stored, request.namespace, object_meta::text(quota, "name"), revision(quota), quota)?;
+            }
+        }
+        Ok(beside)
+    }
+
+    /// What is wrong with an object only because of the namespace that it is in.
+    pub(crate) async fn check_admin_access(
+        &self,
+        target: Target<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<Option<FieldError>, Status> {
+        let Some(error) = admin_access(&target.handler.group, &target.handler.kind, new, old) else { return Ok(None) };
+        let namespace = self.get_fresh("", "namespaces", "", target.namespace).await?;
+        Ok(namespace.is_none_or(|namespace| namespace["metadata"]["labels"][ADMIN_ACCESS] != "true").then_some(error))
+    }
+
+    /// Roles and bindings may only be written by those who hold what they grant.
+    pub(super) async fn check_escalation(
+        &self,
+        context: &RequestContext,
+        target: Target<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Status> {
+        let trusted = context.user.in_group(tricorn_authz::SUPERUSERS);
+        if target.handler.group != "rbac.authorization.k8s.io" || !target.subresource.is_empty() || trusted {
+            return Ok(());
+        }
+        // A role and its binding are made one after the other, sooner than the authorizer hears of the first.
+        let bound = match tricorn_authz::bound_role(&target.handler.kind, new) {
+            Some((resource, namespace, name)) => self.get_fresh(&target.handler.group, resource, namespace, &name).await?,
+            None => None,
+        };
+        let grant = self.authorization.authorizer.read().rbac.grant(&context.user, &target.handler.kind, new, old, bound.as_deref())?;
+        grant.map_or(Ok(()), |grant| blocking::run(|| grant.confirm()))
+    }
+
+    /// The objects of a namespace as the cache has them, and its revision.
+    async fn cached(&self, group: &str, resource: &str, namespace: &str) -> Result<(Vec<Arc<Object>>, i64), Status> {
+        let Some(handler) = self.storage.any_version(group, resource) else { return Ok((Vec::new(), 0)) };
+        let query =
+            ListQuery { namespace: (!namespace.is_empty()).then(|| namespace.to_owned()), version: Version::Own, ..ListQuery::default() };
+        match self.storage.registry.list(&handler.stored, &query).await? {
+            Paged::Page(page) => Ok((page.objects, page.revision)),
+            Paged::Expired { message, .. } => Err(Status::expired(message)),
+        }
+    }
+
+    async fn read(&self, group: &str, resource: &str, namespace: &str, name: &str, version: Version) -> Result<Option<Arc<Value>>, Status> {
+        let Some(handler) = self.storage.any_version(group, resource) else { return Ok(None) };
+        match self.storage.registry.get(&handler.stored, namespace, name, version).await {
+            Ok(object) => Ok(Some(object.shared())),
+            Err(err) if err.is_not_found() => Ok(None),
+            Err(err) => Err(err),
+        }
+    }
+}
+
+#[async_trait]
+impl Objects for Admission {
+    async fn get(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
+        self.read(group, resource, namespace, name, Version::Own).await
+    }
+
+    async fn get_fresh(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
+        self.read(group, resource, namespace, name, Version::Latest).await
+    }
+
+    async fn list(&self, group: &str, resource: &str, namespace: &str) -> Result<List, Status> {
+        let (objects, revision) = self.cached(group, resource, namespace).await?;
+        Ok(List { items: objects.iter().map(|object| object.shared()).collect(), revision })
+    }
+
+    async fn glance(&self, group: &str, resource: &str, namespace: &str, most: usize, see: See<'_>) -> Result<usize, Status> {
+        let (objects, _) = self.cached(group, resource, namespace).await?;
+        for object in objects.iter().take(most) {
+            see(&object.glance());
+            tokio::task::consume_budget().await;
+        }
+        Ok(objects.len())
+    }
+
+    fn authorize(&self, request: &Attributes<'_>) -> Decision {
+        self.authorization.authorizer.read().authorize(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use crate::testing::TestApi;
+    use futures::future::join_all;
+    use http::Request;
+    use http::header::CONTENT_TYPE;
+    use serde_json::{Value, json};
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use tricorn_registry::{Beside, WriteOptions};
+
+    const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+    const QUOTA: &str = "/api/v1/namespaces/default/resourcequotas/q";
+
+    fn map(name: &str) -> Value {
+        json!({"metadata": {"name": name}})
+    }
+
+    /// A world with a quota of so many, which its controller has seen.
+    async fn limited(hard: &str) -> TestApi {
+        let api = TestApi::start().await;
+        let hard = json!({"configmaps": hard});
+        api.create("/api/v1/namespaces/default/resourcequotas", &json!({"metadata": {"name": "q"}, "spec": {"hard": hard}})).await;
+        let (code, response) = api.patch(&format!("{QUOTA}/status"), &json!({"status": {"hard": hard, "used": {"configmaps": "0"}}})).await;
+        assert_eq!(code, 200, "{response}");
+        api
+    }
+
+    async fn quota(api: &TestApi) -> Value {
+        api.get(QUOTA, "application/json").await.1
+    }
+
+    #[tokio::test]
+    async fn what_is_made_is_charged_with_it_and_what_is_not_made_is_not() {
+        let api = limited("2").await;
+        let made = api.create(MAPS, &map("a")).await;
+        let charged = quota(&api).await;
+        assert_eq!(charged["status"]["used"]["configmaps"], "1");
+        // One revision: nobody ever sees one without the other.
+        assert_eq!(charged["metadata"]["resourceVersion"], made["metadata"]["resourceVersion"]);
+        assert_eq!(api.post(MAPS, &map("a")).await.0, 409);
+        assert_eq!(api.post(&format!("{MAPS}?dryRun=All"), &map("b")).await.0, 201);
+        assert_eq!(quota(&api).await, charged);
+        api.create(MAPS, &map("b")).await;
+        let (code, err) = api.post(MAPS, &map("c")).await;
+        let why = "configmaps \"c\" is forbidden: exceeded quota: q, requested: configmaps=1, used: configmaps=2, limited: configmaps=2";
+        assert_eq!((code, err["message"].as_str()), (403, Some(why)));
+        api.stop().await;
+    }
+
+    /// By the label, roles that others are bound to take over the rules.
+    #[tokio::test]
+    async fn nobody_hands_on_by_a_label_what_they_do_not_hold() {
+        const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
+        let api = TestApi::start().await;
+        let rule = json!({"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]});
+        api.create(ROLES, &json!({"metadata": {"name": "strong"}, "rules": [rule]})).await;
+        api.allow_eve(&json!([{"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["clusterroles"], "verbs": ["get", "patch"]}]));
+        for (metadata, code) in [(json!({"labels": {"a": "b"}}), 403), (json!({"finalizers": ["example.org/a"]}), 200)] {
+            let request = Request::patch(format!("{ROLES}/strong")).header(CONTENT_TYPE, "application/merge-patch+json");
+            let response = api.as_eve(request, json!({"metadata": metadata}).to_string()).await;
+            assert_eq!(response.status().as_u16(), code, "{metadata}");
+        }
+        api.stop().await;
+    }
+
+    /// One that had just been started again did not know yet that there was a quota, and charged nothing.
+    #[tokio::test]
+    async fn a_server_that_knows_less_than_it_needs_makes_nothing() {
+        let api = TestApi::start().await;
+        let namespaces = "/api/v1/namespaces";
+        api.create(namespaces, &json!({"metadata": {"name": "leaving"}})).await;
+        let lagging = api.another_server();
+        let maps = ["leaving", "default"].map(|namespace| format!("{namespaces}/{namespace}/configmaps"));
+        for path in &maps {
+            lagging.create(path, &map("before")).await;
+        }
+        // From here on it hears of nothing.
+        lagging.server.storage.registry.shutdown().await;
+        let hard = json!({"configmaps": "1"});
+        let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
+        api.create("/api/v1/namespaces/default/resourcequotas", &quota).await;
+        assert_eq!(api.delete(&format!("{namespaces}/leaving")).await.0, 200);
+        let after = map("after");
+        for (code, response) in join_all(maps.iter().map(|path| lagging.post(path, &after))).await {
+            assert_eq!((code, response["reason"].as_str()), (504, Some("Timeout")), "{response}");
+        }
+        api.stop().await;
+    }
+
+    #[tokio::test]
+    async fn the_last_place_is_taken_once_through_whichever_server() {
+        let api = limited("5").await;
+        let other = api.another_server();
+        let names: Vec<Value> = (0..20).map(|number| map(&format!("m{number}"))).collect();
+        let asked = names.iter().enumerate().map(|(number, map)| if number % 2 == 0 { &api } else { &other }.post(MAPS, map));
+        let codes: Vec<u16> = join_all(asked).await.into_iter().map(|(code, _)| code).collect();
+        assert_eq!(codes.iter().filter(|code| **code == 201).count(), 5, "{codes:?}");
+        assert!(codes.iter().all(|code| matches!(code, 201 | 403)), "{codes:?}");
+        assert_eq!(quota(&api).await["status"]["used"]["configmaps"], "5");
+        other.server.storage.registry.shutdown().await;
+        api.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_quota_that_counts_itself_is_there_already() {
+        let (api, quotas) = (TestApi::start().await, "/api/v1/namespaces/default/resourcequotas");
+        let hard = json!({"resourcequotas": "5"});
+        let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
+        api.create(quotas, &quota).await;
+        let counted = json!({"status": {"hard": hard, "used": {"resourcequotas": "1"}}});
+        assert_eq!(api.patch(&format!("{QUOTA}/status"), &counted).await.0, 200);
+        assert_eq!(api.post(quotas, &quota).await.1["reason"], "AlreadyExists");
+        api.stop().await;
+    }
+
+    /// Each charge changes the quota. While a controller made pods, whatever else was written to the namespace was refused again and again.
+    #[tokio::test]
+    async fn a_write_goes_on_beside_a_quota_that_keeps_changing_but_not_beside_a_new_one() {
+        let api = limited("100").await;
+        let [maps, quotas] = ["configmaps", "resourcequotas"].map(|plural| api.server.storage.any_version("", plural).unwrap());
+        let attempts = AtomicUsize::new(0);
+        let beside = || async {
+            let mut beside = Beside::default();
+            beside.none_newer(&quotas.stored, "default", api.server.pipeline.admission.cached("", "resourcequotas", "default").await?.1);
+            match attempts.fetch_add(1, Ordering::Relaxed) {
+                1 => api.create("/api/v1/namespaces/default/resourcequotas", &map("new")).await,
+                attempt => api.create(MAPS, &map(&format!("charged-{attempt}"))).await,
+            };
+            Ok(beside)
+        };
+        api.server.storage.registry.create_beside(&maps.stored, "default", "a", &map("a"), WriteOptions::default(), beside).await.unwrap();
+        assert_eq!(attempts.into_inner(), 3);
+        api.stop().await;
+    }
+}

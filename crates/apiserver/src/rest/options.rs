@@ -1,0 +1,430 @@
+//! The options of each verb, read from the query or, for deletions, the body.
+
+use crate::context::RequestContext;
+use crate::http::Query;
+use serde_json::Value;
+use std::num::IntErrorKind;
+use tricorn_meta::{FieldError, FieldPath, Reason, Status};
+use tricorn_registry::{Continuation, Version};
+
+/// How unknown fields are met.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FieldValidation {
+    Ignore,
+    Warn,
+    Strict,
+}
+
+/// Options that create, update and patch share.
+pub(crate) struct WriteParameters {
+    pub dry_run: bool,
+    pub field_validation: FieldValidation,
+    pub field_manager: String,
+    /// Whether the client named its field manager.
+    pub named_manager: bool,
+    pub force: bool,
+}
+
+/// A field manager's name is at most this long.
+const MAX_MANAGER_BYTES: usize = 128;
+
+impl WriteParameters {
+    /// Of what the server writes itself.
+    pub(crate) fn internal() -> Self {
+        let field_manager = "kube-apiserver".to_owned();
+        Self { dry_run: false, field_validation: FieldValidation::Ignore, field_manager, named_manager: true, force: false }
+    }
+
+    pub(crate) fn parse(context: &RequestContext) -> Result<Self, Status> {
+        let query = &context.query;
+        let kind = match context.info.verb.as_str() {
+            "update" => "UpdateOptions",
+            "patch" => "PatchOptions",
+            _ => "CreateOptions",
+        };
+        let named = query.get("fieldManager");
+        let mut errors = manager_errors(named.unwrap_or_default());
+        let dry_run = is_dry_run(&query.all("dryRun"), &mut errors);
+        let field_validation = match query.get("fieldValidation") {
+            Some("Ignore") => FieldValidation::Ignore,
+            Some("Strict") => FieldValidation::Strict,
+            None | Some("Warn") => FieldValidation::Warn,
+            Some(other) => {
+                let supported = ["", "Ignore", "Strict", "Warn"];
+                errors.push(FieldError::not_supported(&FieldPath::new("fieldValidation"), other, &supported));
+                FieldValidation::Warn
+            }
+        };
+        if !errors.is_empty() {
+            return Err(invalid_options(kind, errors));
+        }
+        let agent = context.header(http::header::USER_AGENT);
+        let default = agent.split('/').next().unwrap_or_default();
+        Ok(Self {
+            dry_run,
+            field_validation,
+            field_manager: named.unwrap_or(if default.is_empty() { "unknown" } else { default }).chars().take(MAX_MANAGER_BYTES).collect(),
+            named_manager: named.is_some(),
+            force: query.flag("force"),
+        })
+    }
+}
+
+/// What is wrong with the name of a field manager.
+fn manager_errors(name: &str) -> Vec<FieldError> {
+    let path = FieldPath::new("fieldManager");
+    let is_printable = |letter: char| letter == ' ' || !(letter.is_control() || letter.is_whitespace());
+    let mut errors = Vec::new();
+    if name.len() > MAX_MANAGER_BYTES {
+        errors.push(FieldError::too_long(&path, MAX_MANAGER_BYTES));
+    }
+    for (position, letter) in name.char_indices().filter(|(_, letter)| !is_printable(*letter)) {
+        let why = format!("invalid character U+{:04X} (at position {position})", u32::from(letter));
+        errors.push(FieldError::invalid(&path, name, why));
+    }
+    errors
+}
+
+/// Whether a write is only to be tried, by all that was `said` of it.
+fn is_dry_run(given: &[String], errors: &mut Vec<FieldError>) -> bool {
+    if given.iter().any(|value| value != "All") {
+        errors.push(FieldError::not_supported(&FieldPath::new("dryRun"), given, &["All"]));
+    }
+    !given.is_empty()
+}
+
+/// The refusal of options of this kind.
+fn invalid_options(kind: &str, errors: Vec<FieldError>) -> Status {
+    Status::invalid("meta.k8s.io", kind, "", errors)
+}
+
+/// Options of list and watch.
+pub(crate) struct ListParameters {
+    pub version: Version,
+    pub limit: usize,
+    pub continuation: Option<Continuation>,
+    pub bookmarks: bool,
+    /// `Some(true)`: begin the watch with the objects as they are.
+    pub initial_events: Option<bool>,
+    pub timeout_seconds: Option<u64>,
+}
+
+impl ListParameters {
+    pub(crate) fn parse(query: &Query, watch: bool) -> Result<Self, Status> {
+        let [limit, timeout] = ["limit", "timeoutSeconds"].map(|name| number(query, name));
+        let (limit, timeout) = (limit?.unwrap_or(0).max(0), timeout?);
+        let wrong = list_errors(query, watch);
+        if !wrong.is_empty() {
+            return Err(invalid_options("ListOptions", wrong));
+        }
+        let of_list = |wrong: String| Status::bad_request(format!("invalid resource version: {wrong}"));
+        let revision = revision(query).map_err(|wrong| if watch { invalid_revision(wrong) } else { of_list(wrong) })?;
+        let matching = query.get("resourceVersionMatch");
+        let continuation = query.get("continue").map(Continuation::decode).transpose();
+        let continuation = continuation.map_err(|why| Status::bad_request(format!("invalid continue token: {why}")))?;
+        let initial_events = query.boolean("sendInitialEvents");
+        // Who takes whatever there is gets all of it, as from upstream's cache.
+        let limit = if revision == Some(0) && continuation.is_none() { 0 } else { limit };
+        if !watch && continuation.is_some() && revision.is_some_and(|revision| revision > 0) {
+            return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
+        }
+        let version = match (revision, matching) {
+            (Some(revision), Some("Exact")) => Version::Exact(revision),
+            // A paged list without a match is exact, as it has been since pages exist.
+            (Some(revision), None) if limit > 0 && !watch && revision > 0 => Version::Exact(revision),
+            _ => at_least(revision),
+        };
+        Ok(Self {
+            version,
+            limit: usize::try_from(limit).unwrap_or(0),
+            continuation,
+            bookmarks: query.flag("allowWatchBookmarks"),
+            initial_events,
+            timeout_seconds: timeout.and_then(|seconds| u64::try_from(seconds).ok()).filter(|seconds| *seconds > 0),
+        })
+    }
+}
+
+/// A whole number of the query, if it is there. What is none is refused in the words of Go's reader.
+pub(crate) fn number(query: &Query, name: &str) -> Result<Option<i64>, Status> {
+    let Some(text) = query.get(name) else { return Ok(None) };
+    text.parse::<i64>().map(Some).map_err(|error| {
+        let out_of_range = matches!(error.kind(), IntErrorKind::PosOverflow | IntErrorKind::NegOverflow);
+        let why = if out_of_range { "value out of range" } else { "invalid syntax" };
+        Status::bad_request(format!("strconv.ParseInt: parsing {text:?}: {why}"))
+    })
+}
+
+/// How old the answer to the reading of one object may be. Other options of lists are not looked at, as upstream has it.
+pub(crate) fn get_version(query: &Query) -> Result<Version, Status> {
+    revision(query).map(at_least).map_err(invalid_revision)
+}
+
+/// The refusal of a revision that is none, but for lists, which have one of their own.
+fn invalid_revision(wrong: String) -> Status {
+    Status::custom(422, Reason::Invalid, wrong, None)
+}
+
+/// An answer that is no older than this.
+fn at_least(revision: Option<i64>) -> Version {
+    match revision {
+        None => Version::Latest,
+        Some(0) => Version::Any,
+        Some(revision) => Version::NotOlderThan(revision),
+    }
+}
+
+fn revision(query: &Query) -> Result<Option<i64>, String> {
+    let Some(text) = query.get("resourceVersion") else { return Ok(None) };
+    let revision = text.parse::<i64>().ok().filter(|revision| *revision >= 0);
+    let wrong =
+        || FieldError::invalid(&FieldPath::new("resourceVersion"), text, format!("strconv.ParseUint: parsing {text:?}: invalid syntax"));
+    revision.map(Some).ok_or_else(|| wrong().to_string())
+}
+
+/// What of the options of a list or a watch does not go together.
+fn list_errors(query: &Query, watch: bool) -> Vec<FieldError> {
+    const EXACT: &str = "Exact";
+    const NOT_OLDER: &str = "NotOlderThan";
+    let path = FieldPath::new("resourceVersionMatch");
+    let [version, continuation, matching] = ["resourceVersion", "continue", "resourceVersionMatch"].map(|name| query.get(name));
+    let sends_initial_events = query.boolean("sendInitialEvents").is_some();
+    let forbid = |when: bool, path: &FieldPath, why: &str| when.then(|| FieldError::forbidden(path, why));
+    let supported: &[&str] = if watch { &[NOT_OLDER] } else { &[EXACT, NOT_OLDER, ""] };
+    let unknown = matching.filter(|matching| !supported.contains(matching));
+    let unknown = unknown.map(|other| FieldError::not_supported(&path, other, supported));
+    let why = "resourceVersionMatch is forbidden when continue is provided";
+    let continued = forbid(matching.is_some() && continuation.is_some(), &path, why);
+    let errors = if watch {
+        let needs = "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
+        let alone = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
+        vec![
+            forbid(sends_initial_events && matching != Some(NOT_OLDER), &path, needs),
+            forbid(matching.is_some() && !sends_initial_events, &path, alone),
+            unknown,
+            continued,
+        ]
+    } else {
+        let alone = "resourceVersionMatch is forbidden unless resourceVersion is provided";
+        let exact_any = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
+        vec![
+            forbid(matching.is_some() && version.is_none(), &path, alone),
+            continued,
+            unknown,
+            forbid(matching == Some(EXACT) && version == Some("0"), &path, exact_any),
+            forbid(sends_initial_events, &FieldPath::new("sendInitialEvents"), "sendInitialEvents is forbidden for list"),
+        ]
+    };
+    errors.into_iter().flatten().collect()
+}
+
+/// What happens to the objects that a deleted object owns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Propagation {
+    Orphan,
+    Background,
+    Foreground,
+}
+
+/// Options of a deletion.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DeleteParameters {
+    pub grace_seconds: Option<i64>,
+    pub propagation: Option<Propagation>,
+    /// Whether `orphanDependents: false` was said, which is how clients asked for dependents to go before there were policies.
+    pub cascades: bool,
+    pub uid: Option<String>,
+    pub resource_version: Option<String>,
+    pub dry_run: bool,
+    /// What the object's status says from the same moment on.
+    pub condition: Option<Value>,
+}
+
+impl DeleteParameters {
+    /// Each from the body if that speaks of it, else from the query. Upstream passes over the query of a request with a body, be it a dry run.
+    pub(crate) fn parse(query: &Query, body: &Value) -> Result<Self, Status> {
+        let grace_seconds = match body.get("gracePeriodSeconds").and_then(Value::as_i64) {
+            None => number(query, "gracePeriodSeconds")?,
+            given => given,
+        };
+        let (policy, orphan) = match (body["propagationPolicy"].as_str(), body["orphanDependents"].as_bool()) {
+            (None, None) => (query.get("propagationPolicy"), query.boolean("orphanDependents")),
+            given => given,
+        };
+        let path = FieldPath::new("propagationPolicy");
+        let mut errors = Vec::new();
+        if let (Some(policy), Some(_)) = (policy, orphan) {
+            errors.push(FieldError::invalid(&path, policy, "orphanDependents and deletionPropagation cannot be both set"));
+        }
+        let propagation = match (policy, orphan) {
+            (Some("Orphan"), _) | (None, Some(true)) => Some(Propagation::Orphan),
+            (Some("Background"), _) | (None, Some(false)) => Some(Propagation::Background),
+            (Some("Foreground"), _) => Some(Propagation::Foreground),
+            (Some(other), _) => {
+                errors.push(FieldError::not_supported(&path, other, &["Foreground", "Background", "Orphan", "nil"]));
+                None
+            }
+            (None, None) => None,
+        };
+        let tried: Vec<String> = match body.get("dryRun").and_then(Value::as_array).filter(|values| !values.is_empty()) {
+            Some(values) => values.iter().map(|value| value.as_str().unwrap_or_default().to_owned()).collect(),
+            None => query.all("dryRun"),
+        };
+        let dry_run = is_dry_run(&tried, &mut errors);
+        if !errors.is_empty() {
+            return Err(invalid_options("DeleteOptions", errors));
+        }
+        let precondition = |name: &str| body.get("preconditions").and_then(|all| all.get(name)).and_then(Value::as_str).map(str::to_owned);
+        Ok(Self {
+            grace_seconds,
+            propagation,
+            cascades: orphan == Some(false),
+            uid: precondition("uid"),
+            resource_version: precondition("resourceVersion"),
+            dry_run,
+            condition: None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn who_reads_one_object_only_says_how_old_it_may_be() {
+        for (query, expected) in [
+            ("", Version::Latest),
+            ("resourceVersion=0&resourceVersionMatch=Exact", Version::Any),
+            ("resourceVersionMatch=Newest&limit=-1&resourceVersion=7", Version::NotOlderThan(7)),
+        ] {
+            assert_eq!(get_version(&Query::parse(query)).unwrap(), expected, "{query}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_version_and_no_token_is_told_in_upstreams_words() {
+        let why = r#"resourceVersion: Invalid value: "x": strconv.ParseUint: parsing "x": invalid syntax"#;
+        let of_list = |query: &str, watch: bool| ListParameters::parse(&Query::parse(query), watch).err().unwrap();
+        for (err, code, expected) in [
+            (get_version(&Query::parse("resourceVersion=x")).unwrap_err(), 422, why.to_owned()),
+            (of_list("resourceVersion=x", true), 422, why.to_owned()),
+            (of_list("resourceVersion=x", false), 400, format!("invalid resource version: {why}")),
+        ] {
+            assert_eq!((err.code(), err.message()), (code, expected.as_str()));
+        }
+        assert!(of_list("continue=x", false).message().starts_with("invalid continue token: continue key is not valid: "));
+    }
+
+    #[test]
+    fn what_is_no_number_is_told_in_upstreams_words() {
+        for (query, words) in [
+            ("limit=many", "strconv.ParseInt: parsing \"many\": invalid syntax"),
+            ("limit=9223372036854775808&sendInitialEvents=true", "strconv.ParseInt: parsing \"9223372036854775808\": value out of range"),
+            ("timeoutSeconds=5s", "strconv.ParseInt: parsing \"5s\": invalid syntax"),
+        ] {
+            let err = ListParameters::parse(&Query::parse(query), false).err().unwrap();
+            assert_eq!((err.code(), err.message()), (400, words), "{query}");
+        }
+        let err = DeleteParameters::parse(&Query::parse("gracePeriodSeconds=x"), &Value::Null).unwrap_err();
+        assert_eq!((err.code(), err.message()), (400, "strconv.ParseInt: parsing \"x\": invalid syntax"));
+    }
+
+    #[test]
+    fn lists_of_whatever_there_is_are_whole() {
+        for (query, limit) in [
+            ("limit=5", 5),
+            ("limit=5&resourceVersion=7", 5),
+            ("limit=5&resourceVersion=7&resourceVersionMatch=NotOlderThan", 5),
+            ("limit=5&resourceVersion=0", 0),
+            ("limit=5&resourceVersion=0&resourceVersionMatch=NotOlderThan", 0),
+        ] {
+            assert_eq!(ListParameters::parse(&Query::parse(query), false).unwrap().limit, limit, "{query}");
+        }
+    }
+
+    #[test]
+    fn options_of_lists_go_together_or_not() {
+        let needs = "resourceVersionMatch: Forbidden: sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
+        for (watch, query, expected) in [
+            (false, "resourceVersion=5&resourceVersionMatch=Exact", ""),
+            (false, "resourceVersion=0&resourceVersionMatch=NotOlderThan&limit=5", ""),
+            (
+                false,
+                "resourceVersionMatch=Exact",
+                "resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden unless resourceVersion is provided",
+            ),
+            (
+                false,
+                "resourceVersion=0&resourceVersionMatch=Exact",
+                "resourceVersionMatch: Forbidden: resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"",
+            ),
+            (
+                false,
+                "resourceVersion=5&resourceVersionMatch=Newest",
+                "resourceVersionMatch: Unsupported value: \"Newest\": supported values: \"Exact\", \"NotOlderThan\", \"\"",
+            ),
+            (
+                false,
+                "resourceVersion=5&resourceVersionMatch=Exact&continue=x",
+                "resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden when continue is provided",
+            ),
+            (false, "sendInitialEvents=false", "sendInitialEvents: Forbidden: sendInitialEvents is forbidden for list"),
+            (true, "sendInitialEvents=true&resourceVersionMatch=NotOlderThan", ""),
+            (true, "sendInitialEvents=true", needs),
+            (
+                true,
+                "resourceVersionMatch=NotOlderThan",
+                "resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
+            ),
+            (
+                true,
+                "sendInitialEvents=true&resourceVersionMatch=Exact",
+                &format!("{needs}|resourceVersionMatch: Unsupported value: \"Exact\": supported values: \"NotOlderThan\""),
+            ),
+        ] {
+            let found = list_errors(&Query::parse(query), watch);
+            assert_eq!(found.iter().map(ToString::to_string).collect::<Vec<_>>().join("|"), expected, "{query}");
+        }
+    }
+
+    #[test]
+    fn managers_have_names_that_can_be_read() {
+        let long = "x".repeat(MAX_MANAGER_BYTES + 1);
+        for (name, expected) in [
+            ("", ""),
+            ("kubectl edit", ""),
+            ("\u{e9}\u{7}", "fieldManager: Invalid value: \"\u{e9}\\x07\": invalid character U+0007 (at position 2)"),
+            (long.as_str(), "fieldManager: Too long: may not be more than 128 bytes"),
+        ] {
+            let found: Vec<String> = manager_errors(name).iter().map(ToString::to_string).collect();
+            assert_eq!(found.join("|"), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn options_of_deletions_are_refused_in_upstreams_words() {
+        for (body, expected) in [
+            (
+                json!({"propagationPolicy": "Never"}),
+                "propagationPolicy: Unsupported value: \"Never\": supported values: \"Foreground\", \"Background\", \"Orphan\", \"nil\"",
+            ),
+            (
+                json!({"propagationPolicy": "Orphan", "orphanDependents": true}),
+                "propagationPolicy: Invalid value: \"Orphan\": orphanDependents and deletionPropagation cannot be both set",
+            ),
+            (json!({"dryRun": ["Some"]}), "dryRun: Unsupported value: [\"Some\"]: supported values: \"All\""),
+            (
+                json!({"propagationPolicy": "Never", "orphanDependents": false, "dryRun": ["All", ""]}),
+                "[propagationPolicy: Invalid value: \"Never\": orphanDependents and deletionPropagation cannot be both set, \
+                 propagationPolicy: Unsupported value: \"Never\": supported values: \"Foreground\", \"Background\", \"Orphan\", \"nil\", \
+                 dryRun: Unsupported value: [\"All\",\"\"]: supported values: \"All\"]",
+            ),
+        ] {
+            let err = DeleteParameters::parse(&Query::default(), &body).unwrap_err();
+            assert_eq!(err.message(), format!("DeleteOptions.meta.k8s.io \"\" is invalid: {expected}"));
+        }
+    }
+}

@@ -1,0 +1,356 @@
+//! The way of an object into the store: decode, prune, default, stamp, admit, validate, write. Every verb that writes goes through here.
+
+pub(crate) mod checks;
+pub(crate) mod field_validation;
+mod managed_fields;
+
+use super::admission::Admission;
+use super::options::WriteParameters;
+use crate::allocator::{HeldAllocations, ServiceAllocator, ServiceWrite};
+use crate::auth::Authorization;
+use crate::blocking;
+use crate::context::RequestContext;
+use crate::handlers::Target;
+use crate::handlers::custom::crd;
+use crate::handlers::warnings::{AFTER_ADMISSION, dedup_owner_references};
+use crate::object_meta;
+use crate::storage::Storage;
+use checks::{check_identity, invalid, is_unchanged};
+use futures::future::BoxFuture;
+use serde_json::Value;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+use tricorn_admission::{Operation, Request};
+use tricorn_meta::Status;
+use tricorn_registry::{Object, Step, WriteOptions};
+
+/// A generated name that is taken is replaced this often.
+const MAX_NAME_ATTEMPTS: usize = 8;
+
+/// What becomes of the managed fields of an object that is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ManagedFields {
+    /// Who writes is written down.
+    Record,
+    /// That has been done.
+    Recorded,
+    /// They go: the store has no room for the object with them.
+    Drop,
+}
+
+/// A write: who makes it, of what, and how.
+#[derive(Clone, Copy)]
+pub(crate) struct Write<'a> {
+    pub context: &'a RequestContext,
+    pub target: Target<'a>,
+    pub parameters: &'a WriteParameters,
+    pub owners: ManagedFields,
+}
+
+impl<'a> Write<'a> {
+    /// A write whose fields are still to be recorded.
+    pub(crate) fn new(context: &'a RequestContext, target: Target<'a>, parameters: &'a WriteParameters) -> Self {
+        Self { context, target, parameters, owners: ManagedFields::Record }
+    }
+
+    /// Whether a write that was refused may be made without the managed fields, which can take more room than the rest. Who applies counts on them.
+    fn may_drop_managed_fields(&self, err: &Status) -> bool {
+        self.owners == ManagedFields::Record && err.code() == 413
+    }
+
+    pub(crate) fn options(&self) -> WriteOptions {
+        self.context.write_options(self.parameters.dry_run)
+    }
+}
+
+/// Has `create` make the object under names that begin with `base`, until one is not taken.
+async fn with_generated_name<T, F>(base: &str, value: &Value, mut create: impl FnMut(Value) -> F) -> Result<T, Status>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let mut value = value.clone();
+        if let Some(metadata) = object_meta::metadata(&mut value) {
+            metadata.insert("name".to_owned(), object_meta::generated_name(base).into());
+        }
+        match create(value).await {
+            Err(err) if err.is_already_exists() && attempts < MAX_NAME_ATTEMPTS => {}
+            result => return result,
+        }
+    }
+}
+
+/// Writes objects on behalf of requests and of the server's own controllers.
+pub(crate) struct WritePipeline {
+    pub storage: Arc<Storage>,
+    pub authorization: Arc<Authorization>,
+    pub admission: Admission,
+    pub allocator: Arc<ServiceAllocator>,
+}
+
+impl WritePipeline {
+    pub(crate) fn new(storage: Arc<Storage>, authorization: Arc<Authorization>, allocator: Arc<ServiceAllocator>) -> Self {
+        Self { admission: Admission::new(storage.clone(), authorization.clone()), storage, authorization, allocator }
+    }
+
+    /// Stores a new object. `value` has been settled and pruned.
+    pub(crate) async fn create_object(&self, write: Write<'_>, mut value: Value) -> Result<Arc<Object>, Status> {
+        if object_meta::text(&value, "resourceVersion").parse::<u64>().is_ok_and(|version| version != 0) {
+            return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
+        }
+        object_meta::create(&mut value, object_meta::now());
+        let base =
+            if object_meta::text(&value, "name").is_empty() { object_meta::text(&value, "generateName").to_owned() } else { String::new() };
+        if base.is_empty() {
+            // Nobody refers to these by their names.
+            if write.target.handler.is("", "limitranges") && object_meta::text(&value, "name").is_empty() {
+                value["metadata"]["name"] = value["metadata"]["uid"].clone();
+            }
+            return self.create_named(write, value).await;
+        }
+        with_generated_name(&base, &value, |named| self.create_named(write, named)).await
+    }
+
+    fn create_named<'a>(&'a self, write: Write<'a>, mut value: Value) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
+        Box::pin(async move {
+            let handler = write.target.handler;
+            // Some of what is filled in is made of the name.
+            handler.default(&mut value);
+            handler.warn_early(write.context, &value);
+            if !write.context.is_patch() {
+                dedup_owner_references(write.context, &mut value, "");
+            }
+            self.prepare(write, None, &mut value);
+            handler.set_transition_times(&mut value, &Value::Null, "", object_meta::now());
+            if handler.is("certificates.k8s.io", "certificatesigningrequests") {
+                object_meta::requester(&mut value, &write.context.user);
+            }
+            let name = object_meta::text(&value, "name").to_owned();
+            let is_generated = !object_meta::text(&value, "generateName").is_empty();
+            let write = Write { target: Target { name: &name, ..write.target }, ..write };
+            let mut held = HeldAllocations::default();
+            let created = async {
+                let finished = self.admit_and_validate(write, None, value, &mut held).await;
+                let mut request = self.allocator.release_on_error(finished, &mut held).await?;
+                let mut write = write;
+                loop {
+                    match self.store_new(write, &request).await {
+                        Err(err) if write.may_drop_managed_fields(&err) => {
+                            write.owners = ManagedFields::Drop;
+                            request.object.iter_mut().for_each(drop_managed_fields);
+                        }
+                        made => return made,
+                    }
+                }
+            }
+            .await;
+            match created {
+                Err(err) => {
+                    self.allocator.release(&held, &err).await;
+                    Err(self.explain_conflict(write.target, is_generated, err).await)
+                }
+                made => made,
+            }
+        })
+    }
+
+    /// Writes a new object down, with what depends on it, if all that it was made of is still so.
+    async fn store_new(&self, write: Write<'_>, request: &Request<'_>) -> Result<Arc<Object>, Status> {
+        let Target { handler, namespace, name, .. } = write.target;
+        let beside = || async move { crd::guard_create(&self.storage.registry, write.target, self.admission.charge(request).await?).await };
+        self.storage.registry.create_beside(&handler.stored, namespace, name, request.new_object(), write.options(), beside).await
+    }
+
+    /// Has the kind of an object prepare it, and writes down whose its fields are then. What is only filled in is nobody's.
+    fn prepare(&self, write: Write<'_>, old: Option<&Value>, new: &mut Value) {
+        let (handler, subresource) = (write.target.handler, write.target.subresource);
+        let only_fills_in = handler.only_fills_in(subresource, old.is_none());
+        if only_fills_in {
+            self.record_managed_fields(write, old, new);
+        }
+        match old {
+            None => handler.prepare_for_create(new),
+            Some(old) => handler.prepare_for_update(new, old, subresource),
+        }
+        if !only_fills_in {
+            self.record_managed_fields(write, old, new);
+        }
+    }
+
+    fn record_managed_fields(&self, write: Write<'_>, old: Option<&Value>, new: &mut Value) {
+        match write.owners {
+            ManagedFields::Record => self.track_managed_fields(write.target, old, new, write.parameters),
+            ManagedFields::Recorded => {}
+            ManagedFields::Drop => drop_managed_fields(new),
+        }
+    }
+
+    /// The refusal of a new object. Where its name is taken, the client is told if another attempt would make another name, and if this one will be free
+    /// soon.
+    async fn explain_conflict(&self, target: Target<'_>, is_generated: bool, mut err: Status) -> Status {
+        let handler = target.handler;
+        if !err.is_already_exists() {
+            return err;
+        }
+        if is_generated {
+            err = Status::generate_name_conflict(&handler.group, &handler.plural, target.name);
+        }
+        match self.storage.registry.read(&handler.stored, target.namespace, target.name).await {
+            Ok(object) if object_meta::is_terminating(object.value()) => err.preceded_by("object is being deleted: "),
+            _ => err,
+        }
+    }
+
+    /// The stages that every create, update, patch and apply goes through, in order. Returns the admission request with the object to store.
+    ///
+    /// For an update, `old` is the stored object and its form with the current schema's defaults and pruning applied.
+    async fn admit_and_validate<'a>(
+        &self,
+        write: Write<'a>,
+        old: Option<(&Object, &Value)>,
+        new: Value,
+        held: &mut HeldAllocations,
+    ) -> Result<Request<'a>, Status> {
+        let Write { context, target, parameters, .. } = write;
+        let Target { handler, subresource, .. } = target;
+        let stored = old.map(|(stored, _)| stored.value());
+        let operation = if old.is_some() { Operation::Update } else { Operation::Create };
+        let mut request = Admission::request(context, target, operation, parameters.dry_run);
+        request.object = Some(new);
+        request.old_object = old.map(|(stored, _)| stored.shared());
+
+        self.admission.mutate(&mut request).await?;
+        let mut new = request.object.take().unwrap_or_default();
+        handler.recompute_after_admission(&mut new, stored, subresource);
+        dedup_owner_references(context, &mut new, AFTER_ADMISSION);
+
+        self.admission.check_escalation(context, target, stored, &new).await?;
+        self.allocator.allocate(ServiceWrite { target, options: write.options() }, stored, &mut new, held).await?;
+        handler.normalize(&mut new);
+
+        let validate = || match old {
+            None => handler.validate_create(&new),
+            Some((_, defaulted)) => handler.validate_update(&new, defaulted, subresource),
+        };
+        let mut errors = handler.run_validation(validate).await;
+        errors.extend(self.admission.check_admin_access(target, stored, &new).await?);
+        if !errors.is_empty() {
+            return Err(invalid(target, errors));
+        }
+        handler.warn(context, subresource, &new, stored);
+
+        request.object = Some(new);
+        self.admission.validate(context, &mut request).await?;
+        request.object.iter_mut().for_each(|new| handler.prune_for_storage(new));
+        Ok(request)
+    }
+
+    /// Changes an object: `make` turns the current one into the new one, or leaves it with `None`. It is asked again when somebody else was faster. Nothing
+    /// is refused because of what an earlier attempt of this same request has allocated. The answer to a change with which the object goes is what the
+    /// change made of it.
+    pub(crate) async fn update_object<M>(&self, mut write: Write<'_>, make: M) -> Result<Arc<Object>, Status>
+    where
+        M: Fn(&Object) -> Result<Option<Value>, Status> + Send + Sync,
+    {
+        loop {
+            match self.try_update(write, &make).await {
+                Err(err) if write.may_drop_managed_fields(&err) => write.owners = ManagedFields::Drop,
+                updated => return updated,
+            }
+        }
+    }
+
+    async fn try_update<M>(&self, write: Write<'_>, make: &M) -> Result<Arc<Object>, Status>
+    where
+        M: Fn(&Object) -> Result<Option<Value>, Status> + Send + Sync,
+    {
+        let target = write.target;
+        // Attempts come one after the other; the lock only carries what is held from one to the next.
+        let attempt = &Mutex::new(UpdateState::default());
+        let change = |old: Arc<Object>| {
+            let bytes = old.body().len();
+            let changing = Box::pin(async move {
+                let mut attempt = attempt.lock().await;
+                attempt.last = None;
+                match make(&old)? {
+                    Some(new) => {
+                        let finished = self.finish_update(write, &old, new, &mut attempt).await;
+                        self.allocator.release_on_error(finished, &mut attempt.held).await
+                    }
+                    None => Ok(Step::Keep),
+                }
+            });
+            blocking::poll_if_large(bytes, changing)
+        };
+        let updated = self.storage.registry.update(&target.handler.stored, target.namespace, target.name, write.options(), change).await;
+        let mut attempt = attempt.lock().await;
+        match &updated {
+            // A dry run has changed nothing: what the Service used, it still uses.
+            Ok(_) if write.parameters.dry_run => {}
+            Ok(object) => self.allocator.release_unused(target, object, &attempt.held).await,
+            Err(err) => self.allocator.release(&attempt.held, err).await,
+        }
+        let last = attempt.last.take();
+        match last {
+            Some(last) if updated.is_ok() => Object::unstored(last).map(Arc::new).map_err(Status::internal),
+            _ => updated,
+        }
+    }
+
+    /// What is to be done to turn `old` into `new`: the second half of every update and patch.
+    fn finish_update<'a>(
+        &'a self,
+        write: Write<'a>,
+        old: &'a Arc<Object>,
+        mut new: Value,
+        attempt: &'a mut UpdateState,
+    ) -> BoxFuture<'a, Result<Step, Status>> {
+        Box::pin(async move {
+            let Write { context, target, .. } = write;
+            let handler = target.handler;
+            check_identity(write, old, &new)?;
+            object_meta::update(&mut new, old.value(), target.subresource);
+            handler.default(&mut new);
+            if !context.is_patch() {
+                dedup_owner_references(context, &mut new, "");
+            }
+            let before = handler.with_current_schema(old.value());
+            self.prepare(write, Some(&before), &mut new);
+            // What the server writes down itself is nobody's.
+            handler.set_transition_times(&mut new, old.value(), target.subresource, object_meta::now());
+            let mut request = self.admit_and_validate(write, Some((old, &before)), new, &mut attempt.held).await?;
+            let new = request.new_object();
+            if object_meta::is_terminating(old.value()) && object_meta::is_removable(new) {
+                let step = self.allocator.delete_step(target, old).await?;
+                if matches!(step, Step::Delete) {
+                    attempt.last = request.object.take().map(|last| object_meta::versioned(last, old.revision()));
+                }
+                return Ok(step);
+            }
+            if is_unchanged(old.value(), new) {
+                return Ok(Step::Keep);
+            }
+            let charged = self.admission.charge(&request).await?;
+            Ok(Step::PutBeside(request.object.take().unwrap_or_default(), charged))
+        })
+    }
+}
+
+/// What the attempts of one request to change an object leave to the next, and to its end.
+#[derive(Default)]
+struct UpdateState {
+    held: HeldAllocations,
+    /// The object as the change made it, if it goes with that.
+    last: Option<Value>,
+}
+
+fn drop_managed_fields(value: &mut Value) {
+    if let Some(metadata) = object_meta::metadata(value) {
+        metadata.shift_remove("managedFields");
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,195 @@
+//! Whose the fields of an object are.
+
+use super::WritePipeline;
+use crate::codec::decode::cannot_be_handled;
+use crate::handlers::{HandlerTable, ResourceHandler, Target, conversion};
+use crate::object_meta;
+use crate::rest::options::WriteParameters;
+use serde_json::Value;
+use std::sync::Arc;
+use tricorn_meta::{Status, gvk};
+use tricorn_patch::{Versioned, Versions, Writer, apply, reset_custom_fields, reset_fields, track_update};
+use tricorn_schema::Node;
+
+/// The versions that the kind of an endpoint has. Who wrote in one that is no longer served still owns their fields.
+struct ServedVersions<'a> {
+    handler: &'a ResourceHandler,
+    all: Arc<HandlerTable>,
+}
+
+impl Versions for ServedVersions<'_> {
+    fn node(&self, api_version: &str) -> Option<Node<'_>> {
+        match self.handler.custom_kind() {
+            Some(kind) => kind.node_in(api_version),
+            None => self.all.sibling(self.handler, api_version).map(ResourceHandler::node),
+        }
+    }
+
+    fn convert(&self, object: &Value, api_version: &str) -> Value {
+        let mut object = object.clone();
+        if object_meta::api_version(&object) != api_version {
+            let (group, version) = gvk::split_api_version(api_version);
+            conversion::convert(&mut object, group, version);
+        }
+        object
+    }
+}
+
+impl Target<'_> {
+    /// Has `record` note whose fields these are now: it is told who writes here, and how.
+    fn as_writer<T>(&self, parameters: &WriteParameters, record: impl FnOnce(&Writer<'_>) -> T) -> T {
+        let handler = self.handler;
+        let reset = match handler.is_builtin() {
+            true => reset_fields(&handler.plural, self.subresource, handler.has_status()),
+            false => reset_custom_fields(self.subresource, handler.has_status()),
+        };
+        let time = object_meta::now().rfc3339();
+        let api_version = handler.api_version();
+        record(&Writer {
+            manager: &parameters.field_manager,
+            api_version: &api_version,
+            time: &time,
+            subresource: self.subresource,
+            builtin: handler.is_builtin(),
+            reset: &reset,
+        })
+    }
+}
+
+impl WritePipeline {
+    fn served<'a>(&self, handler: &'a ResourceHandler) -> ServedVersions<'a> {
+        ServedVersions { handler, all: self.storage.handlers.load_full() }
+    }
+
+    /// Records whose fields these are now.
+    pub(crate) fn track_managed_fields(&self, target: Target<'_>, old: Option<&Value>, new: &mut Value, parameters: &WriteParameters) {
+        let served = self.served(target.handler);
+        let kind = Versioned::new(target.handler.node(), &served);
+        target.as_writer(parameters, |writer| {
+            let is_request_version = |value: &Value| object_meta::api_version(value) == writer.api_version;
+            if is_request_version(new) && old.is_none_or(is_request_version) {
+                return track_update(kind, old, new, writer);
+            }
+            // Who writes in a version owns fields of that version, whatever the object is stored in.
+            let old = old.map(|old| served.convert(old, writer.api_version));
+            let mut served_form = served.convert(new, writer.api_version);
+            track_update(kind, old.as_ref(), &mut served_form, writer);
+            let managed = object_meta::metadata(&mut served_form).and_then(|metadata| metadata.shift_remove("managedFields"));
+            if let Some(metadata) = object_meta::metadata(new) {
+                object_meta::put_field(metadata, "managedFields", managed);
+            }
+        });
+    }
+
+    /// What an apply of a configuration makes of `live`, with its owners. All are in the version of the request.
+    pub(crate) fn applied(
+        &self,
+        target: Target<'_>,
+        live: Option<&Value>,
+        configuration: &Value,
+        parameters: &WriteParameters,
+    ) -> Result<Value, Status> {
+        let served = self.served(target.handler);
+        let kind = Versioned::new(target.handler.node(), &served);
+        let mut new = target.as_writer(parameters, |writer| apply(kind, live, configuration, writer, parameters.force))?;
+        if let Some(kind) = target.handler.custom_kind() {
+            kind.prune_applied(&mut new);
+        }
+        // To the merge every number is as good as another, and every text.
+        match target.handler.mismatch(&new) {
+            Some(wrong) => Err(cannot_be_handled(&target.handler.kind, &target.handler.version, &wrong.reason)),
+            None => Ok(new),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::TestApi;
+    use http::Method;
+    use serde_json::{Value, json};
+
+    /// The entry of a manager in an object.
+    fn entry<'a>(object: &'a Value, manager: &str) -> &'a Value {
+        let mut entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
+        entries.find(|entry| entry["manager"] == manager).unwrap_or(&Value::Null)
+    }
+
+    #[tokio::test]
+    async fn fields_are_owned_in_the_version_of_their_owner() {
+        let api = TestApi::start().await;
+        let all = |version: &str| format!("/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers");
+        let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
+        let spec = json!({"minReplicas": 1, "maxReplicas": 3, "targetCPUUtilizationPercentage": 50, "scaleTargetRef": target});
+        let made = api.create(&format!("{}?fieldManager=one", all("v1")), &json!({"metadata": {"name": "a"}, "spec": spec})).await;
+        let owned = json!({"f:maxReplicas": {}, "f:minReplicas": {}, "f:scaleTargetRef": {}, "f:targetCPUUtilizationPercentage": {}});
+        assert_eq!(entry(&made, "one")["fieldsV1"], json!({"f:spec": owned}), "{made}");
+
+        // What was not touched in the owner's version stays the owner's.
+        let utilization = |share: u32| {
+            let target = json!({"type": "Utilization", "averageUtilization": share});
+            json!({"spec": {"metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": target}}]}})
+        };
+        let one = format!("{}/a?fieldManager=two", all("v2"));
+        for (patch, is_owner) in [(json!({"spec": {"maxReplicas": 4}}), true), (utilization(60), false)] {
+            let (code, patched) = api.patch(&one, &patch).await;
+            assert_eq!(code, 200, "{patched}");
+            let fields = &entry(&patched, "one")["fieldsV1"]["f:spec"];
+            assert_eq!(fields.get("f:targetCPUUtilizationPercentage").is_some(), is_owner, "{patched}");
+            assert_eq!((fields.get("f:minReplicas"), fields.get("f:maxReplicas")), (Some(&json!({})), None), "{patched}");
+        }
+        let applied = json!({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "a"},
+            "spec": {"targetCPUUtilizationPercentage": 70}});
+        let path = format!("{}/a?fieldManager=three", all("v1"));
+        let (code, err) = api.send_json(Method::PATCH, &path, "", Some(("application/apply-patch+yaml", &applied))).await;
+        let why = "Apply failed with 1 conflict: conflict with \"two\" using autoscaling/v2: .spec.metrics";
+        assert_eq!((code, err["message"].as_str()), (409, Some(why)));
+        api.stop().await;
+    }
+
+    /// Whoever applies later may set what nobody owns.
+    #[tokio::test]
+    async fn what_the_server_fills_in_is_nobodys() {
+        let api = TestApi::start().await;
+        let namespace = api.create("/api/v1/namespaces?fieldManager=m", &json!({"metadata": {"name": "n"}})).await;
+        let labels = json!({".": {}, "f:kubernetes.io/metadata.name": {}});
+        assert_eq!(entry(&namespace, "m")["fieldsV1"], json!({"f:metadata": {"f:labels": labels}}));
+
+        let services = "/api/v1/namespaces/default/services";
+        let wanted = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}});
+        let mut service = api.create(&format!("{services}?fieldManager=m"), &wanted).await;
+        let port = json!({".": {}, "f:port": {}, "f:protocol": {}, "f:targetPort": {}});
+        let owned = json!({"f:spec": {
+            "f:internalTrafficPolicy": {}, "f:ports": {".": {}, "k:{\"port\":80,\"protocol\":\"TCP\"}": port}, "f:sessionAffinity": {}, "f:type": {}}});
+        assert_eq!(entry(&service, "m")["fieldsV1"], owned);
+        // Whoever leaves out the address changes nothing.
+        if let Some(spec) = service["spec"].as_object_mut() {
+            spec.retain(|field, _| !matches!(field.as_str(), "clusterIP" | "clusterIPs"));
+        }
+        let (code, is_unchanged) = api.put(&format!("{services}/s?fieldManager=other"), &service).await;
+        assert_eq!((code, &is_unchanged["metadata"]), (200, &service["metadata"]));
+
+        let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
+        let job = json!({"metadata": {"name": "j"}, "spec": {"template": template}});
+        let job = api.create("/apis/batch/v1/namespaces/default/jobs?fieldManager=m", &job).await;
+        let owned = &entry(&job, "m")["fieldsV1"]["f:spec"];
+        assert_eq!((owned.get("f:selector"), owned["f:template"].get("f:metadata")), (None, None), "{job}");
+        api.stop().await;
+    }
+
+    #[tokio::test]
+    async fn who_wrote_in_a_version_that_is_not_served_is_forgotten() {
+        let api = TestApi::start().await;
+        let maps = "/api/v1/namespaces/default/configmaps";
+        let entry_in = |version: &str| {
+            let fields = json!({"f:data": {"f:a": {}}});
+            json!({"manager": version, "operation": "Update", "apiVersion": version, "fieldsType": "FieldsV1", "fieldsV1": fields})
+        };
+        let mut map = api.create(maps, &json!({"metadata": {"name": "a"}, "data": {"a": "b"}})).await;
+        map["metadata"]["managedFields"] = json!([entry_in("v0"), entry_in("v1")]);
+        let (code, written) = api.put(&format!("{maps}/a"), &map).await;
+        assert_eq!((code, written["metadata"]["managedFields"].as_array().map(Vec::len)), (200, Some(1)), "{written}");
+        assert_eq!(entry(&written, "v1")["fieldsV1"], json!({"f:data": {"f:a": {}}}));
+        api.stop().await;
+    }
+}

@@ -1,0 +1,23 @@
+//! Making a new object.
+
+use crate::codec::decode::Document;
+use crate::codec::{decode, respond};
+use crate::context::RequestContext;
+use crate::handlers::{ResourceHandler, Target};
+use crate::http::HandlerResult;
+use crate::rest::options::WriteParameters;
+use crate::rest::pipeline::checks::complete_from_url;
+use crate::rest::pipeline::field_validation::prune;
+use crate::rest::pipeline::{Write, WritePipeline};
+use http::StatusCode;
+
+pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, handler: &ResourceHandler, bytes: &[u8]) -> HandlerResult {
+    let parameters = WriteParameters::parse(context)?;
+    let Document { mut value, duplicates } = decode::document(context, bytes)?;
+    let target = Target::new(handler, context);
+    complete_from_url(target, &mut value)?;
+    prune(context, handler, &parameters, &mut value, &duplicates)?;
+    let value = handler.to_storage_version(value);
+    let object = pipeline.create_object(Write::new(context, target, &parameters), value).await?;
+    respond::object(context, handler, StatusCode::CREATED, &object)
+}

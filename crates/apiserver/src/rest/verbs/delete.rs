@@ -1,0 +1,380 @@
+//! Deleting one object: at once, after a grace period, or when its finalizers are gone.
+
+use crate::allocator::HeldAllocations;
+use crate::codec::{decode, respond};
+use crate::context::RequestContext;
+use crate::handlers::custom::crd::{CLEANUP_FINALIZER, mark_terminating};
+use crate::handlers::{ResourceHandler, Target};
+use crate::http::HandlerResult;
+use crate::object_meta;
+use crate::rest::admission::Admission;
+use crate::rest::options::{DeleteParameters, Propagation};
+use crate::rest::pipeline::WritePipeline;
+use futures::future::BoxFuture;
+use http::StatusCode;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tricorn_admission::Operation;
+use tricorn_meta::json::list;
+use tricorn_meta::{Status, StatusDetails, Timestamp};
+use tricorn_registry::{Object, Step};
+
+const ORPHAN: &str = "orphan";
+const FOREGROUND: &str = "foregroundDeletion";
+/// A thousand years. With any number of seconds a deletion could be due at a time that nobody can read.
+const MAX_GRACE_SECONDS: i64 = 1000 * 365 * 24 * 60 * 60;
+
+pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, handler: &ResourceHandler, bytes: &[u8]) -> HandlerResult {
+    let options = decode::delete_options(context, bytes)?;
+    let mut parameters = DeleteParameters::parse(&context.query, &options)?;
+    // Only here: the `resourceVersion` in the query of a collection is that of its list.
+    for (name, precondition) in [("uid", &mut parameters.uid), ("resourceVersion", &mut parameters.resource_version)] {
+        *precondition = precondition.take().or_else(|| context.query.get(name).map(str::to_owned));
+    }
+    warn_of_orphans(context, handler, &parameters);
+    let target = Target::new(handler, context);
+    let object = delete_object(pipeline, context, target, &parameters).await?;
+    let ending = object.excerpt(object_meta::DELETION_FIELDS);
+    let gone = !object_meta::is_terminating(&ending) || object_meta::is_removable(&ending);
+    if gone && !handler.resource.returns_deleted() {
+        let details = StatusDetails {
+            name: target.name.to_owned(),
+            group: handler.group.clone(),
+            kind: handler.plural.clone(),
+            uid: object.uid().to_owned(),
+            ..StatusDetails::default()
+        };
+        return respond::status(context, StatusCode::OK, &Status::success(Some(details)));
+    }
+    // Upstream would always say that there is more to come, but old clients know it of this one way to ask alone.
+    let code = if !gone && parameters.cascades { StatusCode::ACCEPTED } else { StatusCode::OK };
+    respond::object(context, handler, code, &object)
+}
+
+/// Deletes one object, or marks it for deletion; answers its last form.
+pub(crate) fn delete_object<'a>(
+    pipeline: &'a WritePipeline,
+    context: &'a RequestContext,
+    target: Target<'a>,
+    parameters: &'a DeleteParameters,
+) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
+    Box::pin(async move {
+        let handler = target.handler;
+        let last = &Mutex::new(None::<Arc<Object>>);
+        let change = |old: Arc<Object>| async move {
+            check_preconditions(target, &old, parameters)?;
+            let mut request = Admission::request(context, target, Operation::Delete, parameters.dry_run);
+            request.old_object = Some(old.shared());
+            pipeline.admission.mutate(&mut request).await?;
+            pipeline.admission.validate(context, &mut request).await?;
+            let step = match plan(handler, &handler.with_current_schema(old.value()), parameters) {
+                Step::Delete => pipeline.allocator.delete_step(target, &old).await?,
+                // There is no room to tell first, and there may be none for as long as such pods are there.
+                Step::Put(marked)
+                    if is_pod(handler) && object_meta::is_removable(&marked) && pipeline.storage.registry.store().is_full() =>
+                {
+                    Step::Delete
+                }
+                step => step,
+            };
+            *last.lock() = Some(old);
+            Ok(step)
+        };
+        let options = context.write_options(parameters.dry_run);
+        let mut object = pipeline.storage.registry.update(&handler.stored, target.namespace, target.name, options, change).await?;
+        // Another may have come into its place. Who deleted it is told of what was there.
+        if let Some(last) = last.lock().take().filter(|last| last.uid() != object.uid()) {
+            object = last;
+        }
+        if is_pod(handler) && !parameters.dry_run && object_meta::is_removable(&object.excerpt(object_meta::DELETION_FIELDS)) {
+            object = remove_marked_pod(pipeline, context, target, object).await?;
+        }
+        if !parameters.dry_run {
+            pipeline.allocator.release_unused(target, &object, &HeldAllocations::default()).await;
+        }
+        Ok(object)
+    })
+}
+
+/// Takes away a pod that has been told to go at once, unless somebody holds it by now. Answers its last form.
+async fn remove_marked_pod(
+    pipeline: &WritePipeline,
+    context: &RequestContext,
+    target: Target<'_>,
+    marked: Arc<Object>,
+) -> Result<Arc<Object>, Status> {
+    let uid = marked.uid();
+    let change = |current: Arc<Object>| async move {
+        let may_go = current.uid() == uid && object_meta::is_removable(&current.excerpt(object_meta::DELETION_FIELDS));
+        Ok(if may_go { Step::Delete } else { Step::Keep })
+    };
+    let options = context.write_options(false);
+    match pipeline.storage.registry.update(&target.handler.stored, target.namespace, target.name, options, change).await {
+        Ok(last) if last.uid() == uid => Ok(last),
+        Err(err) if !err.is_not_found() => Err(err),
+        // Somebody else has taken it away.
+        _ => Ok(marked),
+    }
+}
+
+fn check_preconditions(target: Target<'_>, old: &Object, parameters: &DeleteParameters) -> Result<(), Status> {
+    let handler = target.handler;
+    let refuse = |what: &str, wanted: &str, actual: &str, why: &str| {
+        if is_namespace(handler) || is_definition(handler) {
+            let text = format!("Precondition failed: {what} in precondition: {wanted}, {what} in object meta: {actual}");
+            return Err(Status::conflict(&handler.group, &handler.plural, target.name, text));
+        }
+        // Upstream names the kind here, where other conflicts name the resource.
+        let text = format!(
+            "the {what} in the precondition ({wanted}) does not match the {what} in record ({actual}). The object might have been {why}"
+        );
+        Err(Status::conflict(&handler.group, &handler.kind, target.name, text))
+    };
+    let actual = old.revision().to_string();
+    match (&parameters.uid, &parameters.resource_version) {
+        (Some(uid), _) if uid != old.uid() => refuse("UID", uid, old.uid(), "deleted and then recreated"),
+        (_, Some(version)) if *version != actual => refuse("ResourceVersion", version, &actual, "modified"),
+        _ => Ok(()),
+    }
+}
+
+/// What a deletion does to the object as it is.
+fn plan(handler: &ResourceHandler, old: &Value, parameters: &DeleteParameters) -> Step {
+    let terminating = object_meta::is_terminating(old);
+    let before = object_meta::finalizers(old);
+    let finalizers = finalizers(&before, propagation(handler, &before, parameters));
+    let has_contents = is_namespace(handler) && !list(old, "spec.finalizers").is_empty();
+    match terminating {
+        true if has_contents => return Step::Keep,
+        false if has_contents => return Step::Put(mark_for_cleanup(old, finalizers)),
+        false if is_definition(handler) => {
+            let cleanup = (!before.iter().any(|name| name == CLEANUP_FINALIZER)).then(|| CLEANUP_FINALIZER.to_owned());
+            let mut new = mark_for_cleanup(old, before.into_iter().chain(cleanup).collect());
+            mark_terminating(&mut new);
+            return Step::Put(new);
+        }
+        _ => {}
+    }
+    let Some(grace) = grace_seconds(handler, old, parameters) else { return Step::Keep };
+    // Who watches a pod is told first that it goes, and since when, however little time it has.
+    if grace == 0 && finalizers.is_empty() && (terminating || !is_pod(handler)) {
+        return Step::Delete;
+    }
+    let shorter = old["metadata"]["deletionGracePeriodSeconds"].as_i64().is_none_or(|left| grace < left);
+    if terminating && !shorter && finalizers == before {
+        return Step::Keep;
+    }
+    let mut new = old.clone();
+    object_meta::set_finalizers(&mut new, finalizers);
+    if let Some(condition) = &parameters.condition {
+        object_meta::put_condition(&mut new, condition.clone());
+    }
+    if !terminating || shorter {
+        mark(&mut new, old, grace);
+        if !terminating {
+            object_meta::bump_generation(&mut new);
+        }
+    }
+    Step::Put(new)
+}
+
+/// A namespace or a definition whose objects are to go before it does. That takes the time it takes: there is no grace period.
+fn mark_for_cleanup(old: &Value, finalizers: Vec<String>) -> Value {
+    let mut new = old.clone();
+    object_meta::set_finalizers(&mut new, finalizers);
+    begin(&mut new, object_meta::now());
+    new
+}
+
+/// Writes that an object is being deleted, and when it is to be gone.
+fn begin(new: &mut Value, until: Timestamp) {
+    new["metadata"]["deletionTimestamp"] = until.rfc3339().into();
+    if new["kind"] == "Namespace" && new["apiVersion"] == "v1" {
+        new["status"]["phase"] = json!("Terminating");
+    }
+}
+
+/// What is to become of dependents: what the client says, else what the object's finalizers say, else what the kind does.
+fn propagation(handler: &ResourceHandler, finalizers: &[String], parameters: &DeleteParameters) -> Option<Propagation> {
+    // The garbage collector does not look at events, and would never let one go.
+    if handler.stored_group().is_empty() && handler.plural == "events" {
+        return None;
+    }
+    let decided = finalizers.iter().any(|name| name == ORPHAN || name == FOREGROUND);
+    parameters.propagation.or_else(|| (!decided && orphans_by_default(handler)).then_some(Propagation::Orphan))
+}
+
+/// Kinds from before there was a garbage collector let go of what they own, unless told otherwise.
+fn orphans_by_default(handler: &ResourceHandler) -> bool {
+    matches!((handler.group.as_str(), handler.plural.as_str()), ("", "replicationcontrollers") | ("batch", "jobs"))
+}
+
+/// Tells who deletes jobs without a word on their pods that these stay.
+pub(super) fn warn_of_orphans(context: &RequestContext, handler: &ResourceHandler, parameters: &DeleteParameters) {
+    if parameters.propagation.is_none() && handler.group == "batch" && orphans_by_default(handler) {
+        context.warn(
+            "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or \
+             set propagationPolicy=Orphan to suppress this warning",
+        );
+    }
+}
+
+fn is_pod(handler: &ResourceHandler) -> bool {
+    handler.is("", "pods")
+}
+
+fn is_namespace(handler: &ResourceHandler) -> bool {
+    handler.is("", "namespaces")
+}
+
+fn is_definition(handler: &ResourceHandler) -> bool {
+    handler.group == "apiextensions.k8s.io" && handler.plural == "customresourcedefinitions"
+}
+
+/// Gives the object its grace period.
+fn mark(new: &mut Value, old: &Value, grace: i64) {
+    // A shortened grace period counts from when the deletion began.
+    let began = old["metadata"]["deletionTimestamp"].as_str().and_then(Timestamp::parse);
+    let left = old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
+    let start = began.map_or(object_meta::now(), |at| at.plus_seconds(-left));
+    begin(new, start.plus_seconds(grace));
+    new["metadata"]["deletionGracePeriodSeconds"] = grace.into();
+}
+
+/// How long the object may stay. Only pods have time to say goodbye, and only those that run. `None`: as long as it has been given before; who has begun
+/// to go can only be hurried, and only by who says so.
+fn grace_seconds(handler: &ResourceHandler, old: &Value, parameters: &DeleteParameters) -> Option<i64> {
+    // A negative period means as short as can be.
+    let positive = |seconds: i64| if seconds < 0 { 1 } else { seconds.min(MAX_GRACE_SECONDS) };
+    let asked = parameters.grace_seconds.map(positive);
+    if object_meta::is_terminating(old) {
+        let given = old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
+        return if given > 0 { asked.filter(|asked| *asked < given) } else { Some(0) };
+    }
+    let unscheduled = old["spec"]["nodeName"].as_str().unwrap_or_default().is_empty();
+    let ended = matches!(old["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    if !is_pod(handler) || unscheduled || ended {
+        return Some(0);
+    }
+    Some(asked.unwrap_or_else(|| positive(old["spec"]["terminationGracePeriodSeconds"].as_i64().unwrap_or(30))))
+}
+
+/// The finalizers after the client said what is to become of dependents.
+fn finalizers(before: &[String], propagation: Option<Propagation>) -> Vec<String> {
+    let Some(propagation) = propagation else { return before.to_vec() };
+    let mut after: Vec<String> = before.iter().filter(|name| *name != ORPHAN && *name != FOREGROUND).cloned().collect();
+    match propagation {
+        Propagation::Orphan => after.push(ORPHAN.to_owned()),
+        Propagation::Foreground => after.push(FOREGROUND.to_owned()),
+        Propagation::Background => {}
+    }
+    if after.len() == before.len() && after.last().is_none_or(|last| before.contains(last)) { before.to_vec() } else { after }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::TestApi;
+    use http::Method;
+    use serde_json::{Value, json};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn what_is_not_gone_at_once_is_accepted_from_those_who_ask_in_the_old_way() {
+        let api = TestApi::start().await;
+        let all = "/api/v1/namespaces/default/configmaps";
+        for (name, finalizers, options, expected) in [
+            ("a", json!(["example.com/keep"]), "orphanDependents=false", (202, "ConfigMap")),
+            ("b", json!(["example.com/keep"]), "propagationPolicy=Background", (200, "ConfigMap")),
+            ("c", json!([]), "propagationPolicy=Foreground", (200, "ConfigMap")),
+            ("d", json!([]), "orphanDependents=false", (200, "Status")),
+        ] {
+            api.create(all, &json!({"metadata": {"name": name, "finalizers": finalizers}})).await;
+            let (code, response) = api.delete(&format!("{all}/{name}?{options}")).await;
+            assert_eq!((code, response["kind"].as_str().unwrap_or_default()), expected, "{name}: {response}");
+        }
+        api.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_event_does_not_wait_for_the_garbage_collector() {
+        let api = TestApi::start().await;
+        let all = "/api/v1/namespaces/default/events";
+        api.create(all, &json!({"metadata": {"name": "a"}, "involvedObject": {"namespace": "default"}})).await;
+        assert_eq!(api.delete(&format!("{all}/a?propagationPolicy=Foreground")).await.0, 200);
+        assert_eq!(api.get(&format!("{all}/a"), "").await.0, 404);
+        api.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_pod_that_goes_is_only_hurried_by_who_says_so() {
+        let api = TestApi::start().await;
+        api.create("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await;
+        let (pods, one) = ("/api/v1/namespaces/default/pods", "/api/v1/namespaces/default/pods/a");
+        let spec = json!({"nodeName": "n", "terminationGracePeriodSeconds": 20, "containers": [{"name": "c", "image": "i"}]});
+        api.create(pods, &json!({"metadata": {"name": "a"}, "spec": spec})).await;
+        for (options, expected) in [
+            ("gracePeriodSeconds=60", 60),
+            ("", 60),
+            ("gracePeriodSeconds=90", 60),
+            ("propagationPolicy=Foreground", 60),
+            ("gracePeriodSeconds=40", 40),
+        ] {
+            let (code, pod) = api.delete(&format!("{one}?{options}")).await;
+            let seconds = &pod["metadata"]["deletionGracePeriodSeconds"];
+            assert_eq!((code, seconds, &pod["metadata"]["finalizers"]), (200, &json!(expected), &Value::Null), "{options}");
+        }
+        // What has ended may still be cleaned up after.
+        api.patch(&format!("{one}/status"), &json!({"status": {"phase": "Succeeded"}})).await;
+        assert_eq!(api.delete(one).await.0, 200);
+        assert_eq!(api.get(one, "").await.0, 200);
+        api.delete(&format!("{one}?gracePeriodSeconds=0")).await;
+        assert_eq!(api.get(one, "").await.0, 404);
+        api.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn pods_that_have_no_grace_leave_a_full_store() {
+        let api = TestApi::start().await;
+        api.create("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await;
+        let pods = "/api/v1/namespaces/default/pods";
+        for (name, node) in [("running", "n"), ("waiting", "")] {
+            let spec = json!({"nodeName": node, "containers": [{"name": "c", "image": "i"}]});
+            api.create(pods, &json!({"metadata": {"name": name}, "spec": spec})).await;
+        }
+        assert!(api.server.storage.registry.store().set_quota(1).await.is_ok());
+        for (asked, code) in [("running", 500), ("running?gracePeriodSeconds=0", 200), ("waiting", 200)] {
+            assert_eq!(api.delete(&format!("{pods}/{asked}")).await.0, code, "{asked}");
+        }
+        assert_eq!(api.get(pods, "").await.1["items"], json!([]));
+        api.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn what_does_not_meet_the_preconditions_stays() {
+        let api = TestApi::start().await;
+        let all = "/api/v1/namespaces/default/configmaps";
+        let made = api.create(all, &json!({"metadata": {"name": "a"}})).await;
+        let (uid, version) =
+            (made["metadata"]["uid"].as_str().unwrap_or_default(), made["metadata"]["resourceVersion"].as_str().unwrap_or_default());
+        for (preconditions, why) in [
+            (
+                json!({"uid": "u"}),
+                format!(
+                    "the UID in the precondition (u) does not match the UID in record ({uid}). The object might have been deleted and then recreated"
+                ),
+            ),
+            (
+                json!({"resourceVersion": "1"}),
+                format!(
+                    "the ResourceVersion in the precondition (1) does not match the ResourceVersion in record ({version}). The object might have been modified"
+                ),
+            ),
+        ] {
+            let options = json!({"preconditions": preconditions});
+            let (code, err) = api.send_json(Method::DELETE, &format!("{all}/a"), "", Some(("application/json", &options))).await;
+            assert_eq!((code, &err["details"]["kind"]), (409, &json!("ConfigMap")));
+            assert_eq!(err["message"], format!("Operation cannot be fulfilled on ConfigMap \"a\": {why}"));
+        }
+        api.stop().await;
+    }
+}

@@ -1,0 +1,75 @@
+//! Reading many objects.
+
+use crate::codec::respond;
+use crate::context::RequestContext;
+use crate::handlers::ResourceHandler;
+use crate::http::HandlerResult;
+use crate::rest::options::ListParameters;
+use crate::rest::selectors;
+use std::sync::Arc;
+use tricorn_meta::Status;
+use tricorn_registry::{ListQuery, Paged, Registry};
+
+pub(crate) async fn serve(registry: &Registry, context: &RequestContext, handler: &Arc<ResourceHandler>) -> HandlerResult {
+    let parameters = ListParameters::parse(&context.query, false)?;
+    let namespace = Some(context.info.namespace.clone()).filter(|namespace| handler.namespaced && !namespace.is_empty());
+    let query = ListQuery {
+        namespace,
+        version: parameters.version,
+        limit: parameters.limit,
+        continuation: parameters.continuation,
+        predicate: selectors::predicate(context, handler)?,
+    };
+    match registry.list(&handler.stored, &query).await? {
+        Paged::Page(listing) => respond::list(context, handler, listing),
+        Paged::Expired { message, token } => {
+            let err = Status::expired(message);
+            let mut body = err.to_json();
+            body["metadata"]["continue"] = token.into();
+            respond::value(context, http::StatusCode::GONE, &body)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use crate::testing::{TestApi, within};
+    use http::Method;
+    use http_body_util::BodyExt;
+    use serde_json::{Deserializer, Value, json};
+
+    const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+    fn map(name: &str) -> Value {
+        json!({"metadata": {"name": name}})
+    }
+
+    /// A server that has just been started has seen nothing of what others have told.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn who_comes_from_another_server_goes_on_where_they_were() {
+        let api = TestApi::start().await;
+        api.create(MAPS, &map("a")).await;
+        api.create(MAPS, &map("b")).await;
+        let (_, page) = api.get(&format!("{MAPS}?limit=1"), "").await;
+        let [version, token] = ["resourceVersion", "continue"].map(|field| page["metadata"][field].as_str().unwrap());
+        api.create(MAPS, &map("c")).await;
+        api.delete(&format!("{MAPS}/b")).await;
+
+        let other = api.another_server();
+        let (_, rest) = other.get(&format!("{MAPS}?continue={token}"), "").await;
+        let names: Vec<&Value> = rest["items"].as_array().unwrap().iter().map(|item| &item["metadata"]["name"]).collect();
+        assert_eq!((names, rest["metadata"]["resourceVersion"].as_str()), (vec![&json!("b")], Some(version)));
+
+        let (_, mut body) = other.send(Method::GET, &format!("{MAPS}?watch=true&resourceVersion={version}"), "", None).await;
+        let (mut text, mut events) = (Vec::<u8>::new(), Vec::<Value>::new());
+        while events.len() < 2 {
+            text.extend_from_slice(within(body.frame()).await.unwrap().unwrap().data_ref().unwrap());
+            events = Deserializer::from_slice(&text).into_iter::<Value>().map_while(Result::ok).collect();
+        }
+        let seen: Vec<Value> = events.iter().map(|event| json!([event["type"], event["object"]["metadata"]["name"]])).collect();
+        assert_eq!(seen, [json!(["ADDED", "c"]), json!(["DELETED", "b"])]);
+        other.server.storage.registry.shutdown().await;
+        api.stop().await;
+    }
+}

@@ -1,0 +1,218 @@
+//! Changing parts of an object: JSON patch, merge patch, strategic merge patch, apply.
+
+use crate::codec::decode::Document;
+use crate::codec::{decode, respond};
+use crate::context::RequestContext;
+use crate::handlers::{ResourceHandler, Target};
+use crate::http::{HandlerResult, request_body};
+use crate::object_meta;
+use crate::rest::options::{FieldValidation, WriteParameters};
+use crate::rest::pipeline::checks::{check_named, check_versioned, complete_from_url};
+use crate::rest::pipeline::field_validation::{read, report_field_errors, unknown_field, unmarshal_errors};
+use crate::rest::pipeline::{ManagedFields, Write, WritePipeline};
+use http::StatusCode;
+use serde_json::Value;
+use tricorn_meta::json::printed;
+use tricorn_meta::{FieldError, FieldPath, GroupVersionKind, Status};
+use tricorn_patch::{json_patch, merge_patch, strategic_merge};
+use tricorn_registry::Object;
+use tricorn_schema::{Mismatch, Node};
+
+/// The media types that a patch may have.
+const JSON_PATCH: &str = "application/json-patch+json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
+const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
+const APPLY_CBOR_PATCH: &str = "application/apply-patch+cbor";
+
+/// A patch of any sort.
+pub(crate) enum Patch {
+    Json(Value),
+    Merge(Value),
+    Strategic(Value),
+    Apply(Value),
+}
+
+impl Patch {
+    /// Reads a body, and what there is to complain of its fields; only built-in kinds know how lists merge strategically.
+    pub(crate) fn parse(
+        context: &RequestContext,
+        handler: &ResourceHandler,
+        parameters: &WriteParameters,
+        bytes: &[u8],
+    ) -> Result<(Self, Vec<String>), Status> {
+        let (document, variant): (_, fn(Value) -> Self) = match request_body::content_type(&context.headers) {
+            JSON_PATCH => (decode::from_json(bytes), Self::Json),
+            MERGE_PATCH => (decode::from_json(bytes), Self::Merge),
+            STRATEGIC_PATCH if handler.is_builtin() => (decode::from_json(bytes), Self::Strategic),
+            APPLY_PATCH => (decode::from_yaml(bytes), Self::Apply),
+            APPLY_CBOR_PATCH => (decode::from_cbor(bytes), Self::Apply),
+            _ => {
+                let all = [JSON_PATCH, MERGE_PATCH, STRATEGIC_PATCH, APPLY_PATCH, APPLY_CBOR_PATCH];
+                let known: Vec<&str> = all.into_iter().filter(|media| handler.is_builtin() || *media != STRATEGIC_PATCH).collect();
+                return Err(Status::unsupported_media_type(&known));
+            }
+        };
+        let unreadable = |err: Status| Status::bad_request(format!("error decoding patch: {}", err.message()));
+        let Document { value, duplicates } = document.map_err(unreadable)?;
+        context.with_audit(|record| record.set_request_body(&value));
+        let mut patch = variant(value);
+        // Upstream merges it without types, and `2.0` will do for an integer then.
+        if let Self::Strategic(value) = &mut patch {
+            tricorn_schema::normalize_custom(value);
+        }
+        patch.check(context, parameters)?;
+        let field_errors = match &patch {
+            Self::Json(steps) => {
+                unknown_operation_fields(steps).chain(duplicates.field_errors()).map(|message| format!("json patch {message}")).collect()
+            }
+            Self::Merge(_) | Self::Strategic(_) => duplicates.field_errors().collect(),
+            Self::Apply(_) if parameters.field_validation == FieldValidation::Strict && !duplicates.lines.is_empty() => {
+                let why = unmarshal_errors(&duplicates.lines);
+                return Err(Status::bad_request(format!("error strict decoding patch: error converting YAML to JSON: {why}")));
+            }
+            Self::Apply(_) => duplicates.lines,
+        };
+        Ok((patch, field_errors))
+    }
+
+    /// Refuses what this sort of patch cannot be asked for.
+    fn check(&self, context: &RequestContext, parameters: &WriteParameters) -> Result<(), Status> {
+        let invalid = |error| Err(Status::invalid("meta.k8s.io", "PatchOptions", "", vec![error]));
+        match self {
+            Self::Apply(_) if !parameters.named_manager => {
+                invalid(FieldError::required(&FieldPath::new("fieldManager"), "is required for apply patch"))
+            }
+            Self::Apply(applied) => {
+                let fields = applied["metadata"].get("managedFields").and_then(Value::as_array);
+                if fields.is_some_and(|fields| !fields.is_empty()) {
+                    return Err(Status::bad_request("metadata.managedFields must be nil"));
+                }
+                Ok(())
+            }
+            _ if parameters.force || context.query.get("force").is_some() => {
+                invalid(FieldError::forbidden(&FieldPath::new("force"), "may not be specified for non-apply patch"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The refusal of a patch that makes something unreadable of `before`, with what is of the wrong type in it. A strategic one is shown as it was
+    /// read, others as what they make.
+    pub(crate) fn refused(&self, node: Node<'_>, mut before: Value, wrong: Option<Mismatch>, mut why: String) -> Status {
+        let served_form = match self {
+            Self::Strategic(patch) => {
+                why = wrong.map_or(why, |wrong| wrong.conversion);
+                printed(patch)
+            }
+            _ => match self.change(node, &mut before) {
+                Ok(()) => before.to_string(),
+                Err(err) => return err,
+            },
+        };
+        Status::invalid("", "", "", vec![FieldError::invalid(&FieldPath::new("patch"), served_form, why)])
+    }
+
+    /// Changes an object of the type `node`. An apply is more than a change of the object.
+    pub(crate) fn change(&self, node: Node<'_>, value: &mut Value) -> Result<(), Status> {
+        match self {
+            // What Go makes of no operations, and of no changes.
+            Self::Json(Value::Null) | Self::Strategic(Value::Null) => Ok(()),
+            Self::Json(patch) => json_patch(value, patch),
+            Self::Merge(patch) => merge_patch(value, patch),
+            Self::Strategic(patch) => strategic_merge(node, value, patch),
+            Self::Apply(_) => Err(Status::internal("an apply is no patch of the stored object alone")),
+        }
+    }
+}
+
+/// The complaints of what the steps of a JSON patch have and no step knows.
+fn unknown_operation_fields(steps: &Value) -> impl Iterator<Item = String> {
+    const KNOWN: [&str; 4] = ["op", "path", "from", "value"];
+    steps.as_array().into_iter().flatten().enumerate().flat_map(|(number, step)| {
+        let fields = step.as_object().into_iter().flat_map(|fields| fields.keys());
+        fields.filter(|name| !KNOWN.contains(&name.as_str())).map(move |name| unknown_field(&format!("[{number}].{name}")))
+    })
+}
+
+pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, handler: &ResourceHandler, bytes: &[u8]) -> HandlerResult {
+    let parameters = WriteParameters::parse(context)?;
+    let target = Target::new(handler, context);
+    let (patch, field_errors) = Patch::parse(context, handler, &parameters, bytes)?;
+    match patch {
+        Patch::Apply(applied) => {
+            report_field_errors(context, &parameters, &handler.kind, &handler.version, field_errors)?;
+            serve_apply(pipeline, context, target, applied, &parameters).await
+        }
+        patch => {
+            let make = |old: &Object| {
+                let mut new = handler.to_served_version(old.value());
+                patch.change(handler.node(), &mut new)?;
+                check_named(target, &new)?;
+                complete_from_url(target, &mut new)?;
+                let wrong = read(context, handler, &parameters, &mut new, &field_errors).err();
+                if let Some(why) = wrong {
+                    return Err(patch.refused(handler.node(), handler.to_served_version(old.value()), handler.mismatch(&new), why));
+                }
+                check_versioned(target, &new)?;
+                Ok(Some(handler.to_storage_version(new)))
+            };
+            let object = pipeline.update_object(Write::new(context, target, &parameters), make).await?;
+            respond::object(context, handler, StatusCode::OK, &object)
+        }
+    }
+}
+
+async fn serve_apply(
+    pipeline: &WritePipeline,
+    context: &RequestContext,
+    target: Target<'_>,
+    mut applied: Value,
+    parameters: &WriteParameters,
+) -> HandlerResult {
+    let handler = target.handler;
+    let named = check_named(target, &applied);
+    let sent = GroupVersionKind::of(&applied);
+    if sent != handler.gvk() {
+        return Err(Status::bad_request(format!("invalid object type: {sent}")));
+    }
+    // Nothing is pruned: a configuration with fields that the kind does not have cannot be applied.
+    complete_from_url(target, &mut applied)?;
+    let applied = &applied;
+    let make = |old: &Object| {
+        let served_form = handler.to_served_version(old.value());
+        let new = pipeline.applied(target, Some(&served_form), applied, parameters)?;
+        Ok(Some(handler.to_storage_version(new)))
+    };
+    let write = Write { owners: ManagedFields::Recorded, ..Write::new(context, target, parameters) };
+    // Two attempts: between "not there" and the creation somebody else may create.
+    for _ in 0..2 {
+        match pipeline.update_object(write, make).await {
+            Err(err) if err.is_not_found() && target.subresource.is_empty() => {}
+            updated => return respond::object(context, handler, StatusCode::OK, &*updated?),
+        }
+        let uid = object_meta::text(applied, "uid");
+        if !uid.is_empty() {
+            return Err(Status::conflict(
+                &handler.group,
+                &handler.plural,
+                target.name,
+                format_args!("uid mismatch: the provided object specified uid {uid}, and no existing object was found"),
+            ));
+        }
+        // What is there has a name. What is to be made has none but the one that it says.
+        named.clone()?;
+        pipeline.authorization.authorize_create(context)?;
+        let value = handler.to_storage_version(pipeline.applied(target, None, applied, parameters)?);
+        match pipeline.create_object(write, object_meta::unversioned(value)).await {
+            Err(err) if err.is_already_exists() => {}
+            created => return respond::object(context, handler, StatusCode::CREATED, &*created?),
+        }
+    }
+    Err(Status::conflict(
+        &handler.group,
+        &handler.plural,
+        target.name,
+        "the object is created and deleted by others at the same time; please try again",
+    ))
+}

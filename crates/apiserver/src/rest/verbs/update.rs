@@ -1,0 +1,67 @@
+//! Replacing an object, or its status.
+
+use crate::codec::decode::Document;
+use crate::codec::{decode, respond};
+use crate::context::RequestContext;
+use crate::handlers::{ResourceHandler, Target};
+use crate::http::HandlerResult;
+use crate::object_meta;
+use crate::rest::options::WriteParameters;
+use crate::rest::pipeline::checks::{check_named, check_versioned, complete_from_url, precondition_failed};
+use crate::rest::pipeline::field_validation::prune;
+use crate::rest::pipeline::{Write, WritePipeline};
+use http::StatusCode;
+use tricorn_meta::Status;
+use tricorn_registry::Object;
+
+pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, handler: &ResourceHandler, bytes: &[u8]) -> HandlerResult {
+    let parameters = WriteParameters::parse(context)?;
+    let Document { mut value, duplicates } = decode::document(context, bytes)?;
+    let target = Target::new(handler, context);
+    check_named(target, &value)?;
+    complete_from_url(target, &mut value)?;
+    prune(context, handler, &parameters, &mut value, &duplicates)?;
+    let value = handler.to_storage_version(value);
+    let make = |_: &Object| check_versioned(target, &value).map(|()| Some(value.clone()));
+    let write = Write::new(context, target, &parameters);
+    match pipeline.update_object(write, make).await {
+        Ok(object) => respond::object(context, handler, StatusCode::OK, &object),
+        Err(err) if err == Status::not_found(&handler.stored.group, &handler.stored.plural, target.name) => {
+            let uid = object_meta::text(&value, "uid");
+            if !uid.is_empty() {
+                // What is gone is not what was meant, either.
+                return Err(precondition_failed(target, "UID", uid, ""));
+            }
+            // A few kinds may be put where nothing is yet.
+            if !handler.allows_create_on_update() || !target.subresource.is_empty() {
+                return Err(err);
+            }
+            pipeline.authorization.authorize_create(context)?;
+            match pipeline.create_object(write, object_meta::unversioned(value.clone())).await {
+                // Somebody else has put it there meanwhile.
+                Err(err) if err.is_already_exists() => {
+                    respond::object(context, handler, StatusCode::OK, &*pipeline.update_object(write, make).await?)
+                }
+                created => respond::object(context, handler, StatusCode::CREATED, &*created?),
+            }
+        }
+        Err(err) => Err(err),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::TestApi;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn of_those_who_put_what_is_not_there_one_makes_it_and_the_others_change_it() {
+        let api = TestApi::start().await;
+        let object = json!({"metadata": {"name": "a"}});
+        let puts = (0..4).map(|_| api.put("/api/v1/namespaces/default/endpoints/a", &object));
+        let mut codes: Vec<u16> = futures::future::join_all(puts).await.into_iter().map(|(code, _)| code).collect();
+        codes.sort_unstable();
+        assert_eq!(codes, [200, 200, 200, 201]);
+        api.stop().await;
+    }
+}

@@ -1,0 +1,219 @@
+#![allow(clippy::unwrap_used)]
+use super::*;
+use crate::testing::{TestApi, within};
+use http::Method;
+use serde_json::json;
+
+/// A long answer would keep one of the places for requests, or its room, for as long as it is not read.
+#[tokio::test]
+async fn strangers_get_short_answers_to_long_requests() {
+    let (api, long) = (TestApi::start().await, "%5C".repeat(20_000));
+    for (request, code) in [
+        (Request::get(format!("/livez?verbose&exclude={long}")), 200),
+        (Request::get(format!("/livez?verbose{}", "&exclude=a".repeat(6000))), 200),
+        (Request::get(format!("/api/v1/nodes/{long}")), 403),
+        (Request::get(format!("/api?timeout={long}")), 400),
+        (Request::get("/api").header("impersonate-user", &long), 403),
+    ] {
+        let response = api.request_as(tricorn_meta::UserInfo::anonymous(), request, Body::empty()).await;
+        assert_eq!(response.status(), code);
+        assert!(axum::body::to_bytes(response.into_body(), 10_000).await.is_ok(), "{code}");
+    }
+    api.stop().await;
+}
+
+/// A deletion of many is never about one, as upstream has it.
+#[tokio::test]
+async fn who_may_read_one_object_may_list_and_watch_it_by_its_name() {
+    let api = TestApi::start().await;
+    api.allow_eve(&json!([{"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["a"], "verbs": ["*"]}]));
+    for (method, query, code) in [
+        (Method::GET, "fieldSelector=metadata.name%3Da", 200),
+        (Method::GET, "fieldSelector=metadata.name%3Da&watch=true", 200),
+        (Method::GET, "fieldSelector=metadata.name%3Db", 403),
+        (Method::GET, "fieldSelector=metadata.name!%3Da", 403),
+        (Method::DELETE, "fieldSelector=metadata.name%3Da", 403),
+    ] {
+        let uri = format!("/api/v1/namespaces/default/configmaps?{query}");
+        let response = api.as_eve(Request::builder().method(&method).uri(uri), Body::empty()).await;
+        assert_eq!(response.status().as_u16(), code, "{method} {query}");
+    }
+    api.stop().await;
+}
+
+#[tokio::test]
+async fn who_may_change_what_is_there_may_not_make_it() {
+    let api = TestApi::start().await;
+    let applied = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}}"#;
+    let put = r#"{"metadata": {"name": "a"}}"#;
+    for (verbs, code) in [(vec!["get", "patch", "update"], 403), (vec!["get", "patch", "update", "create"], 201)] {
+        api.allow_eve(&json!([{"apiGroups": ["", "coordination.k8s.io"], "resources": ["configmaps", "leases"], "verbs": verbs}]));
+        for (method, path, media, body) in [
+            (Method::PATCH, "/api/v1/namespaces/default/configmaps/a?fieldManager=m", "application/apply-patch+yaml", applied),
+            (Method::PUT, "/apis/coordination.k8s.io/v1/namespaces/default/leases/a", "application/json", put),
+        ] {
+            let request = Request::builder().method(&method).uri(path).header(http::header::CONTENT_TYPE, media);
+            let response = api.as_eve(request, body).await;
+            assert_eq!(response.status().as_u16(), code, "{method} {path} by who may {verbs:?}");
+        }
+    }
+    api.stop().await;
+}
+
+#[tokio::test]
+async fn no_answer_is_kept_by_others_unless_it_says_so() {
+    let api = TestApi::start().await;
+    for (path, accept, expected) in [
+        ("/livez", "", "no-cache, private"),
+        ("/nothing", "", "no-cache, private"),
+        ("/api/v1/namespaces", "", "no-cache, private"),
+        ("/apis", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList", "public"),
+    ] {
+        let response = api.request(Request::builder().uri(path).header(http::header::ACCEPT, accept), Body::empty()).await;
+        assert_eq!(response.headers()[CACHE_CONTROL], expected, "{path}");
+    }
+    api.stop().await;
+}
+
+#[tokio::test]
+async fn a_request_ends_when_its_client_no_longer_waits() {
+    let api = TestApi::start().await;
+    for (timeout, expected) in [("20ms", 504), ("soon", 400)] {
+        let endless = Body::from_stream(futures::stream::pending::<Result<&'static str, std::io::Error>>());
+        let request = Request::builder().method(Method::POST).uri(format!("/api/v1/namespaces?timeout={timeout}"));
+        assert_eq!(api.request(request, endless).await.status().as_u16(), expected, "{timeout}");
+    }
+    api.stop().await;
+}
+
+/// Anybody may send one there: its routes know only later who may.
+#[tokio::test]
+async fn a_body_that_does_not_end_keeps_no_place_on_other_routes_either() {
+    let api = TestApi::start().await;
+    let mut other = api.another_server();
+    Arc::get_mut(&mut other.server).unwrap().config.extra_routes = axum::Router::new().fallback(|_: bytes::Bytes| async {});
+    let endless = Body::from_stream(futures::stream::pending::<Result<&'static str, std::io::Error>>());
+    let response = other.request(Request::post(format!("{EXTRA_ROUTES_PREFIX}v1/any?timeout=20ms")), endless).await;
+    assert_eq!(response.status().as_u16(), 504);
+    other.server.storage.registry.shutdown().await;
+    api.stop().await;
+}
+
+/// Who asked for ever new names left the server less memory with each.
+#[tokio::test]
+async fn what_is_not_served_is_counted_without_its_name() {
+    let api = TestApi::start().await;
+    let nobody = Arc::new(UserInfo::anonymous());
+    for (method, path) in [
+        ("GET", "/apis/strange.example.org/v1/pods"),
+        ("GET", "/api/strange/pods"),
+        ("GET", "/api/v1/strange"),
+        ("GET", "/api/v1/namespaces/default/pods/a/strange"),
+        ("STRANGE", "/version"),
+        ("DELETE", "/api/v1/namespaces/default/pods/a"),
+    ] {
+        let request = Request::builder().method(method).uri(path).body(Body::empty()).unwrap();
+        let response = within(handle(api.server.clone(), request, Caller::Local { user: nobody.clone(), fence: None })).await;
+        assert_eq!(response.status().as_u16(), 403, "{method} {path}");
+    }
+    let text = api.server.render_metrics().unwrap();
+    assert!(!text.to_lowercase().contains("strange") && text.contains("\"DELETE\"") && text.contains("\"pods\""), "{text}");
+    api.stop().await;
+}
+
+#[tokio::test]
+async fn a_request_that_is_dropped_is_no_longer_counted() {
+    let api = TestApi::start().await;
+    let endless = Body::from_stream(futures::stream::pending::<Result<&'static str, std::io::Error>>());
+    let request = Request::post("/api/v1/namespaces").body(endless).unwrap();
+    let admin = Arc::new(UserInfo::new("admin", ["system:masters"]));
+    let response = handle(api.server.clone(), request, Caller::Local { user: admin, fence: None }).now_or_never();
+    assert!(response.is_none());
+    assert!(api.server.render_metrics().unwrap().contains("{request_kind=\"mutating\"} 0"));
+    api.stop().await;
+}
+
+#[tokio::test]
+async fn pages_of_allowed_origins_alone_see_answers() {
+    let api = TestApi::with(|config| config.cors_allowed_origins = vec![r"//shop\.example(:|$)".parse().unwrap()]).await;
+    for (origin, is_allowed) in [("https://shop.example:8443", true), ("https://shop.example.evil", false)] {
+        for (method, code) in [(Method::OPTIONS, if is_allowed { 204 } else { 403 }), (Method::GET, 403)] {
+            let response = api.as_eve(Request::builder().method(method).uri("/api/v1/pods").header("origin", origin), "").await;
+            let allowed = response.headers().get("access-control-allow-origin").map(|value| value.to_str().unwrap());
+            assert_eq!((response.status().as_u16(), allowed), (code, is_allowed.then_some(origin)));
+        }
+    }
+    api.stop().await;
+}
+
+#[tokio::test]
+async fn a_panic_costs_one_answer() {
+    let api = TestApi::start().await;
+    let fatal = futures::stream::poll_fn(|_| -> std::task::Poll<Option<std::io::Result<&'static str>>> { panic!("on purpose") });
+    let response = api.request(Request::post("/api/v1/namespaces").header(AUDIT_ID, "mine"), Body::from_stream(fatal)).await;
+    assert_eq!((response.status().as_u16(), response.headers()[AUDIT_ID].as_bytes()), (500, &b"mine"[..]));
+    let next = api.request(Request::get("/api/v1/namespaces"), "").await;
+    assert_eq!((next.status().as_u16(), next.headers()[AUDIT_ID].len()), (200, 36));
+    api.stop().await;
+}
+
+#[tokio::test]
+async fn a_long_refusal_keeps_its_place_until_it_is_taken() {
+    let api = TestApi::with(|config| (config.priority_and_fairness, config.max_mutating_requests) = (false, 1)).await;
+    api.allow_eve(&json!([{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["*"]}]));
+    let ask = || api.as_eve(Request::post("/api/v1/namespaces"), json!({"kind": "x".repeat(200_000)}).to_string());
+    let untaken = ask().await;
+    assert_eq!((untaken.status().as_u16(), ask().await.status().as_u16()), (400, 429));
+    drop(untaken);
+    assert_eq!(ask().await.status(), 400);
+    api.stop().await;
+}
+
+#[tokio::test]
+async fn without_priority_and_fairness_who_finds_all_places_taken_is_told_when_to_come_back() {
+    let api = TestApi::with(|config| config.priority_and_fairness = false).await;
+    api.allow_eve(&json!([{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["*"]}]));
+    let post = || Request::post("/api/v1/namespaces?dryRun=All");
+    let endless = || Body::from_stream(futures::stream::pending::<std::io::Result<&'static str>>());
+    let mut slow: Vec<_> = (0..api.server.config.max_mutating_requests).map(|_| Box::pin(api.as_eve(post(), endless()))).collect();
+    assert!(slow.iter_mut().all(|request| request.now_or_never().is_none()));
+    let object = r#"{"metadata": {"name": "a"}}"#;
+    let refused = api.as_eve(post(), object).await;
+    assert_eq!((refused.status().as_u16(), refused.headers()["retry-after"].as_bytes()), (429, &b"1"[..]));
+    assert_eq!(api.as_eve(Request::get("/api/v1/namespaces"), "").await.status(), 200, "readers have places of their own");
+    assert_eq!(api.request(post(), object).await.status(), 201, "superusers need none");
+    drop(slow);
+    assert_eq!(api.as_eve(post(), object).await.status(), 201);
+    api.stop().await;
+}
+
+#[tokio::test]
+async fn paths_options_and_wishes_by_chance_are_no_error_of_the_servers() {
+    use rand::seq::IteratorRandom;
+    use rand::{RngExt, SeedableRng};
+    let api = TestApi::start().await;
+    let mut rng = rand::rngs::StdRng::seed_from_u64(1);
+    let mut some = |words: &'static str, counts: std::ops::RangeInclusive<usize>| -> String {
+        (0..rng.random_range(counts)).map(|_| words.split_whitespace().choose(&mut rng).unwrap()).collect()
+    };
+    let mut codes = std::collections::BTreeSet::new();
+    for _ in 0..4000 {
+        let root = some("/api/v1/namespaces /api/v1/namespaces/default/pods /api/v1/watch /apis/apps/v1 /apis /livez /", 1..=1);
+        let path =
+            some("/default /pods /deployments /namespaces /status /scale /proxy /log /watch / /.. /%2F /%00 /%ff /%C3%A9 % :", 0..=3);
+        let query = some(
+            "&limit= &continue= &watch= &labelSelector= &fieldSelector= &timeoutSeconds= &includeObject= &pretty= 1 - e30 %ff = ! ( %5C 9223372036854775807",
+            0..=5,
+        );
+        let accept = some(
+            "application/json application/vnd.kubernetes.protobuf application/cbor */* ;as=Table;g=meta.k8s.io;v=v1 ;as= ;q= NaN 0.5 , ; / \" é",
+            0..=3,
+        );
+        let uri = format!("{root}{path}?{query}");
+        let code = api.request(Request::get(&uri).header("accept", accept.as_bytes()), "").await.status().as_u16();
+        assert!(code < 500, "{code}: {uri} for {accept}");
+        codes.insert(code);
+    }
+    assert!([200, 400, 404, 406].iter().all(|code| codes.contains(code)), "{codes:?}");
+    api.stop().await;
+}

@@ -1,0 +1,151 @@
+//! Connections: TLS with optional client certificates, HTTP/1.1 and HTTP/2 on one port.
+
+use super::chain::Caller;
+use super::{ApiServer, Server, chain};
+use crate::auth::authentication;
+use crate::auth::authentication::ClientCertificate;
+use crate::http::connection::{PING_INTERVAL, PING_TIMEOUT, PermitStream, accept, serve_http};
+use axum::body::Body;
+use http::{Request, Version};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::JoinHandle;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tricorn_client::streams::keep_alive;
+use tricorn_store::outbox;
+
+/// A TLS handshake takes at most this long.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an HTTP/2 write may stay blocked before the connection is closed: as long as an unanswered ping would take.
+const WRITE_STALL_TIMEOUT: Duration = PING_INTERVAL.saturating_add(PING_TIMEOUT);
+/// rustls' send buffer. With its default of 64 KiB, the ciphertext is a few bytes more than the kernel puts into one packet.
+const TLS_BUFFER_BYTES: usize = 256 << 10;
+
+/// A listening server. Dropping it closes the port and all connections; [`Listening::shutdown`] lets them finish first.
+pub struct Listening {
+    address: SocketAddr,
+    stop: CancellationToken,
+    task: JoinHandle<()>,
+}
+
+impl Listening {
+    /// Where it listens.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Accepts no more, lets requests finish for at most the configured time, closes.
+    pub async fn shutdown(mut self) {
+        self.stop.cancel();
+        let _ = (&mut self.task).await;
+    }
+}
+
+impl Drop for Listening {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl ApiServer {
+    /// Serves on `listener` until the answer is shut down or dropped. The TLS settings ask for client certificates (optional) and offer `h2` and `http/1.1`.
+    pub fn serve(&self, listener: TcpListener, tls: Arc<rustls::ServerConfig>) -> io::Result<Listening> {
+        let address = listener.local_addr()?;
+        let stop = self.server.stop.child_token();
+        let task = tokio::spawn(listen(self.clone(), listener, TlsAcceptor::from(tls), stop.clone()));
+        Ok(Listening { address, stop, task })
+    }
+}
+
+async fn listen(api: ApiServer, listener: TcpListener, tls: TlsAcceptor, stop: CancellationToken) {
+    let serve = |stream, peer, permit| connection(api.clone(), stream, peer, permit, tls.clone(), stop.clone());
+    let mut connections = accept(listener, &api.server.connections, &stop, serve).await;
+    let finish = async { while connections.join_next().await.is_some() {} };
+    if tokio::time::timeout(api.server.config.drain_timeout, finish).await.is_err() {
+        tracing::info!("connections that would not finish are closed");
+    }
+}
+
+async fn connection(
+    api: ApiServer,
+    stream: TcpStream,
+    peer: SocketAddr,
+    permit: OwnedSemaphorePermit,
+    tls: TlsAcceptor,
+    stop: CancellationToken,
+) {
+    let _ = stream.set_nodelay(true);
+    keep_alive(&stream);
+    let handshake = tls.accept_with(stream, |session| session.set_buffer_limit(Some(TLS_BUFFER_BYTES)));
+    let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => {
+            tracing::debug!(%peer, %error, "TLS handshake failed");
+            return;
+        }
+        Err(_) => return,
+    };
+    // We send no tickets, and so nothing that would tell of the handshake's end: a client with Nagle's algorithm, as kube-rs is, would keep its first
+    // request back until the kernel does, 40 ms later.
+    let _ = stream.get_ref().0.set_quickack(true);
+    let user = match client(&stream) {
+        Ok(user) => user,
+        Err(error) => {
+            tracing::debug!(%peer, %error, "the client certificate names nobody");
+            return;
+        }
+    };
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
+    let stream = PermitStream::new(stream, permit);
+    // Events of many watches leave together. HTTP/1 gives the connection away where a request upgrades it, and nobody would send what gathers then.
+    if is_http2 {
+        let (stream, flusher) = outbox(stream);
+        tokio::select! {
+            () = flusher.stuck(WRITE_STALL_TIMEOUT) => tracing::debug!(%peer, "closing a connection whose client stopped reading"),
+            () = flusher.serve(serve_api(api.server, stream, peer, user, stop)) => {}
+        }
+    } else {
+        serve_api(api.server, stream, peer, user, stop).await;
+    }
+}
+
+async fn serve_api<S>(server: Arc<Server>, stream: S, peer: SocketAddr, user: Option<ClientCertificate>, stop: CancellationToken)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let stop = stop.child_token();
+    let go_away = stop.clone();
+    let handle = move |mut request: Request<Body>| {
+        let chance = server.config.goaway_chance;
+        let is_sampled = chance > 0.0 && request.version() == Version::HTTP_2 && rand::random::<f64>() < chance;
+        // Who has a newer certificate shows it only on a new connection.
+        if is_sampled || user.as_ref().is_some_and(ClientCertificate::has_expired) {
+            go_away.cancel();
+        }
+        if request.uri().path().starts_with(chain::EXTRA_ROUTES_PREFIX) {
+            request.extensions_mut().insert(peer);
+        }
+        chain::handle(server.clone(), request, Caller::Remote { peer: peer.ip(), certificate: user.clone() })
+    };
+    if let Err(error) = serve_http(stream, stop, handle).await {
+        tracing::debug!(%peer, %error, "a connection broke");
+    }
+}
+
+/// The user that the client's certificate names; rustls has checked that the certificate is good.
+fn client(stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Result<Option<ClientCertificate>, tricorn_meta::Status> {
+    let (_, session) = stream.get_ref();
+    match session.peer_certificates().and_then(|chain| chain.first()) {
+        Some(certificate) => authentication::certificate_user(certificate).map(Some),
+        None => Ok(None),
+    }
+}
+
+#[cfg(test)]
+mod tests;

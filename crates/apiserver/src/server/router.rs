@@ -1,0 +1,159 @@
+//! From a request that may be made to the handler that makes the answer.
+
+use super::Server;
+use crate::codec::respond;
+use crate::context::RequestContext;
+use crate::discovery::{self, openapi};
+use crate::flowcontrol;
+use crate::handlers::ResourceHandler;
+use crate::health;
+use crate::http::{HandlerResult, RequestInfo};
+use crate::version;
+use axum::body::Body;
+use http::{Method, Request, StatusCode};
+use tricorn_meta::Status;
+use tricorn_registry::Version;
+
+pub(super) async fn dispatch(server: &Server, context: &RequestContext, request: Request<Body>) -> HandlerResult {
+    if !context.info.is_resource {
+        let is_openapi = openapi::is_document(&context.info.path);
+        if is_openapi || context.info.path.starts_with("/apis") {
+            Box::pin(server.custom_resources.wait_for_sync(Version::Latest)).await?;
+        }
+        return if is_openapi { Box::pin(server.openapi.serve(&server.storage, context)).await } else { path(server, context) };
+    }
+    let info = &context.info;
+    let find = || server.storage.handler(&info.group, &info.version, &info.resource);
+    let handler = match find() {
+        Some(handler) if handler.is_builtin() => Some(handler),
+        // Its definition may just have been established at another server, or been given a field through this one.
+        known => Box::pin(server.custom_resources.wait_for_sync(if known.is_some() { Version::Own } else { Version::Latest }))
+            .await
+            .map(|()| find())?,
+    };
+    let lacks_namespace = info.is_namespaced && info.namespace.is_empty() && !info.name.is_empty();
+    if lacks_namespace && handler.as_ref().is_some_and(|handler| handler.namespaced && handler.is_builtin()) {
+        return Err(Status::bad_request("Namespace parameter required."));
+    }
+    let Some(handler) = handler.filter(|handler| is_route(handler, info)) else { return discovery::not_found(&info.group) };
+    check_method(&handler, info, request.method())?;
+    if let Some(text) = handler.deprecation() {
+        context.warn(text);
+        context.with_audit(|record| record.annotate("k8s.io/deprecated", "true"));
+        server.metrics.deprecated(&handler, &info.subresource);
+    }
+    server.resources.serve(context, &handler, request).await
+}
+
+fn is_read(info: &RequestInfo) -> bool {
+    matches!(info.verb.as_str(), "get" | "list" | "watch")
+}
+
+/// Whether the path goes through all namespaces.
+fn is_everywhere(handler: &ResourceHandler, info: &RequestInfo) -> bool {
+    handler.namespaced && info.namespace.is_empty()
+}
+
+/// Whether the path is one of the kind's. Custom kinds have none in all namespaces but to read them.
+fn is_route(handler: &ResourceHandler, info: &RequestInfo) -> bool {
+    let is_known_everywhere = info.name.is_empty() && (handler.is_builtin() || is_read(info));
+    (handler.namespaced || !info.is_namespaced) && (!is_everywhere(handler, info) || is_known_everywhere)
+}
+
+/// Whether the method fits the path. Custom kinds have no routes of their own, and say less of what is wrong.
+fn check_method(handler: &ResourceHandler, info: &RequestInfo, method: &Method) -> Result<(), Status> {
+    let is_one = !info.name.is_empty();
+    let fits = match info.verb.as_str() {
+        // Who may read may ask for it, and gets it from behind a proxy alone.
+        _ if *method == Method::HEAD && handler.is_builtin() => info.subresource == "proxy",
+        _ if !info.subresource.is_empty() || !handler.is_builtin() => true,
+        "create" | "deletecollection" => !is_one && !is_everywhere(handler, info),
+        "update" | "patch" | "delete" => is_one,
+        _ => is_read(info),
+    };
+    if fits { Ok(()) } else { Err(Status::method_not_allowed()) }
+}
+
+/// Paths that are no resource.
+fn path(server: &Server, context: &RequestContext) -> HandlerResult {
+    let path = context.info.path.as_str();
+    let only_reads = matches!(context.info.verb.as_str(), "get" | "head");
+    let trimmed = path.trim_end_matches('/');
+    let address = || format!("{}:{}", server.config.advertise_address, server.config.advertise_port);
+    let discover = || discovery::serve(&server.storage.handlers.load(), &address(), context);
+    match trimmed {
+        // Upstream has a route with a method for these. The others answer whatever the method is.
+        "/version" | "/.well-known/openid-configuration" | "/openid/v1/jwks" | "/api" if !only_reads => Err(Status::method_not_allowed()),
+        _ if health::is_health_path(path) => health::serve(context, &server.metrics, || server.ready_checks()),
+        "/version" => respond::pretty_document(context, &version::info()),
+        "/metrics" => Ok(respond::text(StatusCode::OK, server.render_metrics()?)),
+        flowcontrol::DUMP_PATH => {
+            Ok(server.limits.flow.as_ref().map_or_else(respond::page_not_found, |flow| respond::text(StatusCode::OK, flow.dump())))
+        }
+        "/metrics/slis" => Ok(respond::text(StatusCode::OK, server.metrics.render_slis()?)),
+        "/.well-known/openid-configuration" => {
+            let keys = format!("https://{}/openid/v1/jwks", address());
+            respond::json_document(context, &server.config.service_account_verifier.discovery(&keys))
+        }
+        "/openid/v1/jwks" => {
+            let keys = server.config.service_account_verifier.key_set().to_string();
+            Ok(respond::bytes(context, StatusCode::OK, tricorn_schema::openapi::KEY_SET, keys.into()))
+        }
+        "" => respond::pretty_document(context, &discovery::root(&server.storage.handlers.load())),
+        "/api" | "/apis" => discover(),
+        _ if path.starts_with("/api/") || path.starts_with("/apis/") => match discover()? {
+            found if found.status() != StatusCode::NOT_FOUND && !only_reads => Err(Status::method_not_allowed()),
+            response => Ok(response),
+        },
+        _ => Ok(respond::page_not_found()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use crate::testing::{TestApi, within};
+    use http::Method;
+    use http_body_util::BodyExt;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn paths_are_answered_as_upstreams_routers_do() {
+        const NO_PAGE: &str = "404 page not found\n";
+        const NOWHERE: &str = "the server could not find the requested resource";
+        const NOT_SO: &str = "the server does not allow this method on the requested resource";
+        let api = TestApi::start().await;
+        for (method, path, code, words) in [
+            (Method::GET, "/nothing", 404, NO_PAGE),
+            (Method::GET, "/apis/no.such.group", 404, NO_PAGE),
+            (Method::GET, "/apis/no.such.group/v1", 404, NO_PAGE),
+            (Method::POST, "/apis/no.such.group/v1", 404, NO_PAGE),
+            (Method::GET, "/apis/no.such.group/v1/things", 404, NO_PAGE),
+            (Method::GET, "/apis/apps/v9", 404, NOWHERE),
+            (Method::GET, "/apis/apps/v1/things", 404, NOWHERE),
+            (Method::GET, "/api/v1/things", 404, NOWHERE),
+            (Method::GET, "/api/v1/namespaces/default/configmaps/a%2Fb", 400, "Name parameter invalid: "),
+            (Method::HEAD, "/api/v1/namespaces/default", 405, NOT_SO),
+            (Method::HEAD, "/api/v1/namespaces/default/configmaps", 405, NOT_SO),
+            // Who may make them in one namespace is not to ask about the whole cluster.
+            (Method::POST, "/apis/authentication.k8s.io/v1/namespaces/default/tokenreviews", 404, NOWHERE),
+            (Method::POST, "/apis/authorization.k8s.io/v1/namespaces/default/subjectaccessreviews", 404, NOWHERE),
+            (Method::POST, "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews/a", 405, NOT_SO),
+            (Method::POST, "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews/a/b", 404, NOWHERE),
+            // Who may watch all there is may not have it changed.
+            (Method::POST, "/api/v1/watch/nodes/a/proxy/run", 405, NOT_SO),
+            (Method::GET, "/api/v1/watch/namespaces/default/pods/a/proxy/x", 405, NOT_SO),
+            (Method::POST, "/apis/apps/v1", 405, NOT_SO),
+            (Method::POST, "/version", 405, NOT_SO),
+            (Method::POST, "/api", 405, NOT_SO),
+            (Method::POST, "/apis", 200, "APIGroupList"),
+            (Method::POST, "/livez", 200, "ok"),
+            (Method::PUT, "/", 200, "/apis/apps/v1"),
+        ] {
+            let (found, body) = api.send(method.clone(), path, "application/json", None).await;
+            let bytes = within(body.collect()).await.unwrap().to_bytes();
+            let text = String::from_utf8_lossy(&bytes);
+            assert!(found.as_u16() == code && text.contains(words), "{method} {path}: {found} {text}");
+        }
+        api.stop().await;
+    }
+}
