@@ -1,4 +1,4 @@
-//! Compiles the library that stands between a member and the C library; it is kept inside the harness' binary.
+//! Compiles the `LD_PRELOAD` fault-injection shim, which the harness embeds in its binary.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! The page by which the harness tells the library what to do: its length in bytes, and places in it of eight bytes each. Both sides are
-//! compiled with this file.
+//! Layout of the shared memory page that controls the shim: its size in bytes, and the indexes of its 8-byte slots. The harness and the
+//! shim both compile this file.
 
 pub const PAGE: usize = 4096;
 pub const SYNC_DELAY_MICROS: usize = 0;

@@ -1,7 +1,7 @@
-//! Stands between a member and the C library, to be loaded before it (LD_PRELOAD): slow, hanging and failing disks, a clock that is wrong.
+//! An `LD_PRELOAD` library that injects slow, hung and failing disk I/O and clock skew into a member.
 //!
-//! What to do is read from a page that the harness writes and that all of a member's processes map: see `page.rs`. Compiled by `build.rs`
-//! as a library of its own; it must never allocate or look at the time where it stands in for the clock.
+//! The harness writes the settings to a shared memory page (see `page.rs`). `build.rs` compiles this file on its own. The `clock_gettime`
+//! override must not allocate or read the clock itself.
 
 mod page;
 
@@ -32,7 +32,7 @@ unsafe extern "C" {
     fn __errno_location() -> *mut c_int;
 }
 
-/// Not mapped yet, or the page. A process that has no page to map gets this one, where everything is zero.
+/// The control page, or null before the first use. A process without a page uses `NOTHING`, which injects no fault.
 static MAPPED: AtomicPtr<AtomicI64> = AtomicPtr::new(std::ptr::null_mut());
 static NOTHING: [AtomicI64; PAGE / 8] = [const { AtomicI64::new(0) }; PAGE / 8];
 
@@ -42,8 +42,8 @@ fn page() -> *mut AtomicI64 {
         return mapped;
     }
     let mut found = NOTHING.as_ptr().cast_mut();
-    // SAFETY: both strings end in NUL; getenv is called with no thread of ours that changes the environment. The mapping is shared, readable
-    // and a whole page, and is never undone, so the pointer stays good; a failed mapping (all ones) is not used.
+    // SAFETY: both strings end in NUL, and no thread of ours changes the environment. The mapping is shared, readable, a whole page long
+    // and never unmapped, so the pointer stays valid. `MAP_FAILED` (-1) is not used.
     unsafe {
         let path = getenv(c"JEPSEN_SHIM_PAGE".as_ptr());
         if !path.is_null() {
@@ -61,12 +61,12 @@ fn page() -> *mut AtomicI64 {
     found
 }
 
-fn setting(place: usize) -> i64 {
-    // SAFETY: the page holds aligned numbers at all places that `page.rs` names, wherever it came from, and stays.
-    unsafe { (*page().add(place)).load(Ordering::Relaxed) }
+fn setting(slot: usize) -> i64 {
+    // SAFETY: the page is never unmapped and holds an aligned integer in every slot that `page.rs` names.
+    unsafe { (*page().add(slot)).load(Ordering::Relaxed) }
 }
 
-/// The function that this one stands in for; found once.
+/// Looks up the libc function that we override, and caches its address.
 fn real(cell: &AtomicUsize, name: &CStr) -> usize {
     const NEXT: isize = -1;
     match cell.load(Ordering::Acquire) {
@@ -86,11 +86,11 @@ fn fail(errno: i64) -> isize {
     -1
 }
 
-/// The folder of the member's data, if it was named.
+/// The member's data directory, if the harness set one.
 fn data() -> Option<&'static Path> {
     static DATA: OnceLock<Option<PathBuf>> = OnceLock::new();
     let found = DATA.get_or_init(|| {
-        // SAFETY: the name ends in NUL, and so does what is found, which is copied at once: no thread of ours changes the environment.
+        // SAFETY: the name and the result end in NUL. The result is copied at once, and no thread of ours changes the environment.
         unsafe {
             let path = getenv(c"JEPSEN_SHIM_DATA".as_ptr());
             (!path.is_null()).then(|| OsStr::from_bytes(CStr::from_ptr(path).to_bytes()).into())
@@ -99,7 +99,7 @@ fn data() -> Option<&'static Path> {
     found.as_deref()
 }
 
-/// Whether a descriptor is a file of the member's data: sockets, pipes and logs are left alone.
+/// Whether `fd` is a file in the data directory. Sockets, pipes and logs get no faults.
 fn is_data(fd: c_int) -> bool {
     let link = std::fs::read_link(format!("/proc/self/fd/{fd}"));
     data().is_some_and(|data| link.is_ok_and(|path| path.starts_with(data)))
@@ -107,7 +107,7 @@ fn is_data(fd: c_int) -> bool {
 
 fn sleep(micros: i64) {
     let time = Timespec { seconds: micros / 1_000_000, nanos: (micros % 1_000_000 * 1000) as c_long };
-    // SAFETY: a time on our stack, and no wish to know what is left of it.
+    // SAFETY: `time` is on our stack, and the remainder pointer may be null.
     unsafe { nanosleep(&time, std::ptr::null_mut()) };
 }
 
@@ -133,47 +133,47 @@ fn before_write(fd: c_int) -> Option<isize> {
     (error != 0 && is_data(fd)).then(|| fail(error))
 }
 
-macro_rules! stand_in {
-    ($name:ident($($argument:ident: $kind:ty),*) -> $answer:ty, $before:ident) => {
-        /// Stands in for the C library's function of the same name.
+macro_rules! interpose {
+    ($name:ident($($argument:ident: $kind:ty),*) -> $response:ty, $before:ident) => {
+        /// Overrides the libc function of the same name.
         #[unsafe(no_mangle)]
-        pub extern "C" fn $name(fd: c_int, $($argument: $kind),*) -> $answer {
+        pub extern "C" fn $name(fd: c_int, $($argument: $kind),*) -> $response {
             static REAL: AtomicUsize = AtomicUsize::new(0);
             if let Some(refused) = $before(fd) {
-                return refused as $answer;
+                return refused as $response;
             }
             let name = concat!(stringify!($name), "\0");
             let name = CStr::from_bytes_with_nul(name.as_bytes()).unwrap_or_default();
             // SAFETY: the C library's function of this name has this signature.
-            let real: extern "C" fn(c_int, $($kind),*) -> $answer = unsafe { std::mem::transmute(real(&REAL, name)) };
+            let real: extern "C" fn(c_int, $($kind),*) -> $response = unsafe { std::mem::transmute(real(&REAL, name)) };
             real(fd, $($argument),*)
         }
     };
 }
 
-stand_in!(fsync() -> c_int, before_sync);
-stand_in!(fdatasync() -> c_int, before_sync);
-stand_in!(write(buffer: *const c_void, length: usize) -> isize, before_write);
-stand_in!(pwrite(buffer: *const c_void, length: usize, offset: i64) -> isize, before_write);
-stand_in!(pwrite64(buffer: *const c_void, length: usize, offset: i64) -> isize, before_write);
-stand_in!(writev(parts: *const c_void, count: c_int) -> isize, before_write);
-stand_in!(fallocate(mode: c_int, offset: i64, length: i64) -> c_int, before_write);
+interpose!(fsync() -> c_int, before_sync);
+interpose!(fdatasync() -> c_int, before_sync);
+interpose!(write(buffer: *const c_void, length: usize) -> isize, before_write);
+interpose!(pwrite(buffer: *const c_void, length: usize, offset: i64) -> isize, before_write);
+interpose!(pwrite64(buffer: *const c_void, length: usize, offset: i64) -> isize, before_write);
+interpose!(writev(parts: *const c_void, count: c_int) -> isize, before_write);
+interpose!(fallocate(mode: c_int, offset: i64, length: i64) -> c_int, before_write);
 
-/// Stands in for the C library's clock: the wall clock is off by what the page says, the others are right.
+/// Overrides libc's `clock_gettime` to skew the wall clock. Other clocks are unchanged.
 #[unsafe(no_mangle)]
 pub extern "C" fn clock_gettime(clock: c_int, time: *mut c_void) -> c_int {
     static REAL: AtomicUsize = AtomicUsize::new(0);
     // SAFETY: the C library's function of this name has this signature.
     let real: extern "C" fn(c_int, *mut c_void) -> c_int = unsafe { std::mem::transmute(real(&REAL, c"clock_gettime")) };
-    let answer = real(clock, time);
+    let response = real(clock, time);
     let offset = setting(CLOCK_OFFSET_NANOS);
-    if answer == 0 && offset != 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE) {
-        // SAFETY: the caller gave room for a time, and the real function has just filled it.
+    if response == 0 && offset != 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE) {
+        // SAFETY: the caller passed a `timespec`, and the real function has just filled it.
         let time = unsafe { &mut *time.cast::<Timespec>() };
         let nanos = time.nanos as i64 + offset % NANOS;
         time.seconds += offset / NANOS + nanos.div_euclid(NANOS);
         time.nanos = nanos.rem_euclid(NANOS) as c_long;
     }
-    answer
+    response
 }
 

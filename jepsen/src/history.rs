@@ -1,7 +1,7 @@
-//! What happened, as the clients saw it: a list of entries in the order in which they were noted.
+//! The history: what clients observed, as a list of entries in the order recorded.
 //!
-//! An operation has an entry when it is invoked and, unless its process never heard of it again, one when it ends: `ok` (it happened),
-//! `fail` (it certainly did not) or `info` (nobody knows). The words are Jepsen's.
+//! As in Jepsen, an operation has an `invoke` entry and usually a completion: `ok` (it took effect), `fail` (it certainly did not) or
+//! `info` (indeterminate).
 
 pub mod edn;
 pub mod json;
@@ -14,51 +14,60 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Where an operation is in its life.
+/// The type of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// Asked for.
+    /// The operation started.
     Invoke,
-    /// It happened.
+    /// The operation took effect.
     Ok,
-    /// It certainly did not happen.
+    /// The operation certainly did not take effect.
     Fail,
-    /// It may have happened, or may yet. Also what a nemesis does.
+    /// The operation is indeterminate: it may have taken effect, or may later. Nemesis entries also use this type.
     Info,
 }
 
-/// Who does something: clients are numbered, the nemesis has no number.
+/// The process that performs an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Process {
-    /// A client; it does one thing at a time.
+    /// A client, which has one operation in flight at a time.
     Client(u64),
-    /// Whoever breaks things.
+    /// The fault injector.
     Nemesis,
+}
+
+impl std::fmt::Display for Process {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Client(number) => write!(f, "client {number}"),
+            Self::Nemesis => f.write_str("the nemesis"),
+        }
+    }
 }
 
 /// One line of a history.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Its place, from 0.
+    /// The position in the history, from 0.
     pub index: usize,
     /// Nanoseconds since the run began.
     pub time: u64,
-    /// Who.
+    /// The process that recorded it.
     pub process: Process,
-    /// The member that was asked, where one was.
+    /// The member that received the request, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Where the operation is in its life.
+    /// Whether this is an invocation or a completion.
     #[serde(rename = "type")]
     pub phase: Phase,
-    /// What kind of operation, as checkers know it: `kv`, `watch`, `partition`.
+    /// The operation name that checkers select on, such as `kv` or `watch`.
     pub f: String,
-    /// The request of an invocation, the answer of an `ok`.
+    /// The request of an `invoke`, or the response of an `ok`.
     #[serde(default)]
     pub value: Value,
-    /// Why it failed, or why nobody knows.
+    /// The error of a `fail` or `info`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -66,66 +75,66 @@ pub struct Entry {
 /// How an operation ended.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Outcome<A> {
-    /// It happened, and this was the answer.
+    /// It took effect, with this response.
     Ok(A),
-    /// It certainly did not happen.
+    /// It certainly did not take effect.
     Failed(String),
-    /// Nobody knows.
+    /// It is indeterminate.
     Unknown(String),
 }
 
-/// An operation from its beginning to its end.
+/// An operation: an invocation paired with its completion.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Call<Q, A> {
-    /// Who.
+    /// The process that performed it.
     pub process: Process,
-    /// The member that was asked.
+    /// The member that received the request.
     pub node: Option<String>,
     /// The index of its invocation.
     pub invoked: usize,
-    /// The index of its end; none if it never ended.
+    /// The index of its completion, if any.
     pub returned: Option<usize>,
     /// When it was invoked, in nanoseconds since the run began.
-    pub begun: u64,
-    /// When it ended.
+    pub started: u64,
+    /// When it completed.
     pub ended: Option<u64>,
-    /// What was asked.
+    /// The request.
     pub request: Q,
-    /// What came of it.
+    /// The result.
     pub outcome: Outcome<A>,
 }
 
 impl<Q, A> Call<Q, A> {
-    /// The answer, if it certainly happened.
-    pub fn answer(&self) -> Option<&A> {
+    /// The response of an `ok` operation.
+    pub fn response(&self) -> Option<&A> {
         match &self.outcome {
-            Outcome::Ok(answer) => Some(answer),
+            Outcome::Ok(response) => Some(response),
             Outcome::Failed(_) | Outcome::Unknown(_) => None,
         }
     }
 }
 
-/// Everything that was noted in a run.
+/// All entries of a run.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct History {
     /// The entries, by index.
     pub entries: Vec<Entry>,
 }
 
-/// An entry that is not what its kind of operation looks like.
+/// An entry whose value does not match its operation's types.
 #[derive(Debug, thiserror::Error)]
-#[error("entry {index} of the history is no {f}: {reason}")]
+#[error("history entry {index} is not a valid {f} operation: {reason}")]
 pub struct Malformed {
-    /// Its place.
+    /// The entry's index.
     pub index: usize,
-    /// The kind that was expected.
+    /// The operation name.
     pub f: String,
     /// What is wrong.
     pub reason: String,
 }
 
 impl History {
-    /// The operations of kind `f`, by their invocations.
+    /// The operations named `f`, in invocation order.
     pub fn calls<Q: DeserializeOwned, A: DeserializeOwned>(&self, f: &str) -> Result<Vec<Call<Q, A>>, Malformed> {
         let mut calls: Vec<Call<Q, A>> = Vec::new();
         let mut open: HashMap<Process, usize> = HashMap::new();
@@ -139,15 +148,15 @@ impl History {
                     node: entry.node.clone(),
                     invoked: entry.index,
                     returned: None,
-                    begun: entry.time,
+                    started: entry.time,
                     ended: None,
                     request,
-                    outcome: Outcome::Unknown("it never ended".into()),
+                    outcome: Outcome::Unknown("never completed".into()),
                 });
                 continue;
             }
-            let call = open.remove(&entry.process).and_then(|place| calls.get_mut(place));
-            let call = call.ok_or_else(|| malformed("an end without a beginning".into()))?;
+            let call = open.remove(&entry.process).and_then(|position| calls.get_mut(position));
+            let call = call.ok_or_else(|| malformed("a completion without an invocation".into()))?;
             let error = || entry.error.clone().unwrap_or_default();
             call.outcome = match entry.phase {
                 Phase::Ok => Outcome::Ok(serde_json::from_value(entry.value.clone()).map_err(|error| malformed(error.to_string()))?),
@@ -160,24 +169,24 @@ impl History {
     }
 }
 
-struct Notes {
-    begun: Instant,
+struct RecorderState {
+    started: Instant,
     history: Mutex<History>,
 }
 
-/// Takes notes for all processes of a run. Clones share them.
+/// Records the history for all processes of a run. Clones share it.
 #[derive(Clone)]
 pub struct Recorder {
-    notes: Arc<Notes>,
+    state: Arc<RecorderState>,
 }
 
 impl Default for Recorder {
     fn default() -> Self {
-        Self { notes: Arc::new(Notes { begun: Instant::now(), history: Mutex::default() }) }
+        Self { state: Arc::new(RecorderState { started: Instant::now(), history: Mutex::default() }) }
     }
 }
 
-/// What one process is doing: to be ended with what came of it. Dropped without that, it has no end, and nobody knows.
+/// An invoked operation that awaits its completion. Dropping it leaves the operation indeterminate.
 #[must_use]
 pub struct Pending {
     recorder: Recorder,
@@ -187,55 +196,55 @@ pub struct Pending {
 }
 
 impl Recorder {
-    /// Notes that `process` begins something.
+    /// Records an invocation by `process`.
     pub fn invoke(&self, process: Process, node: Option<&str>, f: &str, request: &impl Serialize) -> Pending {
         let pending = Pending { recorder: self.clone(), process, node: node.map(str::to_owned), f: f.to_owned() };
-        pending.note(Phase::Invoke, value(request), None);
+        pending.record(Phase::Invoke, value(request), None);
         pending
     }
 
-    /// Notes what a nemesis did.
+    /// Records a nemesis operation.
     pub fn nemesis(&self, f: &str, what: &impl Serialize) {
-        Pending { recorder: self.clone(), process: Process::Nemesis, node: None, f: f.to_owned() }.note(Phase::Info, value(what), None);
+        Pending { recorder: self.clone(), process: Process::Nemesis, node: None, f: f.to_owned() }.record(Phase::Info, value(what), None);
     }
 
     /// Nanoseconds since the run began.
     pub fn now(&self) -> u64 {
-        u64::try_from(self.notes.begun.elapsed().as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from(self.state.started.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// What has been noted so far.
+    /// A copy of the history so far.
     pub fn history(&self) -> History {
-        self.notes.history.lock().clone()
+        self.state.history.lock().clone()
     }
 }
 
 fn value(of: &impl Serialize) -> Value {
-    // Requests and answers are plain data; what cannot be written down would be seen as malformed by the checker.
+    // Requests and responses are plain data. If one fails to serialize, the checker reports the entry as malformed.
     serde_json::to_value(of).unwrap_or_else(|error| Value::String(format!("not serializable: {error}")))
 }
 
 impl Pending {
-    fn note(&self, phase: Phase, value: Value, error: Option<String>) {
-        let mut history = self.recorder.notes.history.lock();
+    fn record(&self, phase: Phase, value: Value, error: Option<String>) {
+        let mut history = self.recorder.state.history.lock();
         // The clock is read under the lock, so that times rise with the index.
         let (index, time) = (history.entries.len(), self.recorder.now());
         let (node, f) = (self.node.clone(), self.f.clone());
         history.entries.push(Entry { index, time, process: self.process, node, phase, f, value, error });
     }
 
-    /// It happened.
-    pub fn ok(self, answer: &impl Serialize) {
-        self.note(Phase::Ok, value(answer), None);
+    /// Records that the operation took effect.
+    pub fn ok(self, response: &impl Serialize) {
+        self.record(Phase::Ok, value(response), None);
     }
 
-    /// It certainly did not happen.
+    /// Records that the operation certainly did not take effect.
     pub fn fail(self, why: impl Into<String>) {
-        self.note(Phase::Fail, Value::Null, Some(why.into()));
+        self.record(Phase::Fail, Value::Null, Some(why.into()));
     }
 
-    /// Nobody knows.
+    /// Records that the operation is indeterminate.
     pub fn info(self, why: impl Into<String>) {
-        self.note(Phase::Info, Value::Null, Some(why.into()));
+        self.record(Phase::Info, Value::Null, Some(why.into()));
     }
 }

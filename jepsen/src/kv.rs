@@ -1,25 +1,25 @@
-//! Requests to an etcd v3 store and their answers, as histories hold them: plain data, keys and values as text.
+//! etcd v3 requests and responses as histories record them, with keys and values as text.
 //!
-//! A `kv` operation is a [`Request`] with an [`Answer`]; a `watch` is a [`Watch`] with a [`Watched`].
+//! A `kv` operation is a [`Request`] with an [`Response`]. A `watch` is a [`Watch`] with a [`WatchResult`].
 
 use serde::{Deserialize, Serialize};
 
-/// One thing asked of the store.
+/// A request to the store.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Request {
     /// Reads.
     Range(Range),
-    /// Compares, then writes and reads. A put or a delete alone is one without comparisons.
+    /// A transaction. A plain put or delete is one without comparisons.
     Txn(Txn),
-    /// Makes a lease with an id of the client's.
+    /// Grants a lease with a client-chosen id.
     Grant {
         /// Its id.
         id: i64,
         /// Seconds.
         ttl: i64,
     },
-    /// Ends a lease and deletes its keys.
+    /// Revokes a lease and deletes its keys.
     Revoke {
         /// Its id.
         id: i64,
@@ -29,16 +29,16 @@ pub enum Request {
         /// Its id.
         id: i64,
     },
-    /// Forgets what was before a revision.
+    /// Compacts the history before a revision.
     Compact {
         /// The oldest revision that can still be read.
         revision: i64,
     },
-    /// Tidies up one member; changes nothing that can be seen.
+    /// Defragments one member, with no visible effect on the data.
     Defragment,
 }
 
-/// A read of one key, or of the keys from `key` up to but without `end`.
+/// A read of one key, or of the half-open range from `key` to `end`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Range {
     /// The first key.
@@ -46,75 +46,75 @@ pub struct Range {
     /// Where to stop; none reads one key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
-    /// The revision to read at; 0 is now.
+    /// The revision to read at; 0 is the latest.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub revision: i64,
-    /// At most so many keys; 0 is all.
+    /// The most keys to return; 0 is unlimited.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub limit: i64,
-    /// Whether the member may answer from what it knows: possibly stale, never wrong.
+    /// Whether the member may serve the read from its local, possibly stale state.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serializable: bool,
-    /// In how many pieces it is read, which makes no difference to what is read.
-    #[serde(default, skip_serializing_if = "Pieces::is_one")]
-    pub pieces: Pieces,
+    /// How the result is transferred, which must not affect it.
+    #[serde(default, skip_serializing_if = "Transfer::is_one")]
+    pub pieces: Transfer,
 }
 
-/// In how many pieces something is read.
+/// How a range is transferred.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Pieces {
-    /// One answer.
+pub enum Transfer {
+    /// In one response.
     #[default]
     One,
     /// A stream that the member cuts into chunks.
     Streamed,
-    /// Pages of so many keys that the client asks for one by one, all at the revision of the first.
+    /// In pages of this many keys, all at the revision of the first page.
     Pages(i64),
 }
 
-impl Pieces {
+impl Transfer {
     fn is_one(&self) -> bool {
         *self == Self::One
     }
 }
 
-/// Compares, then one list of operations or the other.
+/// A transaction: comparisons and two branches.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Txn {
     /// All must hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub compares: Vec<Compare>,
-    /// Done if they do.
+    /// The success branch.
     pub then: Vec<Op>,
-    /// Done if they do not.
+    /// The failure branch.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub otherwise: Vec<Op>,
 }
 
-/// What a comparison looks at, and what it should find.
+/// An equality comparison on a key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Compare {
     /// The revision of a key's last change; 0 if it is not there.
     ModRevision(String, i64),
-    /// The revision a key was made at; 0 if it is not there.
+    /// A key's create revision; 0 if it is absent.
     CreateRevision(String, i64),
-    /// How often a key was written since it was made; 0 if it is not there.
+    /// A key's version; 0 if it is absent.
     Version(String, i64),
     /// A key's value; never equal if it is not there.
     Value(String, String),
 }
 
 impl Compare {
-    /// The key that is looked at.
+    /// The compared key.
     pub fn key(&self) -> &str {
         match self {
             Self::ModRevision(key, _) | Self::CreateRevision(key, _) | Self::Version(key, _) | Self::Value(key, _) => key,
         }
     }
 
-    /// The revision that it should find, if it looks for one.
+    /// The expected revision, if this compares one.
     pub fn revision(&self) -> Option<i64> {
         match self {
             Self::ModRevision(_, revision) | Self::CreateRevision(_, revision) => Some(*revision),
@@ -135,11 +135,11 @@ pub enum Op {
         key: String,
         /// The value.
         value: String,
-        /// The lease that it goes with.
+        /// The lease to attach.
         #[serde(default, skip_serializing_if = "is_zero")]
         lease: i64,
     },
-    /// Deletes one key, or the keys up to but without `end`.
+    /// Deletes one key, or the half-open range from `key` to `end`.
     Delete {
         /// The first key.
         key: String,
@@ -149,63 +149,63 @@ pub enum Op {
     },
 }
 
-/// A key as it was found.
+/// A key with its value and metadata.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyValue {
     /// The key.
     pub key: String,
     /// Its value.
     pub value: String,
-    /// The revision it was made at.
+    /// The revision that created it.
     pub create_revision: i64,
     /// The revision of its last change.
     pub mod_revision: i64,
-    /// How often it was written since it was made.
+    /// The number of writes since it was created.
     pub version: i64,
-    /// The lease it goes with; 0 for none.
+    /// The attached lease; 0 for none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub lease: i64,
 }
 
-/// The answer to a [`Request`].
+/// The response to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Answer {
-    /// The store's revision, as the answer's header has it.
+pub struct Response {
+    /// The revision in the response header.
     pub revision: i64,
-    /// The rest.
+    /// The response body.
     pub result: Result,
 }
 
-/// What an answer says besides its revision.
+/// The body of a response.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Result {
-    /// Of a read.
-    Range(Ranged),
-    /// Of a transaction.
+    /// A range result.
+    Range(RangeResult),
+    /// A transaction result.
     Txn {
         /// Whether all comparisons held.
         succeeded: bool,
-        /// One for each operation of the list that was done.
+        /// One result for each operation of the branch taken.
         results: Vec<OpResult>,
     },
-    /// Of a lease that was granted or renewed: its seconds; 0 or less when it is not there.
+    /// A grant or keep-alive result. The TTL is 0 or less if the lease does not exist.
     Lease {
         /// Seconds.
         ttl: i64,
     },
-    /// Of the rest.
+    /// Success without a body.
     Done,
-    /// It was refused, and changed nothing: etcd's error text. Its revision is 0 when the answer had none.
+    /// The store rejected the request with this error and changed nothing. The revision is 0 if the response had none.
     Refused(String),
 }
 
-/// What was read.
+/// The result of a range.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Ranged {
+pub struct RangeResult {
     /// The keys, in order.
     pub kvs: Vec<KeyValue>,
-    /// How many there are, whatever the limit.
+    /// The number of keys in the range, ignoring the limit.
     pub count: i64,
 }
 
@@ -213,15 +213,15 @@ pub struct Ranged {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OpResult {
-    /// Of a read.
-    Range(Ranged),
-    /// Of a put.
+    /// A range result.
+    Range(RangeResult),
+    /// A put result.
     Put,
-    /// Of a delete: how many keys went.
+    /// The number of keys deleted.
     Deleted(i64),
 }
 
-/// A watch, from when it was opened on a member until it ended.
+/// One watch on one member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
     /// The first key.
@@ -229,25 +229,25 @@ pub struct Watch {
     /// Where to stop; none watches one key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
-    /// The first revision to be told of; 0 is what comes after the watch was made.
+    /// The start revision; 0 starts after the watch is created.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub from: i64,
-    /// Whether events say what was before.
+    /// Whether events include the previous value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub prev_kv: bool,
-    /// Which of a client's watches it is: those with the same name follow one another, each from where the last one ended.
+    /// The watcher's name. Watches with the same name are consecutive, each resuming where the last one ended.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub watcher: String,
 }
 
-/// Everything that a watch told.
+/// Everything that a watch delivered.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Watched {
-    /// The store's revision when the watch was made, as the answer's header has it.
+pub struct WatchResult {
+    /// The header revision of the watch's create response.
     pub created_at: i64,
     /// The messages, in order.
     pub messages: Vec<WatchMessage>,
-    /// Why it ended, when the client did not end it.
+    /// Why the watch ended, unless the client closed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -255,14 +255,14 @@ pub struct Watched {
 /// One message of a watch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchMessage {
-    /// Nanoseconds since the run began, when it came.
+    /// The arrival time, in nanoseconds since the run began.
     pub time: u64,
     /// The revision in its header.
     pub revision: i64,
-    /// The events; a message without any, that ends nothing, tells of progress.
+    /// The events. A message with none is a progress notification or a cancellation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<Event>,
-    /// The oldest revision that is still there, when the watch ended because it began before.
+    /// The compacted revision, if the watch was canceled because it started before that.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub compact_revision: i64,
 }
@@ -273,9 +273,9 @@ pub struct Event {
     /// Whether the key was deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deleted: bool,
-    /// The key after it; of a deletion, key and mod revision only.
+    /// The key after the change. A deletion has only the key and the mod revision.
     pub kv: KeyValue,
-    /// The key before it, if it was there and was asked for.
+    /// The previous value, if there was one and the watch requested it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prev: Option<KeyValue>,
 }

@@ -1,18 +1,18 @@
-//! The consistency suite: it drives real clusters with real clients while it breaks their hosts, notes what the clients saw, and checks
-//! whether that can have happened.
+//! A Jepsen-style consistency suite. Clients run a workload against a real cluster while a nemesis injects faults, and checkers then search
+//! the recorded history for anomalies.
 //!
-//! It knows servers by their APIs alone, and must never link one: what it finds is then true of any server that speaks the API. Checkers
-//! know no socket and no clock: a history that was written down is checked like one that was just made.
+//! This crate must not link a server: it uses only public APIs, so it can test any implementation of them. Checkers do no I/O and read no
+//! clock, so a saved history can be checked again.
 
 pub mod check;
-mod end;
+mod diagnostics;
+mod final_reads;
 pub mod history;
 pub mod kv;
 pub mod logs;
 pub mod nemesis;
 pub mod report;
 pub mod run;
-mod scene;
 pub mod shim;
 pub mod target;
 pub mod workload;

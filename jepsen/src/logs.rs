@@ -1,73 +1,73 @@
-//! What the members' logs give away: nobody may ever panic, find damage that the nemesis has not done, or end for anything that it has not caused.
-//! One that ends is started again with the next fault, and clients go to the others, so nothing else would show it.
+//! Checks the members' logs for panics, and for corruption reports and exits that no fault explains. The nemesis restarts exited members
+//! and clients fail over, so no other checker would notice.
 
-use crate::check::available::Interval;
-use crate::check::damage::CORRUPT;
+use crate::check::availability::Interval;
+use crate::check::corruption::CORRUPT;
 use crate::check::{Finding, Validity, Verdict};
 use crate::nemesis::UPGRADE;
 use std::path::PathBuf;
 use tricorn_testbed::ENDED;
 
-/// What a program says when it panics: Rust's words, and Go's.
+/// Panic messages of Rust and Go.
 const PANICS: [&str; 3] = ["panicked at", "panic: ", "fatal error: "];
-/// Signals by which a program ends itself, or is ended for what it did; the nemesis sends none of these.
+/// Signals that indicate a crash. The nemesis sends none of these.
 const SIGNALS: [&str; 5] = ["SIGABRT", "SIGSEGV", "SIGBUS", "SIGILL", "SIGFPE"];
-/// How a member says that it has found damage.
-const DAMAGE: [&str; 2] = ["the state is damaged", "the log is damaged"];
-/// What the errors of the shim's disks are called. A member may end for them.
+/// Log messages that report corruption.
+const CORRUPTION_MESSAGES: [&str; 2] = ["the state is damaged", "the log is damaged"];
+/// The disk errors that the shim injects. A member may exit because of them.
 const DISK_ERRORS: [&str; 2] = ["No space left on device", "Input/output error"];
-/// What a member says, as etcd does, before it ends because it has been removed.
+/// etcd's message when a removed member exits.
 const REMOVED: &str = "data-dir used by this member must be removed";
 
-/// What has been done to a member in a run.
+/// The faults of a run that excuse messages in one member's log.
 #[derive(Clone, Copy)]
-struct Done {
-    damaged: bool,
-    /// It was started with a build that cannot read its data.
-    taken_back: bool,
-    /// Members have changed: it is not always noted who has gone.
+struct Excuses {
+    corrupted: bool,
+    /// It was downgraded to a build that cannot read its data.
+    downgraded: bool,
+    /// The membership changed. The history does not always say which member was removed.
     removed: bool,
 }
 
-impl Done {
+impl Excuses {
     fn to(name: &str, faults: &[Interval]) -> Self {
         let names_it = |f: &str, field: &str| faults.iter().any(|fault| fault.f == f && fault.value[field] == name);
         let removed = faults.iter().any(|fault| fault.f.starts_with("member-"));
-        Self { damaged: names_it(CORRUPT, "member"), taken_back: names_it(UPGRADE, "refused-by"), removed }
+        Self { corrupted: names_it(CORRUPT, "member"), downgraded: names_it(UPGRADE, "refused-by"), removed }
     }
 }
 
-/// What is wrong in one member's log.
-fn wrong(name: &str, log: &str, done: Done) -> Vec<String> {
-    let (mut found, mut has_disk_failed, mut last_words) = (Vec::new(), false, "");
+/// The problems in one member's log.
+fn problems(name: &str, log: &str, excuses: Excuses) -> Vec<String> {
+    let (mut found, mut has_disk_failed, mut last_line) = (Vec::new(), false, "");
     for line in log.lines().filter(|line| !line.is_empty()) {
-        let says = |any: &[&str]| any.iter().any(|words| line.contains(words));
+        let mentions = |any: &[&str]| any.iter().any(|words| line.contains(words));
         if let Some(end) = line.strip_prefix(ENDED) {
-            let may_fail = std::mem::take(&mut has_disk_failed) || done.damaged || done.taken_back;
-            if says(&SIGNALS) {
-                found.push(format!("{name} was ended by a signal{end}"));
+            let may_fail = std::mem::take(&mut has_disk_failed) || excuses.corrupted || excuses.downgraded;
+            if mentions(&SIGNALS) {
+                found.push(format!("{name} crashed{end}"));
             } else if end == ": exit status: 1" && !may_fail {
-                found.push(format!("{name} has ended with an error that nobody has caused: {last_words}"));
+                found.push(format!("{name} exited with an error that no fault explains: {last_line}"));
             }
-        } else if says(&PANICS) {
+        } else if mentions(&PANICS) {
             found.push(format!("{name} panicked: {line}"));
-        } else if says(&DAMAGE) && !done.damaged {
-            found.push(format!("{name} has found damage that nobody has done: {line}"));
-        } else if says(&[REMOVED]) && !done.removed {
-            found.push(format!("{name} takes itself for removed, and nobody was: {line}"));
+        } else if mentions(&CORRUPTION_MESSAGES) && !excuses.corrupted {
+            found.push(format!("{name} reported corruption that no fault caused: {line}"));
+        } else if mentions(&[REMOVED]) && !excuses.removed {
+            found.push(format!("{name} reported its removal, but no member was removed: {line}"));
         }
-        has_disk_failed |= says(&DISK_ERRORS);
-        last_words = line;
+        has_disk_failed |= mentions(&DISK_ERRORS);
+        last_line = line;
     }
     found
 }
 
-/// Judges the logs of members, by their names, after a run with these faults.
+/// Checks each member's log against the faults of the run.
 pub fn check(logs: &[(String, PathBuf)], faults: &[Interval]) -> Verdict {
     let mut findings = Vec::new();
     for (name, log) in logs {
         let text = std::fs::read(log).unwrap_or_default();
-        let found = wrong(name, &String::from_utf8_lossy(&text), Done::to(name, faults));
+        let found = problems(name, &String::from_utf8_lossy(&text), Excuses::to(name, faults));
         findings.extend(found.into_iter().map(|what| Finding { what, indexes: Vec::new() }));
     }
     let valid = if findings.is_empty() { Validity::Valid } else { Validity::Invalid };
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn panics_signals_and_errors_are_found_and_nothing_else_is() {
+    fn only_panics_crashes_and_unexplained_exits_are_reported() {
         for (log, is_good) in [
             ("INFO starts\nERROR the disk failed: SIGABRT is only mentioned\n", true),
             ("ENDED: signal: 9 (SIGKILL)\n", true),
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_done_to_a_member_excuses_that_one() {
+    fn fault_excuses_only_the_member_it_hit() {
         let (damage, error) = ("ERROR the log is damaged: asking the other members for their state\n", "ENDED: exit status: 1\n");
         for (log, f, field) in [(damage, CORRUPT, "member"), (error, CORRUPT, "member"), (error, UPGRADE, "refused-by")] {
             assert_eq!(["n1", "n2"].map(|name| passes(log, (f, json!({ field: name })))), [true, false], "{log} after {f}");

@@ -1,5 +1,5 @@
-//! A hand on one member's disk and clock: a library that is loaded before the member (see `shim/shim.rs`), and the page that tells it what
-//! to do. It works for programs that call the C library, which etcd does not.
+//! Controls one member's disk and clock faults through the preloaded library in `shim/shim.rs` and its shared memory page. It works only
+//! for programs that call libc, which etcd does not.
 
 #[path = "../shim/page.rs"]
 mod page;
@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/shim.so"));
-/// What goes wrong with a disk.
+/// A disk error to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskError {
-    /// It is full.
+    /// ENOSPC.
     Full,
-    /// It is broken.
+    /// EIO.
     Broken,
 }
 
@@ -31,7 +31,7 @@ impl DiskError {
     }
 }
 
-/// The page of one member.
+/// The shim of one member.
 #[derive(Debug)]
 pub struct Shim {
     library: PathBuf,
@@ -41,10 +41,10 @@ pub struct Shim {
 }
 
 impl Shim {
-    /// Puts library and page into `dir`, with nothing wrong. What will be wrong with the disk befalls files in `data`, an absolute path
-    /// without links.
+    /// Writes the library and its page to `dir`, with no fault active. Disk faults apply to files under `data`, which must be a canonical
+    /// path.
     pub fn prepare(dir: &Path, data: &Path) -> Result<Self> {
-        std::fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
+        std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
         let (library, page) = (dir.join("shim.so"), dir.join("shim.page"));
         std::fs::write(&library, LIBRARY).with_context(|| format!("write {}", library.display()))?;
         std::fs::write(&page, [0; PAGE]).with_context(|| format!("write {}", page.display()))?;
@@ -52,38 +52,38 @@ impl Shim {
         Ok(Self { library, page, file, data: data.to_owned() })
     }
 
-    /// What the member is started with.
+    /// The environment variables that load the shim into a member.
     pub fn environment(&self) -> Vec<(String, String)> {
         let set = |name: &str, path: &Path| (name.to_owned(), path.display().to_string());
         vec![set("LD_PRELOAD", &self.library), set("JEPSEN_SHIM_PAGE", &self.page), set("JEPSEN_SHIM_DATA", &self.data)]
     }
 
-    fn set(&self, place: usize, value: i64) -> Result<()> {
-        let written = self.file.write_all_at(&value.to_ne_bytes(), place as u64 * 8);
+    fn set(&self, slot: usize, value: i64) -> Result<()> {
+        let written = self.file.write_all_at(&value.to_ne_bytes(), slot as u64 * 8);
         written.with_context(|| format!("write {}", self.page.display()))
     }
 
-    /// Each sync of the disk takes so much longer.
+    /// Delays every fsync.
     pub fn slow_sync(&self, by: Duration) -> Result<()> {
         self.set(SYNC_DELAY_MICROS, i64::try_from(by.as_micros()).unwrap_or(i64::MAX))
     }
 
-    /// No write or sync of the disk returns, or all that have waited do.
+    /// Blocks all writes and fsyncs, or releases them.
     pub fn hang(&self, hangs: bool) -> Result<()> {
         self.set(HANGS, hangs.into())
     }
 
-    /// Each sync of the disk fails, or none any more.
+    /// Makes every fsync fail; `None` heals it.
     pub fn fail_sync(&self, error: Option<DiskError>) -> Result<()> {
         self.set(SYNC_ERROR, DiskError::number(error))
     }
 
-    /// Each write to the disk fails, or none any more.
+    /// Makes every write fail; `None` heals it.
     pub fn fail_write(&self, error: Option<DiskError>) -> Result<()> {
         self.set(WRITE_ERROR, DiskError::number(error))
     }
 
-    /// The wall clock is off by so many milliseconds.
+    /// Offsets the wall clock.
     pub fn skew_clock(&self, millis: i64) -> Result<()> {
         self.set(CLOCK_OFFSET_NANOS, millis.saturating_mul(1_000_000))
     }
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_can_be_wrong_and_right_again() {
+    fn clock_can_be_skewed_and_restored() {
         let dir = tempfile::tempdir().unwrap();
         let shim = Shim::prepare(dir.path(), &dir.path().join("data")).unwrap();
         shim.skew_clock(-3_600_000).unwrap();
@@ -121,16 +121,16 @@ mod tests {
         let script = format!("dd if=/dev/zero of={}/f bs=4096 count=1 conv=fsync 2>&1; echo said to a pipe", data.display());
         assert!(run(&shim, &script).contains("4096 bytes"));
         shim.fail_write(Some(DiskError::Full)).unwrap();
-        let said = run(&shim, &script);
-        assert!(said.contains("No space left") && said.contains("said to a pipe"), "{said}");
+        let output = run(&shim, &script);
+        assert!(output.contains("No space left") && output.contains("said to a pipe"), "{output}");
         shim.fail_write(None).unwrap();
         shim.fail_sync(Some(DiskError::Broken)).unwrap();
         assert!(run(&shim, &script).contains("Input/output error"));
         shim.fail_sync(None).unwrap();
         shim.slow_sync(Duration::from_millis(300)).unwrap();
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         assert!(run(&shim, &script).contains("4096 bytes"));
-        assert!(begun.elapsed() >= Duration::from_millis(300));
+        assert!(started.elapsed() >= Duration::from_millis(300));
         shim.slow_sync(Duration::ZERO).unwrap();
         shim.hang(true).unwrap();
         assert_eq!(run(&shim, &format!("timeout 0.3 sh -c 'echo a > {}/g'; echo $?", data.display())), "124\n");

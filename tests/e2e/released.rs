@@ -1,4 +1,4 @@
-//! What a release stored opens whole. `tests/fixtures/record` made the archive, with that release's binary.
+//! Compatibility with data written by a release. `tests/fixtures/record` made the archive with that release's binary.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,11 +8,11 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use etcd_client::{Client, GetOptions};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tricorn_e2e::{LoneServer, binary, free_urls, run, spawn, together, until};
+use tricorn_e2e::{SingleServer, binary, free_urls, lock_shared, run, spawn, until};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures");
 const RELEASE: &str = "2bc5a2b";
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn unpack() -> TempDir {
     let (dir, archive) = (tempfile::tempdir().unwrap(), format!("{FIXTURES}/{RELEASE}.tar.gz"));
@@ -48,7 +48,7 @@ async fn open_member(fixture: &Path, data: &Path) -> (tokio::process::Child, Cli
         format!("etcd --name a --listen-client-urls {clients} --advertise-client-urls {clients} --listen-peer-urls {peers} --data-dir");
     let arguments: Vec<String> = line.split(' ').chain(data.to_str()).map(str::to_owned).collect();
     let member = spawn(&arguments, &fixture.join("log"));
-    let mut client = until("the member serves", SOON, async || {
+    let mut client = until("the member serves", TIMEOUT, async || {
         let log = |error: etcd_client::Error| format!("{error}\n{}", std::fs::read_to_string(fixture.join("log")).unwrap());
         let mut client = Client::connect([&clients], None).await.map_err(log)?;
         client.get("none", None).await.map(|_| client).map_err(log)
@@ -65,7 +65,7 @@ async fn open_member(fixture: &Path, data: &Path) -> (tokio::process::Child, Cli
 
 #[tokio::test]
 async fn an_etcd_directory_opens_with_its_history() {
-    let (_turn, fixture) = (together().await, unpack().await);
+    let (_lock, fixture) = (lock_shared().await, unpack().await);
     let (_member, mut client) = open_member(fixture.path(), &fixture.path().join("etcd")).await;
     for (key, revision, value) in [("changed", 2, "first"), ("changed", 3, "second"), ("deleted", 5, "value")] {
         let past = client.get(key, Some(GetOptions::new().with_revision(revision))).await.unwrap();
@@ -75,7 +75,7 @@ async fn an_etcd_directory_opens_with_its_history() {
 
 #[tokio::test]
 async fn a_snapshot_is_restored() {
-    let (_turn, fixture) = (together().await, unpack().await);
+    let (_lock, fixture) = (lock_shared().await, unpack().await);
     let [snapshot, data] = ["snapshot", "restored"].map(|name| fixture.path().join(name));
     let restore = ["snapshot", "restore", snapshot.to_str().unwrap(), "--name", "a", "--data-dir", data.to_str().unwrap()];
     run(binary(), &restore, &[]).await.ok();
@@ -85,7 +85,7 @@ async fn a_snapshot_is_restored() {
 #[tokio::test]
 async fn a_server_directory_opens_and_serves_every_object() {
     // The fixture has no private keys, so it takes those of a new server, and their hash in server.json.
-    let (fixture, mut server) = (unpack().await, LoneServer::start().await);
+    let (fixture, mut server) = (unpack().await, SingleServer::start().await);
     server.kill().await;
     let (old, new) = (fixture.path().join("server"), server.scratch("d"));
     let mut server_file = read_json(&old.join("server.json"));
@@ -116,7 +116,7 @@ async fn a_server_directory_opens_and_serves_every_object() {
     // Once today's controllers have seen the workloads, they have neither replaced a pod nor made a new revision.
     let made = ["get", "pods,replicasets,controllerrevisions", "-n", "released"];
     touch_workloads(&server).await;
-    until("the controllers have seen every workload", SOON, async || {
+    until("the controllers have seen every workload", TIMEOUT, async || {
         let workloads = kubectl(&["get", "deployments,statefulsets,daemonsets", "-n", "released"]).await;
         let behind = workloads.iter().find(|workload| workload["status"]["observedGeneration"] != workload["metadata"]["generation"]);
         behind.map_or(Ok(()), |workload| Err(workload.to_string()))
@@ -131,7 +131,7 @@ async fn a_server_directory_opens_and_serves_every_object() {
 }
 
 /// Raises each workload's generation without changing its pod template.
-async fn touch_workloads(server: &LoneServer) {
+async fn touch_workloads(server: &SingleServer) {
     for workload in ["deployment/web", "statefulset/db", "daemonset/agent"] {
         let patch = ["-n", "released", "patch", workload, "-p", r#"{"spec":{"revisionHistoryLimit":5}}"#];
         run("kubectl", &patch, &[("KUBECONFIG", &server.kubeconfig())]).await.ok();

@@ -1,4 +1,4 @@
-# What tests/pods.rs looks at: each pod says one thing about the kubelet.
+# Pods for e2e/workloads/pods.rs. Each tests one kubelet feature.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: settings}
@@ -13,7 +13,7 @@ kind: Secret
 metadata: {name: secrets}
 stringData: {word: sesame}
 ---
-# Init containers in order, containers side by side, and everything a container can be told.
+# Ordered init containers, several containers, and every kind of environment variable and volume.
 apiVersion: v1
 kind: Pod
 metadata: {name: many, labels: {app: many}, annotations: {note: seen}}
@@ -67,7 +67,7 @@ spec:
       - downwardAPI: {items: [{path: labels, fieldRef: {fieldPath: metadata.labels}}]}
       - configMap: {name: kube-root-ca.crt}
 ---
-# A container that ends again and again.
+# A crash-looping container.
 apiVersion: v1
 kind: Pod
 metadata: {name: crash}
@@ -75,7 +75,7 @@ spec:
   terminationGracePeriodSeconds: 0
   containers: [{name: c, image: 'tricorn.local/busybox:1', command: [sh, -c, 'echo about to fail; exit 3']}]
 ---
-# Ends in its own time: its hook and its last words reach the host.
+# Graceful termination: its preStop hook and SIGTERM handler write to the host.
 apiVersion: v1
 kind: Pod
 metadata: {name: polite}
@@ -89,7 +89,7 @@ spec:
     volumeMounts: [{name: host, mountPath: /host}]
   volumes: [{name: host, hostPath: {path: HOST_PATH}}]
 ---
-# Counts its lives on the host, and ends when it is told so there.
+# Counts its starts in a host file, and exits when the host creates the file `end`.
 apiVersion: v1
 kind: Pod
 metadata: {name: lasting}
@@ -102,7 +102,7 @@ spec:
     volumeMounts: [{name: host, mountPath: /host}]
   volumes: [{name: host, hostPath: {path: HOST_PATH}}]
 ---
-# A sidecar starts before the work, and ends after it.
+# A sidecar starts before the work, and stops after it.
 apiVersion: v1
 kind: Pod
 metadata: {name: sidecar}

@@ -1,4 +1,4 @@
-# What tests/pods.rs looks at, apart from the others: events of an object are few, and a probe that fails uses them up.
+# For e2e/workloads/pods.rs. Applied separately, because a failing probe would use up the pod's event rate limit while other tests run.
 # Probes of every kind: alive while a file is absent, ready by TCP and HTTP.
 apiVersion: v1
 kind: Pod

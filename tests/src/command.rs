@@ -1,4 +1,4 @@
-//! Running programs as a person would, and looking at what they say.
+//! Runs commands and asserts on their output.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use tokio::process::Command;
 
-/// No command of a test may take longer, unless it says so.
+/// The default timeout of a command.
 const DEADLINE: Duration = Duration::from_secs(300);
 
-/// What became of a command.
+/// The result of a command.
 #[derive(Debug)]
-pub struct Ran {
+pub struct CommandOutput {
     /// The command line.
     pub line: String,
-    /// Its exit code; nothing when a signal ended it.
+    /// Its exit code; `None` if a signal killed it.
     pub code: Option<i32>,
     /// Its standard output.
     pub out: String,
@@ -23,45 +23,45 @@ pub struct Ran {
     pub err: String,
 }
 
-impl Ran {
-    /// Its output, if it succeeded.
+impl CommandOutput {
+    /// The standard output of a command that must have succeeded.
     ///
     /// # Panics
-    /// When it did not, with all it said.
+    /// If it failed, with all its output.
     #[track_caller]
     pub fn ok(self) -> String {
         assert_eq!(self.code, Some(0), "`{}` failed:\n{}{}", self.line, self.out, self.err);
         self.out
     }
 
-    /// Its output if it succeeded, and what it complained of if not: for [`until`](crate::until).
+    /// Standard output on success and standard error on failure, for [`until`](crate::until).
     ///
     /// # Errors
-    /// When it did not succeed.
+    /// If the command failed.
     pub fn result(self) -> Result<String, String> {
         if self.code == Some(0) { Ok(self.out) } else { Err(self.err) }
     }
 
-    /// What it complained of, if it failed with `code` and in words that hold all of `words`.
+    /// Asserts that the command exited with `code` and printed all of `words`. Returns its combined output.
     ///
     /// # Panics
-    /// When it did not.
+    /// If it did not, or if it panicked.
     #[track_caller]
     pub fn fails(self, code: i32, words: &[&str]) -> String {
-        let said = format!("{}{}", self.out, self.err);
-        assert_eq!(self.code, Some(code), "`{}` should have failed with {code}:\n{said}", self.line);
+        let text = format!("{}{}", self.out, self.err);
+        assert_eq!(self.code, Some(code), "`{}` should have failed with {code}:\n{text}", self.line);
         for word in words {
-            assert!(said.contains(word), "`{}` does not say {word:?} but:\n{said}", self.line);
+            assert!(text.contains(word), "`{}` did not print {word:?}:\n{text}", self.line);
         }
-        assert!(!said.contains("panicked"), "`{}` panicked:\n{said}", self.line);
-        said
+        assert!(!text.contains("panicked"), "`{}` panicked:\n{text}", self.line);
+        text
     }
 }
 
-/// The binary under test: `TRICORN_BINARY`, or the one of the build that the tests are of. How deep they lie in that is Cargo's affair.
+/// The binary under test: `TRICORN_BINARY`, or the one in the same Cargo profile directory as the tests.
 ///
 /// # Panics
-/// When there is none.
+/// If it does not exist.
 pub fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("TRICORN_BINARY") {
         return path.into();
@@ -73,29 +73,29 @@ pub fn binary() -> PathBuf {
     built
 }
 
-/// Runs a program with arguments and further variables.
-pub async fn run<S: AsRef<OsStr>>(program: impl AsRef<OsStr>, arguments: &[S], variables: &[(&str, &Path)]) -> Ran {
+/// Runs a program with extra environment variables.
+pub async fn run<S: AsRef<OsStr>>(program: impl AsRef<OsStr>, arguments: &[S], variables: &[(&str, &Path)]) -> CommandOutput {
     run_within(DEADLINE, program, arguments, variables).await
 }
 
-/// Runs a program that may take `deadline`.
+/// Runs a program with a timeout.
 ///
 /// # Panics
-/// When it cannot be started, or takes longer.
+/// If it fails to start or times out.
 pub async fn run_within<S: AsRef<OsStr>>(
     deadline: Duration,
     program: impl AsRef<OsStr>,
     arguments: &[S],
     variables: &[(&str, &Path)],
-) -> Ran {
+) -> CommandOutput {
     let mut command = Command::new(program.as_ref());
     command.args(arguments).envs(variables.iter().copied()).kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let line = std::iter::once(program.as_ref()).chain(arguments.iter().map(AsRef::as_ref)).map(OsStr::to_string_lossy);
     let line = line.collect::<Vec<_>>().join(" ");
     let output = tokio::time::timeout(deadline, command.output()).await;
-    let output = output.unwrap_or_else(|_| panic!("`{line}` did not end within {deadline:?}"));
+    let output = output.unwrap_or_else(|_| panic!("`{line}` did not exit within {deadline:?}"));
     let output = output.unwrap_or_else(|error| panic!("`{line}` could not be started: {error}"));
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    Ran { line, code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+    CommandOutput { line, code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
 }

@@ -1,6 +1,6 @@
-//! Disks that can lose their power.
+//! Disk images for power failure tests.
 
-/// Whether this machine has what they take; says so if not.
+/// Whether this machine can mount disk images. Prints why the test is skipped if not.
 #[allow(clippy::print_stderr)]
 pub(crate) fn can_mount() -> bool {
     tricorn_testbed::Disk::unavailable().inspect(|why| eprintln!("skipped: {why}")).is_none()

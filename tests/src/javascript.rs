@@ -1,4 +1,4 @@
-//! Node.js with the clients that people use, kept for later runs.
+//! Installs and caches the Node.js client libraries.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,18 +6,18 @@ use std::time::Duration;
 use crate::cache::cache;
 use crate::command::run_within;
 
-/// Installing takes a while, the first time.
-const INSTALL: Duration = Duration::from_secs(300);
-/// What is installed, to the version.
+/// The timeout of the first installation.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// Pins the installed versions.
 const LOCK: &str = "package-lock.json";
 
-/// The path of `main.js` of the folder `javascript/NAME`, beside the packages that it imports. `node` runs it.
+/// Copies `javascript/NAME/main.js` next to its installed packages, and returns the path to run with `node`.
 ///
 /// # Panics
-/// When they cannot be installed.
+/// If the installation fails.
 pub async fn javascript(name: &str) -> PathBuf {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("javascript").join(name);
-    // Node looks for packages beside the script that imports them, so the script goes to them.
+    // Node resolves packages relative to the importing script.
     let home = cache(&format!("javascript-{name}"));
     std::fs::create_dir_all(&home).expect("a folder for packages");
     let copy =
@@ -28,7 +28,7 @@ pub async fn javascript(name: &str) -> PathBuf {
         copy("package.json", "package.json");
         copy(LOCK, LOCK);
         let npm = ["ci", "--engine-strict", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix"].map(Path::new);
-        run_within(INSTALL, "npm", &[&npm[..], &[home.as_path()]].concat(), &[]).await.ok();
+        run_within(INSTALL_TIMEOUT, "npm", &[&npm[..], &[home.as_path()]].concat(), &[]).await.ok();
         copy(LOCK, installed);
     }
     copy("main.js", "main.js");

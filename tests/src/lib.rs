@@ -1,32 +1,32 @@
-//! Whole-binary tests of Tricorn: real clusters on testbed hosts, driven by real clients.
+//! Fixtures for the end-to-end tests, which drive the real binary with real clients.
 //!
-//! [`Lab`] is a cluster of its own for one test; [`until`] waits for a condition with a deadline. What a test makes goes with it,
-//! whether it passes or not; the logs of a test that fails are printed first.
+//! [`TestCluster`] is a multi-host cluster, [`SingleServer`] one server on loopback, and [`Members`] three `tricorn etcd` members.
+//! [`until`] polls a condition with a deadline. Fixtures clean up after themselves whether the test passes or fails.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod cache;
+mod cluster;
 mod command;
 mod disk;
 mod javascript;
-mod lab;
-pub mod lone;
+mod machine_lock;
 mod members;
 mod ports;
 mod python;
 mod registry;
-mod turn;
+pub mod single_server;
 mod upstream;
 mod wait;
 
-pub use command::{Ran, binary, run, run_within};
+pub use cluster::TestCluster;
+pub use command::{CommandOutput, binary, run, run_within};
 pub use javascript::javascript;
-pub use lab::Lab;
-pub use lone::LoneServer;
+pub use machine_lock::{lock_exclusive, lock_shared};
 pub use members::{Members, spawn};
 pub use ports::{free_ports, free_urls};
 pub use python::python;
 pub use registry::{Registry, Scheme};
-pub use turn::{alone, together};
+pub use single_server::SingleServer;
 pub use upstream::upstream;
 pub use wait::{until, within};

@@ -11,11 +11,11 @@ use tokio::process::{Child, Command};
 use tricorn_pki::{Authority, Profile};
 
 use crate::cache::cache;
+use crate::cluster::TestCluster;
 use crate::command::run;
-use crate::lab::Lab;
 use crate::wait::until;
 
-/// The bridge's address in a [`Lab`] with the default subnet.
+/// The bridge's address in a [`TestCluster`] with the default subnet.
 const BRIDGE: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 1);
 /// The bcrypt hash of [`Registry::PASSWORD`], at the lowest cost.
 const PASSWORD_HASH: &str = "$2b$04$rQeERERSvex0932Y9pJs5ORRyCuVLdqY3tGNP9Ygf6wD7oX6ftNES";
@@ -54,7 +54,7 @@ impl Registry {
     /// A registry on `port` that is not running yet.
     ///
     /// # Panics
-    /// When its certificates cannot be written.
+    /// If its certificates cannot be written.
     pub fn new(scheme: Scheme, port: u16) -> Self {
         let dir = tempfile::Builder::new().prefix("tricorn-registry-").tempdir().expect("a temporary directory");
         let registry = Self { scheme, address: SocketAddr::from((BRIDGE, port)), user: Some(Self::USER.to_owned()), server: None, dir };
@@ -104,16 +104,16 @@ impl Registry {
     /// Starts it on the bridge of `lab`, and waits until it accepts connections.
     ///
     /// # Panics
-    /// When it does not start.
-    pub async fn serve(mut self, lab: &Lab) -> Self {
-        let namespace = lab.bridge_namespace();
+    /// If it does not start.
+    pub async fn serve(mut self, cluster: &TestCluster) -> Self {
+        let namespace = cluster.bridge_namespace();
         let log = std::fs::File::create(self.dir.path().join("log")).unwrap();
         let mut command = Command::new("nsenter");
         command.arg(&namespace).arg(program().await).arg("serve").arg(self.write_config());
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).kill_on_drop(true);
         self.server = Some((command.spawn().expect("start docker-registry"), namespace));
         until("the registry listens", START_DEADLINE, async || {
-            lab.cluster.dialer().connect(self.address, Duration::from_secs(1)).await.map_err(|error| format!("{error}\n{}", self.log()))
+            cluster.testbed.dialer().connect(self.address, Duration::from_secs(1)).await.map_err(|error| format!("{error}\n{}", self.log()))
         })
         .await;
         self
@@ -122,7 +122,7 @@ impl Registry {
     /// Pushes the image in a docker archive as `name` (`REPOSITORY:TAG`), and returns the reference to pull it by.
     ///
     /// # Panics
-    /// When the registry is not being served, or the push fails.
+    /// If the registry is not being served, or the push fails.
     pub async fn push(&self, archive: &Path, name: &str) -> String {
         let (_, namespace) = self.server.as_ref().expect("the registry is being served");
         let reference = format!("{}/{name}", self.address);
@@ -172,7 +172,7 @@ async fn program() -> PathBuf {
         let parent = cached.parent().unwrap();
         std::fs::create_dir_all(parent).unwrap();
         let unpacked = tempfile::tempdir_in(parent).unwrap();
-        run(Lab::repository().join("deploy/debian"), &[unpacked.path(), Path::new("docker-registry")], &[]).await.ok();
+        run(TestCluster::repository().join("deploy/debian"), &[unpacked.path(), Path::new("docker-registry")], &[]).await.ok();
         std::fs::rename(unpacked.path().join("usr/bin/docker-registry"), &cached).unwrap();
     }
     cached

@@ -1,22 +1,22 @@
-//! Programs of Kubernetes and Helm themselves, kept for later runs.
+//! Installs and caches upstream Kubernetes and Helm binaries.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::command::run_within;
 
-/// Installing takes a while, the first time.
-const INSTALL: Duration = Duration::from_mins(10);
+/// The timeout of the first installation.
+const INSTALL_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// One of the programs that `deploy/upstream` installs. Where it has no means to, that is printed, and the test is to be skipped.
+/// The path of a program that `deploy/upstream` installs. If installation is not possible here, prints why and returns `None`.
 ///
 /// # Panics
-/// When installing fails.
+/// If the installation fails.
 pub async fn upstream(program: &str) -> Option<PathBuf> {
-    let ran = run_within::<&str>(INSTALL, concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/upstream"), &[], &[]).await;
-    if ran.code == Some(0) && ran.out.is_empty() {
-        eprintln!("skipped: {}", ran.err);
+    let output = run_within::<&str>(INSTALL_TIMEOUT, concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/upstream"), &[], &[]).await;
+    if output.code == Some(0) && output.out.is_empty() {
+        eprintln!("skipped: {}", output.err);
         return None;
     }
-    Some(Path::new(ran.ok().trim()).join(program))
+    Some(Path::new(output.ok().trim()).join(program))
 }

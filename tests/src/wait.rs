@@ -1,30 +1,30 @@
-//! Waiting for conditions, never for time.
+//! Polling and timeouts, so that tests need not sleep.
 
 use std::fmt::Display;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Asks again until the answer is `Ok`, for at most `deadline`; the time it took comes with it.
+/// Polls `check` until it returns `Ok`.
 ///
 /// # Panics
-/// At the deadline, with `what` and the last reason.
-pub async fn until<T, E: Display>(what: &str, deadline: Duration, mut ask: impl AsyncFnMut() -> Result<T, E>) -> T {
-    let begun = Instant::now();
+/// After `deadline`, with `what` and the last error.
+pub async fn until<T, E: Display>(what: &str, deadline: Duration, mut check: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let started = Instant::now();
     loop {
-        match ask().await {
+        match check().await {
             Ok(found) => return found,
-            Err(reason) => assert!(begun.elapsed() < deadline, "{what}: not within {deadline:?}: {reason}"),
+            Err(reason) => assert!(started.elapsed() < deadline, "{what}: not within {deadline:?}: {reason}"),
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// What `future` comes to, if it comes in time.
+/// Awaits `future` with a timeout.
 ///
 /// # Panics
-/// At the deadline, with `what`.
+/// After `deadline`, with `what`.
 pub async fn within<T>(what: &str, deadline: Duration, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(deadline, future).await.unwrap_or_else(|_| panic!("{what}: not within {deadline:?}"))
 }

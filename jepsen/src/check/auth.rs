@@ -1,20 +1,20 @@
-//! Users and their permissions: what was taken away is refused from then on, what was given is allowed, a refusal shows nothing, what was
-//! refused was not written; and the revision of users and roles rises with every change.
+//! Auth checker: grants and revocations take effect at once, a denied request reads and writes nothing, and the auth revision rises with
+//! every change.
 
-use super::{Judge, Verdict};
+use super::{Checker, Verdict, as_json};
 use crate::history::{Call, History, Malformed, Outcome};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// Changes what a user may do with its key. Its request is a [`Permit`]; its answer is not looked at.
+/// Changes a user's permissions on its key. Request: [`Permit`]. The response is ignored.
 pub const PERMIT: &str = "permit";
-/// Something that a user tries with its key, and not from the past. Its request is an [`Access`], its answer a [`Tried`].
+/// A user's linearizable access to its key. Request: [`Access`]. Response: [`AccessResult`].
 pub const ACCESS: &str = "access";
-/// Asks for the revision of users and roles. Its request is not looked at, its answer is a [`Revision`].
+/// Reads the auth revision. The request is ignored. Response: [`Revision`].
 pub const AUTH_REVISION: &str = "auth-revision";
 
-/// What somebody may do, or needs to be allowed to do.
+/// Permissions that a user has, or that a request needs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Rights {
     /// Read.
@@ -26,21 +26,21 @@ pub struct Rights {
 }
 
 impl Rights {
-    /// Whether these are enough for what needs `needed`.
+    /// Whether these permissions include `needed`.
     pub fn cover(self, needed: Self) -> bool {
         (self.read || !needed.read) && (self.write || !needed.write)
     }
 }
 
-/// `{"user": "u1", "rights": {"read": true}}`. A user begins with no rights. Changes of one user come one after the other, and after one of
-/// which nobody knows whether it happened there is none any more.
+/// `{"user": "u1", "rights": {"read": true}}`. A user starts with no permissions. Its changes are sequential and stop after an
+/// indeterminate one.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Permit {
     /// The user.
     pub user: String,
-    /// What it may do from now on.
+    /// Its permissions after the change.
     pub rights: Rights,
-    /// How it is done, for people.
+    /// The kind of change, for reports.
     #[serde(default)]
     pub how: String,
 }
@@ -50,22 +50,22 @@ pub struct Permit {
 pub struct Access {
     /// The user.
     pub user: String,
-    /// What it tries, for people.
+    /// The kind of request, for reports.
     pub what: String,
-    /// What it needs for that.
+    /// The permissions that the request needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needs: Option<Rights>,
-    /// What it writes; nobody writes the same twice.
+    /// The value written, unique in the history.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub value: String,
 }
 
 /// `{"allowed": true, "seen": ["7"]}`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tried {
+pub struct AccessResult {
     /// Whether it was allowed.
     pub allowed: bool,
-    /// Values that were shown, whatever the answer was.
+    /// The values in the response, even if the request was denied.
     #[serde(default)]
     pub seen: Vec<String>,
 }
@@ -73,94 +73,95 @@ pub struct Tried {
 /// `{"revision": 7}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revision {
-    /// It.
+    /// The auth revision.
     pub revision: u64,
 }
 
-/// Judges users and permissions.
+/// Checks the auth operations of a history.
 pub fn check(history: &History) -> Verdict {
-    judge(history).unwrap_or_else(|error| Verdict::malformed("auth", &error))
+    analyze(history).unwrap_or_else(|error| Verdict::malformed("auth", &error))
 }
 
-fn judge(history: &History) -> Result<Verdict, Malformed> {
-    let mut judge = Judge::new("auth");
+fn analyze(history: &History) -> Result<Verdict, Malformed> {
+    let mut checker = Checker::new("auth");
     let permits: Vec<Call<Permit, Value>> = history.calls(PERMIT)?;
-    let tries: Vec<Call<Access, Tried>> = history.calls(ACCESS)?;
+    let accesses: Vec<Call<Access, AccessResult>> = history.calls(ACCESS)?;
     let revisions: Vec<Call<Value, Revision>> = history.calls(AUTH_REVISION)?;
     let mut of_user: BTreeMap<&str, Vec<&Call<Permit, Value>>> = BTreeMap::new();
     for permit in permits.iter().filter(|permit| !matches!(permit.outcome, Outcome::Failed(_))) {
         of_user.entry(&permit.request.user).or_default().push(permit);
     }
-    for call in &tries {
+    for call in &accesses {
         let changes = of_user.get(call.request.user.as_str()).map_or(&[][..], Vec::as_slice);
-        check_try(&mut judge, call, changes);
+        check_access(&mut checker, call, changes);
     }
-    check_refused(&mut judge, &tries);
-    check_revisions(&mut judge, &permits, &revisions);
-    let of = |allowed| tries.iter().filter(|call| call.answer().is_some_and(|tried| tried.allowed == allowed)).count();
-    judge.stat("allowed", of(true));
-    judge.stat("denied", of(false));
-    judge.stat("changes", permits.iter().filter(|permit| permit.answer().is_some()).count());
-    Ok(judge.verdict())
+    check_refused(&mut checker, &accesses);
+    check_revisions(&mut checker, &permits, &revisions);
+    let of = |allowed| accesses.iter().filter(|call| call.response().is_some_and(|tried| tried.allowed == allowed)).count();
+    checker.stat("allowed", of(true));
+    checker.stat("denied", of(false));
+    checker.stat("changes", permits.iter().filter(|permit| permit.response().is_some()).count());
+    Ok(checker.verdict())
 }
 
-/// An answer fits the rights that the user may have had at some moment while it was asked for.
-fn check_try(judge: &mut Judge, call: &Call<Access, Tried>, changes: &[&Call<Permit, Value>]) {
-    let (Some(tried), Some(ended), Some(index)) = (call.answer(), call.ended, call.returned) else { return };
-    judge.checked(1);
+/// The result must match permissions that the user may have had while the request was in flight.
+fn check_access(checker: &mut Checker, call: &Call<Access, AccessResult>, changes: &[&Call<Permit, Value>]) {
+    let (Some(tried), Some(ended), Some(index)) = (call.response(), call.ended, call.returned) else { return };
+    checker.checked(1);
     let Access { user, what, needs, .. } = &call.request;
     if !tried.allowed && !tried.seen.is_empty() {
-        judge.wrong(format!("{user} was denied to {what}, and shown {:?}", tried.seen), [index]);
+        checker.anomaly(format!("{user} was denied {what} but received {:?}", tried.seen), [index]);
     }
-    // The last change that had certainly happened before, and those that may have happened since.
-    let certain = changes.iter().rposition(|change| change.answer().is_some() && change.ended.is_some_and(|ended| ended < call.begun));
+    // The last change that completed before the request, and those that may have applied since.
+    let certain = changes.iter().rposition(|change| change.response().is_some() && change.ended.is_some_and(|ended| ended < call.started));
     let before = certain.map_or(Rights::default(), |at| changes[at].request.rights);
-    let since = changes.iter().skip(certain.map_or(0, |at| at + 1)).filter(|change| change.begun < ended);
+    let since = changes.iter().skip(certain.map_or(0, |at| at + 1)).filter(|change| change.started < ended);
     let possible: Vec<Rights> = std::iter::once(before).chain(since.map(|change| change.request.rights)).collect();
     let may = |rights: &Rights| needs.is_some_and(|needs| rights.cover(needs));
     let fits = if tried.allowed { possible.iter().any(may) } else { !possible.iter().all(may) };
     if !fits {
         let was = if tried.allowed { "allowed" } else { "denied" };
-        let shows = certain.map(|at| changes[at].invoked);
-        judge.wrong(format!("{user} was {was} to {what}, and had the rights {possible:?}"), shows.into_iter().chain([index]));
+        let evidence = certain.map(|at| changes[at].invoked);
+        checker.anomaly(format!("{user} was {was} {what} with permissions {}", as_json(&possible)), evidence.into_iter().chain([index]));
     }
 }
 
-/// What was denied was not written.
-fn check_refused(judge: &mut Judge, tries: &[Call<Access, Tried>]) {
-    let denied = |call: &&Call<Access, Tried>| {
-        !call.request.value.is_empty() && (matches!(call.outcome, Outcome::Failed(_)) || call.answer().is_some_and(|tried| !tried.allowed))
+/// The value of a denied write must never be read.
+fn check_refused(checker: &mut Checker, accesses: &[Call<Access, AccessResult>]) {
+    let denied = |call: &&Call<Access, AccessResult>| {
+        !call.request.value.is_empty()
+            && (matches!(call.outcome, Outcome::Failed(_)) || call.response().is_some_and(|tried| !tried.allowed))
     };
-    let refused: HashMap<&str, usize> = tries.iter().filter(denied).map(|call| (call.request.value.as_str(), call.invoked)).collect();
-    let mut told = HashSet::new();
-    for call in tries {
-        let (Some(tried), Some(index)) = (call.answer(), call.returned) else { continue };
+    let refused: HashMap<&str, usize> = accesses.iter().filter(denied).map(|call| (call.request.value.as_str(), call.invoked)).collect();
+    let mut reported = HashSet::new();
+    for call in accesses {
+        let (Some(tried), Some(index)) = (call.response(), call.returned) else { continue };
         for value in &tried.seen {
-            if let Some(shows) = refused.get(value.as_str())
-                && told.insert(value)
+            if let Some(evidence) = refused.get(value.as_str())
+                && reported.insert(value)
             {
-                judge.wrong(format!("{value} was refused, and yet {} saw it", call.request.user), [*shows, index]);
+                checker.anomaly(format!("the write of {value} was denied, but {} read it", call.request.user), [*evidence, index]);
             }
         }
     }
 }
 
-/// The revision never goes back, and rises with every change.
-fn check_revisions(judge: &mut Judge, permits: &[Call<Permit, Value>], revisions: &[Call<Value, Revision>]) {
+/// The auth revision must rise by at least one for each change.
+fn check_revisions(checker: &mut Checker, permits: &[Call<Permit, Value>], revisions: &[Call<Value, Revision>]) {
     let mut last: Option<(&Call<Value, Revision>, u64, usize)> = None;
     for call in revisions {
-        let (Some(Revision { revision }), Some(index)) = (call.answer(), call.returned) else { continue };
-        judge.checked(1);
-        if let Some((before, known, shows)) = last
-            && before.ended.is_some_and(|ended| ended < call.begun)
+        let (Some(Revision { revision }), Some(index)) = (call.response(), call.returned) else { continue };
+        checker.checked(1);
+        if let Some((before, known, evidence)) = last
+            && before.ended.is_some_and(|ended| ended < call.started)
         {
             let between = |permit: &&Call<Permit, Value>| {
-                permit.answer().is_some() && before.ended < Some(permit.begun) && permit.ended.is_some_and(|ended| ended < call.begun)
+                permit.response().is_some() && before.ended < Some(permit.started) && permit.ended.is_some_and(|ended| ended < call.started)
             };
             let changes = u64::try_from(permits.iter().filter(between).count()).unwrap_or(0);
             if *revision < known + changes {
-                let what = format!("the revision of users and roles was {known}, and {revision} after {changes} changes");
-                judge.wrong(what, [shows, index]);
+                let what = format!("the auth revision was {known}, and {revision} after {changes} changes");
+                checker.anomaly(what, [evidence, index]);
             }
         }
         last = Some((call, *revision, index));

@@ -1,27 +1,27 @@
-//! Contents: members that are at the same revision hold the same keys, and so does etcd itself after the same writes. It says no more than
-//! the hashes do, but it says where.
+//! Contents checker: members at the same revision hold the same keys, as does the reference etcd after the same writes. Unlike the hash
+//! checker, it names the key that differs.
 
-use super::{Judge, Verdict};
+use super::{Checker, Verdict, as_json};
 use crate::history::{Call, History, Malformed, Outcome};
 use crate::kv::KeyValue;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Reads everything that a store holds at a revision. Its request is an [`Of`], its answer a [`Contents`].
+/// Reads a store's whole keyspace at a revision. Request: [`ContentsOf`]. Response: [`Contents`].
 pub const CONTENTS: &str = "contents";
-/// Does the same writes to etcd itself. Its request is not looked at, its answer is a [`Replayed`]. It fails if there is a reason why it cannot
-/// be done, which it says; if it was tried in vain, nobody knows what would have come of it.
+/// Replays the run's writes on the reference etcd. The request is ignored. Response: [`Replayed`]. `fail` means that the replay was
+/// skipped, and gives the reason; `info` means that it broke off.
 pub const REPLAY: &str = "replay";
 
 /// `{"member": "n1"}`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Of {
-    /// Whose contents.
+pub struct ContentsOf {
+    /// The member to read.
     pub member: String,
 }
 
-/// `{"revision": 40, "kvs": […]}`; long values may be shortened, at all stores in the same way.
+/// `{"revision": 40, "kvs": […]}`. Long values are abbreviated in the same way for all stores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {
     /// The revision.
@@ -30,65 +30,65 @@ pub struct Contents {
     pub kvs: Vec<KeyValue>,
 }
 
-/// `{"writes": 39}`, and `{"writes": 12, "came_to": 13, "expected": 14}` when a write did not lead to the revision that it had led to.
+/// `{"writes": 39}`, or `{"writes": 12, "came_to": 13, "expected": 14}` when a replayed write produced a different revision.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replayed {
-    /// How many writes were done.
+    /// The number of writes replayed.
     pub writes: usize,
-    /// The revision that the last one led to.
+    /// The revision that the last write produced.
     #[serde(default)]
     pub came_to: i64,
-    /// The revision that it should have led to.
+    /// The revision that it produced in the run.
     #[serde(default)]
     pub expected: i64,
 }
 
-/// Judges the contents of a history.
+/// Compares the contents recorded in a history.
 pub fn check(history: &History) -> Verdict {
-    judge(history).unwrap_or_else(|error| Verdict::malformed("contents", &error))
+    analyze(history).unwrap_or_else(|error| Verdict::malformed("contents", &error))
 }
 
-fn judge(history: &History) -> Result<Verdict, Malformed> {
-    let mut judge = Judge::new("contents");
-    let calls: Vec<Call<Of, Contents>> = history.calls(CONTENTS)?;
+fn analyze(history: &History) -> Result<Verdict, Malformed> {
+    let mut checker = Checker::new("contents");
+    let calls: Vec<Call<ContentsOf, Contents>> = history.calls(CONTENTS)?;
     let replays: Vec<Call<Value, Replayed>> = history.calls(REPLAY)?;
     let mut known: BTreeMap<i64, (&str, &[KeyValue], usize)> = BTreeMap::new();
     for call in &calls {
         let member = call.request.member.as_str();
-        let (Some(found), Some(index)) = (call.answer(), call.returned) else {
-            judge.unsure(format!("{member} did not tell what it holds"), std::iter::once(call.invoked).chain(call.returned));
+        let (Some(found), Some(index)) = (call.response(), call.returned) else {
+            checker.inconclusive(format!("failed to read the contents of {member}"), std::iter::once(call.invoked).chain(call.returned));
             continue;
         };
-        judge.checked(1);
+        checker.checked(1);
         let (other, kvs, before) = *known.entry(found.revision).or_insert((member, &found.kvs, index));
         if let Some(difference) = difference((other, kvs), (member, &found.kvs)) {
-            judge.wrong(format!("at revision {}, {difference}", found.revision), [before, index]);
+            checker.anomaly(format!("at revision {}, {difference}", found.revision), [before, index]);
         }
     }
     for call in &replays {
         match (&call.outcome, call.returned) {
             (Outcome::Ok(replayed), Some(index)) => {
-                judge.checked(1);
-                judge.stat("replayed", replayed.writes);
+                checker.checked(1);
+                checker.stat("replayed", replayed.writes);
                 if replayed.came_to != replayed.expected {
                     let Replayed { writes, came_to, expected } = replayed;
-                    judge.wrong(format!("after {writes} of the same writes etcd is at revision {came_to}, not {expected}"), [index]);
+                    checker.anomaly(format!("after {writes} of the same writes etcd is at revision {came_to}, not {expected}"), [index]);
                 }
             }
-            (Outcome::Unknown(why), _) => judge.unsure(format!("the same writes could not be done to etcd: {why}"), [call.invoked]),
+            (Outcome::Unknown(why), _) => checker.inconclusive(format!("failed to replay the writes on etcd: {why}"), [call.invoked]),
             _ => {}
         }
     }
-    Ok(judge.verdict())
+    Ok(checker.verdict())
 }
 
-/// Why the writes of a run were not done to etcd as well, if there was a reason.
+/// Why the replay on the reference etcd was skipped, if it was.
 pub fn not_replayed(history: &History) -> Option<String> {
     let replays: Vec<Call<Value, Value>> = history.calls(REPLAY).ok()?;
     replays.into_iter().find_map(|call| if let Outcome::Failed(why) = call.outcome { Some(why) } else { None })
 }
 
-/// The first difference between what two stores hold.
+/// The first difference between the contents of two stores.
 fn difference((one, ours): (&str, &[KeyValue]), (other, theirs): (&str, &[KeyValue])) -> Option<String> {
     if ours == theirs {
         return None;
@@ -99,9 +99,9 @@ fn difference((one, ours): (&str, &[KeyValue]), (other, theirs): (&str, &[KeyVal
     keys.sort_unstable();
     keys.dedup();
     let differs = keys.into_iter().find(|key| ours.get(*key) != theirs.get(*key));
-    let has = |kv: Option<&KeyValue>| kv.map_or("nothing".into(), |kv| format!("{kv:?}"));
+    let has = |kv: Option<&KeyValue>| kv.map_or("nothing".into(), as_json);
     Some(match differs {
         Some(key) => format!("{key} is {} for {one} and {} for {other}", has(ours.get(key)), has(theirs.get(key))),
-        None => format!("{one} and {other} have keys twice or in another order"),
+        None => format!("{one} and {other} have duplicate keys or a different order"),
     })
 }

@@ -1,16 +1,16 @@
-//! Elections as observers see them: leaders in their order, and of each what it announced itself, in the order in which it did.
+//! Election checker: observers must see leaders in order, and each leader's own proclamations in order.
 //!
-//! That at most one leads, by its token, is checked with locks: an election is one.
+//! The lock checker verifies mutual exclusion, since an election is a lock.
 
 use super::lock::{ACQUIRE, Acquire, Acquired, Guarded};
-use super::{Judge, Verdict};
+use super::{Checker, Verdict};
 use crate::history::{Call, History, Malformed, Outcome};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
-/// Announces another value as the leader. Its request is a [`Proclaim`], its answer a [`Guarded`].
+/// Proclaims a new value as the leader. Request: [`Proclaim`]. Response: [`Guarded`].
 pub const PROCLAIM: &str = "proclaim";
-/// Follows the leaders for a while. Its request is an [`Acquire`], its answer a [`Followed`].
+/// Observes an election for a while. Request: [`Acquire`]. Response: [`Followed`].
 pub const FOLLOW: &str = "follow";
 
 /// `{"lock": "a", "token": 12, "value": "7-2"}`.
@@ -20,14 +20,14 @@ pub struct Proclaim {
     pub lock: String,
     /// The create revision of the leader's key.
     pub token: i64,
-    /// What is announced; nobody announces the same twice.
+    /// The proclaimed value, unique in the history.
     pub value: String,
 }
 
-/// `{"seen": [{"token": 12, "revision": 14, "value": "7-2"}]}`, in the order in which it was told.
+/// `{"seen": [{"token": 12, "revision": 14, "value": "7-2"}]}`, in the order received.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Followed {
-    /// What was told.
+    /// The announcements received.
     pub seen: Vec<Seen>,
 }
 
@@ -42,72 +42,74 @@ pub struct Seen {
     pub value: String,
 }
 
-/// Judges what observers were told.
+/// Checks what election observers received.
 pub fn check(history: &History) -> Verdict {
-    judge(history).unwrap_or_else(|error| Verdict::malformed("election", &error))
+    analyze(history).unwrap_or_else(|error| Verdict::malformed("election", &error))
 }
 
-/// Who announced a value, as far as that is known.
+/// The token that announced a value, if known.
 enum Announced {
     By(i64),
     /// It was refused.
     Never,
 }
 
-fn judge(history: &History) -> Result<Verdict, Malformed> {
-    let mut judge = Judge::new("election");
+fn analyze(history: &History) -> Result<Verdict, Malformed> {
+    let mut checker = Checker::new("election");
     let campaigns: Vec<Call<Acquire, Acquired>> = history.calls(ACQUIRE)?;
     let proclaims: Vec<Call<Proclaim, Guarded>> = history.calls(PROCLAIM)?;
     let follows: Vec<Call<Acquire, Followed>> = history.calls(FOLLOW)?;
     let mut announced: HashMap<(&str, &str), (Announced, usize)> = HashMap::new();
     for call in campaigns.iter().filter(|call| !call.request.value.is_empty()) {
-        // A campaign that was lost may have led before its client was told so.
-        if let (Some(won), Some(index)) = (call.answer(), call.returned) {
+        // A failed campaign may still have led before its client got the error, so only successful ones are recorded.
+        if let (Some(won), Some(index)) = (call.response(), call.returned) {
             announced.insert((&call.request.lock, &call.request.value), (Announced::By(won.token), index));
         }
     }
     for call in &proclaims {
         let by = match &call.outcome {
-            Outcome::Ok(answer) if !answer.succeeded => Announced::Never,
+            Outcome::Ok(response) if !response.succeeded => Announced::Never,
             Outcome::Failed(_) => Announced::Never,
             _ => Announced::By(call.request.token),
         };
         announced.insert((&call.request.lock, &call.request.value), (by, call.returned.unwrap_or(call.invoked)));
     }
     for call in &follows {
-        let (Some(followed), Some(index)) = (call.answer(), call.returned) else { continue };
+        let (Some(followed), Some(index)) = (call.response(), call.returned) else { continue };
         let lock = call.request.lock.as_str();
-        judge.checked(followed.seen.len());
-        check_order(&mut judge, lock, &followed.seen, index);
+        checker.checked(followed.seen.len());
+        check_order(&mut checker, lock, &followed.seen, index);
         for seen in &followed.seen {
             match announced.get(&(lock, seen.value.as_str())) {
                 Some((Announced::By(token), _)) if *token == seen.token => {}
-                Some((Announced::By(token), shows)) => {
-                    judge
-                        .wrong(format!("{lock}: {} was told as announced by {}, and {token} did", seen.value, seen.token), [*shows, index]);
+                Some((Announced::By(token), evidence)) => {
+                    checker.anomaly(
+                        format!("{lock}: {} was observed from token {}, but {token} announced it", seen.value, seen.token),
+                        [*evidence, index],
+                    );
                 }
-                Some((Announced::Never, shows)) => {
-                    judge.wrong(format!("{lock}: {} was refused, and yet it was told", seen.value), [*shows, index]);
+                Some((Announced::Never, evidence)) => {
+                    checker.anomaly(format!("{lock}: {} was rejected but observed", seen.value), [*evidence, index]);
                 }
                 None => {}
             }
         }
     }
-    judge.stat("campaigns-won", campaigns.iter().filter(|call| call.answer().is_some()).count());
-    Ok(judge.verdict())
+    checker.stat("campaigns-won", campaigns.iter().filter(|call| call.response().is_some()).count());
+    Ok(checker.verdict())
 }
 
-/// Leaders come one after the other, and so do the announcements of each.
-fn check_order(judge: &mut Judge, lock: &str, seen: &[Seen], index: usize) {
+/// Tokens must increase, and so must the revisions of each leader's announcements.
+fn check_order(checker: &mut Checker, lock: &str, seen: &[Seen], index: usize) {
     for [before, after] in seen.array_windows() {
         if after.token < before.token {
-            judge.wrong(format!("{lock}: {} was told to lead after {}", after.token, before.token), [index]);
+            checker.anomaly(format!("{lock}: leader {} was observed after {}", after.token, before.token), [index]);
         } else if after.token == before.token && after.revision <= before.revision {
             let what = format!(
-                "{lock}: what {} announced at {} was told after what it announced at {}",
+                "{lock}: the announcement of {} at revision {} was observed after the one at {}",
                 after.token, after.revision, before.revision
             );
-            judge.wrong(what, [index]);
+            checker.anomaly(what, [index]);
         }
     }
 }

@@ -1,35 +1,35 @@
-//! Unique ids: nobody is given what somebody else was given.
+//! Unique-id checker: no id is handed out twice.
 
-use super::{Judge, Verdict};
+use super::{Checker, Verdict};
 use crate::history::History;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::HashMap;
 
-/// The operation that makes an id. Its request is not looked at, its answer is a [`Made`].
+/// Allocates an id. The request is ignored. Response: [`Allocated`].
 pub const ID: &str = "id";
 
 /// `{"id": 7}` or `{"id": "10.43.0.7"}`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Made {
-    /// The id: a number or a text.
+pub struct Allocated {
+    /// The id: a number or a string.
     pub id: Value,
 }
 
-/// Judges the ids of a history.
+/// Checks the ids of a history.
 pub fn check(history: &History) -> Verdict {
-    let mut judge = Judge::new("ids");
-    let calls = match history.calls::<Value, Made>(ID) {
+    let mut checker = Checker::new("ids");
+    let calls = match history.calls::<Value, Allocated>(ID) {
         Ok(calls) => calls,
         Err(error) => return Verdict::malformed("ids", &error),
     };
     let mut given: HashMap<String, usize> = HashMap::new();
     for call in &calls {
-        let (Some(made), Some(returned)) = (call.answer(), call.returned) else { continue };
-        judge.checked(1);
+        let (Some(made), Some(returned)) = (call.response(), call.returned) else { continue };
+        checker.checked(1);
         if let Some(before) = given.insert(made.id.to_string(), returned) {
-            judge.wrong(format!("the id {} was given twice", made.id), [before, returned]);
+            checker.anomaly(format!("the id {} was given twice", made.id), [before, returned]);
         }
     }
-    judge.verdict()
+    checker.verdict()
 }

@@ -1,20 +1,20 @@
-//! Leases: kept as long as was promised, gone soon after.
+//! Lease checker: a lease must last for its TTL and expire soon after.
 //!
-//! Grants, renewals, ends and the keys that go with them are `kv` operations; what is left of a lease is asked for with [`TIME_TO_LIVE`].
+//! Grants, keep-alives, revocations and puts are `kv` operations. [`TIME_TO_LIVE`] reads the remaining time.
 
+use super::kv::observations::{Calls, KvCall, Observations, observed};
 use super::kv::realtime::may_be_stale;
-use super::kv::sightings::{Calls, KvCall, Sightings, shown};
 use super::kv::store::{branch, touches};
-use super::{Judge, Verdict};
+use super::{Checker, Verdict};
 use crate::history::{Call, History, Malformed, Outcome, Process};
-use crate::kv::{Answer, Op, Request, Result, Txn};
+use crate::kv::{Op, Request, Response, Result, Txn};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// Asks what is left of a lease. Its request is a [`TimeToLive`], its answer a [`Remaining`].
+/// Reads a lease's remaining time. Request: [`TimeToLive`]. Response: [`Remaining`].
 pub const TIME_TO_LIVE: &str = "time-to-live";
 
-/// What etcd says of a lease that is not there.
+/// etcd's error for an unknown lease.
 pub(crate) const NO_LEASE: &str = "requested lease not found";
 
 /// `{"id": 7}`.
@@ -27,22 +27,22 @@ pub struct TimeToLive {
 /// `{"ttl": 4, "granted": 5, "keys": ["a"]}`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Remaining {
-    /// Seconds that are left; less than 0 when the lease is not there.
+    /// Remaining seconds; negative if the lease does not exist.
     pub ttl: i64,
-    /// Seconds that it is granted for.
+    /// The granted TTL in seconds.
     #[serde(default)]
     pub granted: i64,
-    /// The keys that go with it.
+    /// The attached keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,
 }
 
-/// How exact leases have to be.
+/// Tolerances for lease expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Bounds {
-    /// Seconds that a lease may end before its time: clocks of hosts do not tick alike.
+    /// Seconds that a lease may expire early, since the hosts' clocks drift.
     pub early_seconds: f64,
-    /// Seconds after its time, and after the last heal and once more its time, until a lease must have ended.
+    /// Seconds that a lease may outlive its TTL, counted from its last renewal or the last fault.
     pub late_seconds: f64,
 }
 
@@ -59,38 +59,39 @@ const SECOND: f64 = 1e9;
 struct Lease {
     granted: i64,
     grants: usize,
-    /// The entry that shows that it was granted: before it nobody need find it.
+    /// The index of the grant's completion. The lease need not exist before it.
     granted_by: Option<usize>,
-    /// It is there until then at least: the last acknowledged renewal was asked for its time before. With the entry that shows it.
-    kept_until: f64,
-    kept_by: usize,
-    /// It may be there until then: the last renewal that may have been done ended its time before.
+    /// The earliest allowed expiry: the invocation of the last acknowledged renewal plus the TTL. `renewed_by` is that renewal's entry.
+    live_until: f64,
+    renewed_by: usize,
+    /// The latest expected expiry: the completion of the last possible renewal plus the TTL.
     may_last_until: f64,
-    /// When it was first asked to end, and when that was first acknowledged, with the entry that shows it.
+    /// When a revocation was first invoked, and the time and entry of its first acknowledgement.
     revoked_from: Option<u64>,
     revoked_by: Option<(u64, usize)>,
 }
 
 impl Lease {
     /// Whether it had certainly been granted before the entry `index`.
-    fn there_before(&self, index: usize) -> bool {
+    fn granted_before(&self, index: usize) -> bool {
         self.granted_by.is_some_and(|granted| granted < index)
     }
 
     fn renew(&mut self, call: &KvCall, ttl: i64) {
-        let kept = call.begun as f64 + ttl as f64 * SECOND;
-        if kept > self.kept_until {
-            (self.kept_until, self.kept_by) = (kept, call.returned.unwrap_or(call.invoked));
+        let expiry = call.started as f64 + ttl as f64 * SECOND;
+        if expiry > self.live_until {
+            (self.live_until, self.renewed_by) = (expiry, call.returned.unwrap_or(call.invoked));
         }
     }
 }
 
-fn leases(judge: &mut Judge, calls: &Calls) -> BTreeMap<i64, Lease> {
+fn leases(checker: &mut Checker, calls: &Calls) -> BTreeMap<i64, Lease> {
     let mut leases: BTreeMap<i64, Lease> = BTreeMap::new();
     for call in &calls.kv {
         let ended = call.ended.map_or(f64::INFINITY, |ended| ended as f64);
-        let failed = matches!(call.outcome, Outcome::Failed(_)) || matches!(call.answer(), Some(Answer { result: Result::Refused(_), .. }));
-        let answered = if let Some(Answer { result: Result::Lease { ttl }, .. }) = call.answer() { Some(*ttl) } else { None };
+        let failed =
+            matches!(call.outcome, Outcome::Failed(_)) || matches!(call.response(), Some(Response { result: Result::Refused(_), .. }));
+        let answered = if let Some(Response { result: Result::Lease { ttl }, .. }) = call.response() { Some(*ttl) } else { None };
         match &call.request {
             _ if failed => {}
             Request::Grant { id, ttl } => {
@@ -99,11 +100,11 @@ fn leases(judge: &mut Judge, calls: &Calls) -> BTreeMap<i64, Lease> {
                 lease.granted = lease.granted.max(answered.unwrap_or(*ttl));
                 lease.may_last_until = lease.may_last_until.max(ended + lease.granted as f64 * SECOND);
                 if let Some(granted) = answered {
-                    judge.checked(1);
+                    checker.checked(1);
                     lease.renew(call, granted);
                     lease.granted_by = call.returned;
                     if granted < *ttl {
-                        judge.wrong(format!("lease {id} was granted for {granted} s instead of {ttl}"), call.returned);
+                        checker.anomaly(format!("lease {id} was granted for {granted} s instead of {ttl}"), call.returned);
                     }
                 }
             }
@@ -118,68 +119,72 @@ fn leases(judge: &mut Judge, calls: &Calls) -> BTreeMap<i64, Lease> {
             }
             Request::Revoke { id } => {
                 let lease = leases.entry(*id).or_default();
-                lease.revoked_from = lease.revoked_from.into_iter().chain([call.begun]).min();
-                if let (Some(_), Some(ended), Some(index)) = (call.answer(), call.ended, call.returned) {
+                lease.revoked_from = lease.revoked_from.into_iter().chain([call.started]).min();
+                if let (Some(_), Some(ended), Some(index)) = (call.response(), call.ended, call.returned) {
                     lease.revoked_by = lease.revoked_by.into_iter().chain([(ended, index)]).min();
                 }
             }
             _ => {}
         }
     }
-    // One that is granted again after it ended is two leases of one name; nobody can say which a key goes with.
+    // An id that was granted twice names two leases, and its keys cannot be attributed to one of them.
     leases.retain(|_, lease| lease.grants == 1);
     leases
 }
 
-/// Judges with the default bounds.
+/// Checks leases with the default bounds.
 pub fn check(history: &History) -> Verdict {
     check_with(history, Bounds::default())
 }
 
-/// Judges the leases of a history.
+/// Checks the leases of a history.
 pub fn check_with(history: &History, bounds: Bounds) -> Verdict {
-    judge(history, bounds).unwrap_or_else(|error| Verdict::malformed("lease", &error))
+    analyze(history, bounds).unwrap_or_else(|error| Verdict::malformed("lease", &error))
 }
 
-fn judge(history: &History, bounds: Bounds) -> std::result::Result<Verdict, Malformed> {
-    let mut judge = Judge::new("lease");
+fn analyze(history: &History, bounds: Bounds) -> std::result::Result<Verdict, Malformed> {
+    let mut checker = Checker::new("lease");
     let calls = Calls::of(history)?;
-    let leases = leases(&mut judge, &calls);
+    let leases = leases(&mut checker, &calls);
     let asked: Vec<Call<TimeToLive, Remaining>> = history.calls(TIME_TO_LIVE)?;
-    check_answers(&mut judge, &calls, &leases, bounds);
-    check_refusals(&mut judge, &calls, &leases, bounds);
-    check_remaining(&mut judge, &asked, &leases, bounds);
-    check_ends(&mut judge, &calls, &leases, bounds);
-    check_late(&mut judge, history, &calls, &leases, bounds);
-    judge.stat("leases", leases.len());
-    Ok(judge.verdict())
+    check_keep_alives(&mut checker, &calls, &leases, bounds);
+    check_refusals(&mut checker, &calls, &leases, bounds);
+    check_remaining(&mut checker, &asked, &leases, bounds);
+    check_early_expiry(&mut checker, &calls, &leases, bounds);
+    check_late_expiry(&mut checker, history, &calls, &leases, bounds);
+    checker.stat("leases", leases.len());
+    Ok(checker.verdict())
 }
 
-/// A renewal finds a lease that must be there, for the time that it was granted for, and none that is known to have ended.
-fn check_answers(judge: &mut Judge, calls: &Calls, leases: &BTreeMap<i64, Lease>, bounds: Bounds) {
+/// A keep-alive must find a live lease, return at most its TTL, and never renew a revoked one.
+fn check_keep_alives(checker: &mut Checker, calls: &Calls, leases: &BTreeMap<i64, Lease>, bounds: Bounds) {
     for call in &calls.kv {
-        let (Request::KeepAlive { id }, Some(Answer { result: Result::Lease { ttl }, .. })) = (&call.request, call.answer()) else {
+        let (Request::KeepAlive { id }, Some(Response { result: Result::Lease { ttl }, .. })) = (&call.request, call.response()) else {
             continue;
         };
         let (Some(lease), Some(ended), Some(index)) = (leases.get(id), call.ended, call.returned) else { continue };
-        judge.checked(1);
+        checker.checked(1);
         if *ttl > lease.granted {
-            judge.wrong(format!("lease {id} was renewed for {ttl} s, and granted for {}", lease.granted), [index]);
+            checker.anomaly(format!("lease {id} was renewed for {ttl} s but granted for {}", lease.granted), [index]);
         }
         match lease.revoked_by {
-            Some((by, shows)) if *ttl > 0 && call.begun > by => {
-                judge.wrong(format!("lease {id} was renewed after it had been ended"), [shows, index]);
+            Some((by, evidence)) if *ttl > 0 && call.started > by => {
+                checker.anomaly(format!("lease {id} was renewed after it was revoked"), [evidence, index]);
             }
-            _ if *ttl <= 0 && lease.there_before(call.invoked) => gone(judge, lease, *id, ended, index, bounds, "could not be renewed"),
+            _ if *ttl <= 0 && lease.granted_before(call.invoked) => {
+                check_missing(checker, lease, *id, ended, index, bounds, "could not be renewed")
+            }
             _ => {}
         }
     }
 }
 
-/// A put and a revocation find a lease that must be there.
-fn check_refusals(judge: &mut Judge, calls: &Calls, leases: &BTreeMap<i64, Lease>, bounds: Bounds) {
-    for call in
-        calls.kv.iter().filter(|call| matches!(call.answer(), Some(Answer { result: Result::Refused(why), .. }) if why.contains(NO_LEASE)))
+/// A put or a revocation must find a live lease.
+fn check_refusals(checker: &mut Checker, calls: &Calls, leases: &BTreeMap<i64, Lease>, bounds: Bounds) {
+    for call in calls
+        .kv
+        .iter()
+        .filter(|call| matches!(call.response(), Some(Response { result: Result::Refused(why), .. }) if why.contains(NO_LEASE)))
     {
         let id = match &call.request {
             Request::Revoke { id } => id,
@@ -189,55 +194,56 @@ fn check_refusals(judge: &mut Judge, calls: &Calls, leases: &BTreeMap<i64, Lease
             },
             _ => continue,
         };
-        let lease = leases.get(id).filter(|lease| lease.there_before(call.invoked));
+        let lease = leases.get(id).filter(|lease| lease.granted_before(call.invoked));
         if let (Some(lease), Some(ended), Some(index)) = (lease, call.ended, call.returned) {
-            gone(judge, lease, *id, ended, index, bounds, "was not found");
+            check_missing(checker, lease, *id, ended, index, bounds, "was not found");
         }
     }
 }
 
-/// Somebody saw by `time` that a lease was not there.
-fn gone(judge: &mut Judge, lease: &Lease, id: i64, time: u64, index: usize, bounds: Bounds, what: &str) {
+/// Reports an anomaly if a lease that was missing at `time` should still have been live.
+fn check_missing(checker: &mut Checker, lease: &Lease, id: i64, time: u64, index: usize, bounds: Bounds, what: &str) {
     let revoked = lease.revoked_from.is_some_and(|from| from < time);
-    let early = (lease.kept_until - time as f64) / SECOND;
+    let early = (lease.live_until - time as f64) / SECOND;
     if !revoked && early > bounds.early_seconds {
-        judge.wrong(format!("lease {id} {what} {early:.1} s before its time"), [lease.kept_by, index]);
+        checker.anomaly(format!("lease {id} {what} {early:.1} s before its expiry"), [lease.renewed_by, index]);
     }
 }
 
-/// What is left of a lease is no more than it was granted for, and no less than its renewals say.
-fn check_remaining(judge: &mut Judge, asked: &[Call<TimeToLive, Remaining>], leases: &BTreeMap<i64, Lease>, bounds: Bounds) {
+/// TimeToLive must find a live lease, return at most its TTL, and not find a revoked one.
+fn check_remaining(checker: &mut Checker, asked: &[Call<TimeToLive, Remaining>], leases: &BTreeMap<i64, Lease>, bounds: Bounds) {
     for call in asked {
         let id = call.request.id;
-        let (Some(remaining), Some(ended), Some(index)) = (call.answer(), call.ended, call.returned) else { continue };
+        let (Some(remaining), Some(ended), Some(index)) = (call.response(), call.ended, call.returned) else { continue };
         let Some(lease) = leases.get(&id) else { continue };
-        judge.checked(1);
+        checker.checked(1);
         if remaining.ttl < 0 {
-            if lease.there_before(call.invoked) {
-                gone(judge, lease, id, ended, index, bounds, "was not there");
+            if lease.granted_before(call.invoked) {
+                check_missing(checker, lease, id, ended, index, bounds, "was missing");
             }
             continue;
         }
         if remaining.ttl > lease.granted || (remaining.granted > 0 && remaining.granted != lease.granted) {
             let what = format!("lease {id} has {} of {} s left, and was granted for {}", remaining.ttl, remaining.granted, lease.granted);
-            judge.wrong(what, [index]);
+            checker.anomaly(what, [index]);
         }
-        if let Some((_, shows)) = lease.revoked_by.filter(|(by, _)| call.begun > *by) {
-            judge.wrong(format!("lease {id} was there after it had been ended"), [shows, index]);
+        if let Some((_, evidence)) = lease.revoked_by.filter(|(by, _)| call.started > *by) {
+            checker.anomaly(format!("lease {id} existed after it was revoked"), [evidence, index]);
         }
     }
 }
 
-/// The lease that a key goes with at each of its revisions, as far as anybody saw.
-fn attached(calls: &Calls, sightings: &Sightings) -> HashMap<String, BTreeMap<i64, i64>> {
+/// The lease attached to each key at each observed revision.
+fn attached(calls: &Calls, observations: &Observations) -> HashMap<String, BTreeMap<i64, i64>> {
     let mut attached: HashMap<String, BTreeMap<i64, i64>> = HashMap::new();
-    for (revision, shown) in &sightings.shown {
-        for (key, shown) in shown {
-            attached.entry(key.clone()).or_default().insert(*revision, shown.value.as_ref().map_or(0, |kv| kv.lease));
+    for (revision, observed) in &observations.observed {
+        for (key, observed) in observed {
+            attached.entry(key.clone()).or_default().insert(*revision, observed.value.as_ref().map_or(0, |kv| kv.lease));
         }
     }
     for call in &calls.kv {
-        let (Request::Txn(txn), Some(Answer { revision, result: Result::Txn { succeeded, .. } })) = (&call.request, call.answer()) else {
+        let (Request::Txn(txn), Some(Response { revision, result: Result::Txn { succeeded, .. } })) = (&call.request, call.response())
+        else {
             continue;
         };
         for op in branch(txn, *succeeded) {
@@ -249,47 +255,50 @@ fn attached(calls: &Calls, sightings: &Sightings) -> HashMap<String, BTreeMap<i6
     attached
 }
 
-/// A key that was deleted while its lease must have been there was deleted by somebody.
-fn check_ends(judge: &mut Judge, calls: &Calls, leases: &BTreeMap<i64, Lease>, bounds: Bounds) {
-    let sightings = Sightings::of(calls);
-    let attached = attached(calls, &sightings);
+/// A key that is deleted while its lease should be live must have been deleted by a client.
+fn check_early_expiry(checker: &mut Checker, calls: &Calls, leases: &BTreeMap<i64, Lease>, bounds: Bounds) {
+    let observations = Observations::of(calls);
+    let attached = attached(calls, &observations);
     let txns = || calls.kv.iter().filter_map(|call| if let Request::Txn(txn) = &call.request { Some((call, txn)) } else { None });
-    let written: HashSet<i64> = txns().filter_map(|(call, _)| Some(call.answer()?.revision)).collect();
+    let written: HashSet<i64> = txns().filter_map(|(call, _)| Some(call.response()?.revision)).collect();
     let unknown: Vec<_> = txns().filter(|(call, _)| matches!(call.outcome, Outcome::Unknown(_))).collect();
-    // By key and revision: when it was first told.
-    let mut told: BTreeMap<(&str, i64), (u64, usize)> = BTreeMap::new();
+    // When each deletion was first delivered, by key and revision.
+    let mut deletions: BTreeMap<(&str, i64), (u64, usize)> = BTreeMap::new();
     for call in &calls.watches {
-        let (Some(watched), Some(index)) = (call.answer(), call.returned) else { continue };
+        let (Some(watched), Some(index)) = (call.response(), call.returned) else { continue };
         for message in &watched.messages {
             for event in message.events.iter().filter(|event| event.deleted && !written.contains(&event.kv.mod_revision)) {
-                let first = told.entry((&event.kv.key, event.kv.mod_revision)).or_insert((message.time, index));
+                let first = deletions.entry((&event.kv.key, event.kv.mod_revision)).or_insert((message.time, index));
                 *first = (*first).min((message.time, index));
             }
         }
     }
-    for ((key, revision), (time, index)) in told {
+    for ((key, revision), (time, index)) in deletions {
         let before = attached.get(key).and_then(|revisions| revisions.range(..revision).next_back());
         let Some((id, lease)) = before.and_then(|(_, id)| Some((*id, leases.get(id)?))) else { continue };
-        judge.checked(1);
-        if !unknown.iter().any(|(call, txn)| call.begun < time && touches(txn, key)) {
-            gone(judge, lease, id, time, index, bounds, &format!("ended, with {key},"));
+        checker.checked(1);
+        if !unknown.iter().any(|(call, txn)| call.started < time && touches(txn, key)) {
+            check_missing(checker, lease, id, time, index, bounds, &format!("expired, deleting {key},"));
         }
     }
 }
 
-/// After its time, when all is healed, a lease has ended and its keys are gone.
-fn check_late(judge: &mut Judge, history: &History, calls: &Calls, leases: &BTreeMap<i64, Lease>, bounds: Bounds) {
-    let broken = history.entries.iter().rev().find(|entry| entry.process == Process::Nemesis).map_or(0, |entry| entry.time);
+/// Once its TTL has passed and all faults are healed, a lease's keys must be gone.
+fn check_late_expiry(checker: &mut Checker, history: &History, calls: &Calls, leases: &BTreeMap<i64, Lease>, bounds: Bounds) {
+    let last_fault = history.entries.iter().rev().find(|entry| entry.process == Process::Nemesis).map_or(0, |entry| entry.time);
     for call in calls.kv.iter().filter(|call| !may_be_stale(&call.request)) {
         let at_revision = matches!(&call.request, Request::Range(range) if range.revision > 0);
-        let (Some(answer), Some(index)) = (call.answer().filter(|_| !at_revision), call.returned) else { continue };
-        for kv in shown(answer).filter(|kv| kv.lease != 0) {
+        let (Some(response), Some(index)) = (call.response().filter(|_| !at_revision), call.returned) else { continue };
+        for kv in observed(response).filter(|kv| kv.lease != 0) {
             let Some(lease) = leases.get(&kv.lease) else { continue };
-            // Who takes over may begin the lease's time anew.
-            let due = lease.may_last_until.max(broken as f64 + lease.granted as f64 * SECOND);
-            let late = (call.begun as f64 - due) / SECOND;
+            // A new leader may restart the lease's TTL.
+            let due = lease.may_last_until.max(last_fault as f64 + lease.granted as f64 * SECOND);
+            let late = (call.started as f64 - due) / SECOND;
             if late > bounds.late_seconds {
-                judge.wrong(format!("{} was there {late:.1} s after the time of lease {}", kv.key, kv.lease), [lease.kept_by, index]);
+                checker.anomaly(
+                    format!("{} still existed {late:.1} s after the expiry of lease {}", kv.key, kv.lease),
+                    [lease.renewed_by, index],
+                );
             }
         }
     }

@@ -1,12 +1,12 @@
-//! Registers that are read, written, and compared and swapped: each key's history must be linearizable.
+//! Compare-and-swap register checker: each key's history must be linearizable.
 
 use super::wgl::{self, Model, Search};
-use super::{Judge, Verdict};
+use super::{Checker, Verdict, as_json};
 use crate::history::{Call, History, Outcome};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 
-/// The operation. Its request is a [`Request`], its answer an [`Answer`].
+/// The operation name. Request: [`Request`]. Response: [`Response`].
 pub const REGISTER: &str = "register";
 
 /// `{"read": "x"}`, `{"write": ["x", 1]}` or `{"cas": ["x", 1, 2]}`.
@@ -21,24 +21,24 @@ pub enum Request {
     Cas(String, i64, i64),
 }
 
-/// `{"value": 1}`, or `{"value": null}` for a key that is not there. Writes are answered `{}`, swaps `{"swapped": true}`.
+/// `{"value": 1}`, or `{"value": null}` for an absent key. A write returns `{}` and a swap `{"swapped": true}`.
 ///
-/// A swap that was not done because the key held something else is best noted as `ok` with `{"swapped": false}`: that says something about
-/// the key. Noted as `fail`, it says only that nothing was written.
+/// Record a swap whose comparison failed as `ok` with `{"swapped": false}`, which constrains the key's value. As `fail` it only says that
+/// nothing was written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Answer {
+pub struct Response {
     /// What a read found.
     #[serde(default)]
     pub value: Option<i64>,
-    /// Whether a swap was done; none counts as done.
+    /// Whether the swap succeeded; `None` counts as success.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub swapped: Option<bool>,
 }
 
-/// So many steps are spent on one key.
+/// The search budget for one key.
 const MAX_STEPS: usize = 5_000_000;
 
-type RegisterCall = Call<Request, Answer>;
+type RegisterCall = Call<Request, Response>;
 
 impl Request {
     fn key(&self) -> &str {
@@ -47,7 +47,7 @@ impl Request {
         }
     }
 
-    /// What it writes, when it does.
+    /// The value that the request may write.
     fn writes(&self) -> Option<i64> {
         match self {
             Self::Read(_) => None,
@@ -61,30 +61,30 @@ struct Register;
 impl Model for Register {
     type State = Option<i64>;
     type Request = Request;
-    type Answer = Answer;
+    type Response = Response;
 
-    fn step(&self, state: &Option<i64>, request: &Request, answer: Option<&Answer>) -> Option<Option<i64>> {
+    fn step(&self, state: &Option<i64>, request: &Request, response: Option<&Response>) -> Option<Option<i64>> {
         match request {
-            Request::Read(_) => answer.is_none_or(|answer| answer.value == *state).then_some(*state),
+            Request::Read(_) => response.is_none_or(|response| response.value == *state).then_some(*state),
             Request::Write(_, value) => Some(Some(*value)),
             Request::Cas(_, old, new) => {
                 let holds = *state == Some(*old);
-                let swapped = answer.map_or(holds, |answer| answer.swapped.unwrap_or(true));
+                let swapped = response.map_or(holds, |response| response.swapped.unwrap_or(true));
                 (swapped == holds).then_some(if holds { Some(*new) } else { *state })
             }
         }
     }
 }
 
-/// The calls of one key that matter. Without an answer a read says nothing; and a write that nobody knows the outcome of, of a value that
-/// nobody saw, explains nothing: an order that has it is an order without it, too.
+/// Drops the calls that cannot affect linearizability: failed calls, indeterminate reads, and indeterminate writes of a value that was
+/// never observed.
 fn relevant<'a>(calls: &[&'a RegisterCall]) -> Vec<&'a RegisterCall> {
     let mut seen: HashSet<i64> = HashSet::new();
     let mut refused = false;
     for call in calls {
-        match (&call.request, call.answer()) {
-            (Request::Read(_), Some(answer)) => seen.extend(answer.value),
-            (Request::Cas(..), Some(Answer { swapped: Some(false), .. })) => refused = true,
+        match (&call.request, call.response()) {
+            (Request::Read(_), Some(response)) => seen.extend(response.value),
+            (Request::Cas(..), Some(Response { swapped: Some(false), .. })) => refused = true,
             (Request::Cas(_, old, _), _) => _ = seen.insert(*old),
             _ => {}
         }
@@ -97,10 +97,10 @@ fn relevant<'a>(calls: &[&'a RegisterCall]) -> Vec<&'a RegisterCall> {
     calls.iter().copied().filter(|call| matters(call)).collect()
 }
 
-/// Judges the registers of a history. Each key is absent in the beginning.
+/// Checks the registers of a history. Every key starts absent.
 pub fn check(history: &History) -> Verdict {
-    let mut judge = Judge::new("register");
-    let calls = match history.calls::<Request, Answer>(REGISTER) {
+    let mut checker = Checker::new("register");
+    let calls = match history.calls::<Request, Response>(REGISTER) {
         Ok(calls) => calls,
         Err(error) => return Verdict::malformed("register", &error),
     };
@@ -108,25 +108,25 @@ pub fn check(history: &History) -> Verdict {
     for call in &calls {
         keys.entry(call.request.key()).or_default().push(call);
     }
-    judge.stat("keys", keys.len());
+    checker.stat("keys", keys.len());
     for (key, calls) in keys {
         let calls = relevant(&calls);
-        judge.checked(calls.len());
+        checker.checked(calls.len());
         match wgl::search(&Register, None, &calls, MAX_STEPS) {
             Search::Found(_) => {}
             Search::Impossible { stuck, reached } => {
                 let call = calls[stuck];
-                judge.wrong(
+                checker.anomaly(
                     format!(
-                        "{key}: after {reached} calls in order, {:?} cannot have been answered {:?}",
-                        call.request,
-                        call.answer().and_then(|answer| answer.value)
+                        "{key}: after {reached} linearized calls, {} cannot have returned {}",
+                        as_json(&call.request),
+                        as_json(&call.response().and_then(|response| response.value))
                     ),
                     std::iter::once(call.invoked).chain(call.returned),
                 );
             }
-            Search::GaveUp => judge.unsure(format!("{key}: no order was found within {MAX_STEPS} steps"), []),
+            Search::GaveUp => checker.inconclusive(format!("{key}: no order was found within {MAX_STEPS} steps"), []),
         }
     }
-    judge.verdict()
+    checker.verdict()
 }

@@ -1,17 +1,17 @@
-//! Sets: what was added is there, once, from then on.
+//! Set checker: every added element must appear exactly once in all later reads.
 
-use super::{Judge, Verdict};
+use super::{Checker, Verdict};
 use crate::history::{Call, History, Outcome};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
-/// The operation that adds an element. Its request is an [`Add`]; its answer is not looked at.
+/// Adds an element. Request: [`Add`]. The response is ignored.
 pub const ADD: &str = "add";
-/// The operation that reads the whole set. Its request is a [`Read`], its answer is [`Elements`].
+/// Reads the whole set. Request: [`Read`]. Response: [`Elements`].
 pub const READ: &str = "read";
 
-/// Adds an element that nobody adds twice: `{"value": 7}`.
+/// `{"value": 7}`. Each element is added only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Add {
     /// The element.
@@ -35,16 +35,16 @@ pub struct Elements {
 
 type AddCall = Call<Add, Value>;
 
-/// An element: how it was added, and when it was known to be there.
+/// An element's add operation, and the time from which it certainly exists.
 struct Element {
     added: usize,
     failed: bool,
     known: Option<u64>,
 }
 
-/// Judges the set of a history. An element that was acknowledged, or that a read has shown, is in every read that begins after that.
+/// Checks that an element that was acknowledged or read appears in every read that starts later.
 pub fn check(history: &History) -> Verdict {
-    let mut judge = Judge::new("set");
+    let mut checker = Checker::new("set");
     let adds: Vec<AddCall> = match history.calls(ADD) {
         Ok(adds) => adds,
         Err(error) => return Verdict::malformed("set", &error),
@@ -53,59 +53,59 @@ pub fn check(history: &History) -> Verdict {
         Ok(reads) => reads,
         Err(error) => return Verdict::malformed("set", &error),
     };
-    judge.checked(adds.len());
+    checker.checked(adds.len());
     let mut elements: HashMap<i64, Element> = HashMap::new();
     for add in &adds {
         let known = add.ended.filter(|_| matches!(add.outcome, Outcome::Ok(_)));
         let failed = matches!(add.outcome, Outcome::Failed(_));
         if elements.insert(add.request.value, Element { added: add.invoked, failed, known }).is_some() {
-            judge.unsure(format!("{} was added twice, so nobody can say which", add.request.value), [add.invoked]);
+            checker.inconclusive(format!("{} was added twice, so reads of it are ambiguous", add.request.value), [add.invoked]);
         }
     }
     let sets: Vec<(&Call<Read, Elements>, HashSet<i64>)> =
-        reads.iter().filter_map(|read| Some((read, read.answer()?.values.iter().copied().collect()))).collect();
+        reads.iter().filter_map(|read| Some((read, read.response()?.values.iter().copied().collect()))).collect();
     for (read, set) in &sets {
-        look(&mut judge, &mut elements, read, set);
+        check_read(&mut checker, &mut elements, read, set);
     }
-    misses(&mut judge, &elements, &sets);
-    judge.stat("reads", sets.len());
-    judge.verdict()
+    check_missing(&mut checker, &elements, &sets);
+    checker.stat("reads", sets.len());
+    checker.verdict()
 }
 
-/// What a read shows that it should not; and from when on its elements are known.
-fn look(judge: &mut Judge, elements: &mut HashMap<i64, Element>, read: &Call<Read, Elements>, set: &HashSet<i64>) {
-    let values = read.answer().map_or(&[][..], |answer| &answer.values);
+/// Finds duplicate and unexpected elements in a read, and records that its elements exist.
+fn check_read(checker: &mut Checker, elements: &mut HashMap<i64, Element>, read: &Call<Read, Elements>, set: &HashSet<i64>) {
+    let values = read.response().map_or(&[][..], |response| &response.values);
     let index = read.returned.unwrap_or(read.invoked);
     if values.len() > set.len() {
         let mut seen = HashSet::new();
         let twice: Vec<i64> = values.iter().copied().filter(|value| !seen.insert(*value)).take(5).collect();
-        judge.wrong(format!("{twice:?} are there more than once"), [index]);
+        checker.anomaly(format!("{twice:?} appear more than once"), [index]);
     }
     for value in set {
         match elements.get_mut(value) {
-            Some(element) if element.failed => judge.wrong(format!("{value} is there, though it was refused"), [element.added, index]),
+            Some(element) if element.failed => checker.anomaly(format!("{value} exists although its add failed"), [element.added, index]),
             Some(element) => element.known = element.known.into_iter().chain(read.ended).min(),
-            None => judge.wrong(format!("{value} is there, though nobody added it"), [index]),
+            None => checker.anomaly(format!("{value} exists but was never added"), [index]),
         }
     }
 }
 
-fn misses(judge: &mut Judge, elements: &HashMap<i64, Element>, sets: &[(&Call<Read, Elements>, HashSet<i64>)]) {
+fn check_missing(checker: &mut Checker, elements: &HashMap<i64, Element>, sets: &[(&Call<Read, Elements>, HashSet<i64>)]) {
     let fresh: Vec<_> = sets.iter().filter(|(read, _)| !read.request.serializable).collect();
     let (mut lost, mut stale) = (0, 0);
     let mut values: Vec<(&i64, &Element)> = elements.iter().collect();
     values.sort_unstable_by_key(|(value, _)| **value);
     for (value, element) in values {
         let Some(known) = element.known else { continue };
-        let missing = fresh.iter().filter(|(read, set)| read.begun > known && !set.contains(value));
+        let missing = fresh.iter().filter(|(read, set)| read.started > known && !set.contains(value));
         let mut missing = missing.map(|(read, _)| read.returned.unwrap_or(read.invoked));
         let Some(first) = missing.next() else { continue };
         let last = missing.next_back().unwrap_or(first);
         let back = sets.iter().any(|(read, set)| read.returned.is_some_and(|returned| returned > last) && set.contains(value));
         (lost, stale) = if back { (lost, stale + 1) } else { (lost + 1, stale) };
         let what = if back { "was missed by a read that began after it was known" } else { "is lost" };
-        judge.wrong(format!("{value} {what}"), [element.added, first]);
+        checker.anomaly(format!("{value} {what}"), [element.added, first]);
     }
-    judge.stat("lost", lost);
-    judge.stat("stale", stale);
+    checker.stat("lost", lost);
+    checker.stat("stale", stale);
 }

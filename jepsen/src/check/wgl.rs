@@ -1,46 +1,46 @@
-//! The search for an order: Wing and Gong's, with Lowe's memory of where it has been.
+//! Linearizability search: the algorithm of Wing and Gong, with Lowe's memoization.
 //!
-//! A history is linearizable if its calls can be put in one order, each between its invocation and its end, that a sequential model agrees
-//! with. A call whose end is unknown may stand anywhere after its invocation, or nowhere.
+//! A history is linearizable if its calls have a total order that a sequential model accepts, with each call between its invocation and its
+//! completion. An indeterminate call may take effect at any time after its invocation, or never.
 
 use crate::history::{Call, Outcome};
 use std::collections::HashSet;
 use std::hash::Hash;
 
-/// What one thing after another would do.
+/// A sequential specification.
 pub trait Model {
-    /// What is remembered between calls.
+    /// The state between calls.
     type State: Clone + Eq + Hash;
-    /// What is asked.
+    /// A call's input.
     type Request;
-    /// What is answered.
-    type Answer;
+    /// A call's output.
+    type Response;
 
-    /// The state after `request`, or none if `answer` cannot be its answer in `state`. Without an answer nobody knows what it was.
-    fn step(&self, state: &Self::State, request: &Self::Request, answer: Option<&Self::Answer>) -> Option<Self::State>;
+    /// The state after `request`, or `None` if `response` is impossible in `state`. An indeterminate call has no response.
+    fn step(&self, state: &Self::State, request: &Self::Request, response: Option<&Self::Response>) -> Option<Self::State>;
 }
 
-/// What a search came to.
+/// The result of a search.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Search {
-    /// There is an order: the places of the calls in it.
+    /// A linearization, as positions of calls.
     Found(Vec<usize>),
-    /// There is none.
+    /// The history is not linearizable.
     Impossible {
-        /// The call that ended before an order could hold it, where the search came furthest.
+        /// The call that could not be linearized at the deepest point of the search.
         stuck: usize,
-        /// How many calls were in order there.
+        /// How many calls were linearized at that point.
         reached: usize,
     },
-    /// More than the allowed number of steps would be needed to say.
+    /// The search exceeded its step limit.
     GaveUp,
 }
 
 /// Marks the ends of the list of events.
 const NONE: usize = usize::MAX;
 
-/// Invocations and ends in the order of the history, as a list from which a call is lifted while it is in the order. Event `2n` is the
-/// invocation of call n, event `2n + 1` its end.
+/// Invocations and completions in history order, as a linked list from which a call is removed while it is linearized. Event `2n` is the
+/// invocation of call n, and event `2n + 1` its completion.
 struct Events {
     next: Vec<usize>,
     previous: Vec<usize>,
@@ -50,11 +50,11 @@ struct Events {
 impl Events {
     fn new<Q, A>(calls: &[&Call<Q, A>]) -> Self {
         let mut order: Vec<(usize, usize)> = Vec::with_capacity(calls.len() * 2);
-        for (place, call) in calls.iter().enumerate() {
-            order.push((call.invoked, place * 2));
-            // What nobody knows the end of may happen at any later time: it has no end in the list.
+        for (position, call) in calls.iter().enumerate() {
+            order.push((call.invoked, position * 2));
+            // An indeterminate call may take effect at any later time, so it has no completion event.
             if let (Some(returned), Outcome::Ok(_)) = (call.returned, &call.outcome) {
-                order.push((returned, place * 2 + 1));
+                order.push((returned, position * 2 + 1));
             }
         }
         order.sort_unstable();
@@ -71,7 +71,7 @@ impl Events {
         events
     }
 
-    fn lift(&mut self, event: usize) {
+    fn remove(&mut self, event: usize) {
         let (previous, next) = (self.previous[event], self.next[event]);
         match previous {
             NONE => self.head = next,
@@ -82,7 +82,7 @@ impl Events {
         }
     }
 
-    fn put_back(&mut self, event: usize) {
+    fn restore(&mut self, event: usize) {
         let (previous, next) = (self.previous[event], self.next[event]);
         match previous {
             NONE => self.head = event,
@@ -94,21 +94,20 @@ impl Events {
     }
 }
 
-/// A number for a call, so that sets of calls can be told apart by the exclusive or of theirs. Two sets of the same number are as likely as
-/// a broken disk.
-fn mark(place: usize) -> u128 {
+/// A 128-bit Zobrist hash of a call. The XOR of these identifies a set of calls with negligible risk of collision.
+fn call_hash(position: usize) -> u128 {
     let mix = |seed: u64| {
         let mut z = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ (z >> 31)
     };
-    let place = place as u64;
-    (u128::from(mix(place)) << 64) | u128::from(mix(place ^ 0x5555_5555_5555_5555))
+    let position = position as u64;
+    (u128::from(mix(position)) << 64) | u128::from(mix(position ^ 0x5555_5555_5555_5555))
 }
 
-/// Looks for an order of `calls`, beginning with `initial`. Gives up after so many steps of the model.
-pub fn search<M: Model>(model: &M, initial: M::State, calls: &[&Call<M::Request, M::Answer>], max_steps: usize) -> Search {
+/// Searches for a linearization of `calls` from `initial`, in at most `max_steps` model steps.
+pub fn search<M: Model>(model: &M, initial: M::State, calls: &[&Call<M::Request, M::Response>], max_steps: usize) -> Search {
     let mut events = Events::new(calls);
     let has_end: Vec<bool> = calls.iter().map(|call| matches!(call.outcome, Outcome::Ok(_)) && call.returned.is_some()).collect();
     let mut left = has_end.iter().filter(|end| **end).count();
@@ -119,22 +118,22 @@ pub fn search<M: Model>(model: &M, initial: M::State, calls: &[&Call<M::Request,
     let mut event = events.head;
     while left > 0 {
         if event != NONE && event.is_multiple_of(2) {
-            let place = event / 2;
-            let call = calls[place];
+            let position = event / 2;
+            let call = calls[position];
             steps += 1;
             if steps > max_steps {
                 return Search::GaveUp;
             }
             let next = match &call.outcome {
                 Outcome::Failed(_) => None,
-                outcome => model.step(&state, &call.request, if let Outcome::Ok(answer) = outcome { Some(answer) } else { None }),
+                outcome => model.step(&state, &call.request, if let Outcome::Ok(response) = outcome { Some(response) } else { None }),
             };
-            if let Some(next) = next.filter(|next| seen.insert((set ^ mark(place), next.clone()))) {
-                order.push((place, std::mem::replace(&mut state, next)));
-                set ^= mark(place);
-                events.lift(event);
-                if has_end[place] {
-                    events.lift(event + 1);
+            if let Some(next) = next.filter(|next| seen.insert((set ^ call_hash(position), next.clone()))) {
+                order.push((position, std::mem::replace(&mut state, next)));
+                set ^= call_hash(position);
+                events.remove(event);
+                if has_end[position] {
+                    events.remove(event + 1);
                     left -= 1;
                 }
                 event = events.head;
@@ -143,21 +142,21 @@ pub fn search<M: Model>(model: &M, initial: M::State, calls: &[&Call<M::Request,
             }
             continue;
         }
-        // An end was reached of a call that is not in the order yet, so something before it was chosen wrongly.
+        // We reached the completion of a call that is not linearized yet, so backtrack.
         if order.len() >= deepest.1 && event != NONE {
             deepest = (event / 2, order.len());
         }
-        let Some((place, before)) = order.pop() else {
+        let Some((position, before)) = order.pop() else {
             return Search::Impossible { stuck: deepest.0, reached: deepest.1 };
         };
         state = before;
-        set ^= mark(place);
-        if has_end[place] {
-            events.put_back(place * 2 + 1);
+        set ^= call_hash(position);
+        if has_end[position] {
+            events.restore(position * 2 + 1);
             left += 1;
         }
-        events.put_back(place * 2);
-        event = events.next[place * 2];
+        events.restore(position * 2);
+        event = events.next[position * 2];
     }
-    Search::Found(order.into_iter().map(|(place, _)| place).collect())
+    Search::Found(order.into_iter().map(|(position, _)| position).collect())
 }

@@ -1,4 +1,4 @@
-//! Histories in Jepsen's own form, for Jepsen's own checkers: one map of EDN a line.
+//! Writes histories in Jepsen's format, one EDN map per line, for use with Jepsen's own checkers.
 
 use super::{Entry, History, Phase, Process};
 use serde_json::Value;
@@ -8,14 +8,14 @@ use std::io::{Result, Write};
 /// Writes a history.
 pub fn write(history: &History, mut to: impl Write) -> Result<()> {
     for entry in &history.entries {
-        writeln!(to, "{}", Line(entry))?;
+        writeln!(to, "{}", EdnEntry(entry))?;
     }
     to.flush()
 }
 
-struct Line<'a>(&'a Entry);
+struct EdnEntry<'a>(&'a Entry);
 
-impl Display for Line<'_> {
+impl Display for EdnEntry<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let entry = self.0;
         write!(f, "{{:index {}, :time {}, :process ", entry.index, entry.time)?;
@@ -44,11 +44,11 @@ impl Display for Line<'_> {
     }
 }
 
-/// Elle's transactions name their steps with keywords: `[[:append "x" 1] [:r "y" nil]]`.
+/// Elle names micro-operations with keywords: `[[:append "x" 1] [:r "y" nil]]`.
 fn write_steps(f: &mut Formatter<'_>, steps: &[Value]) -> fmt::Result {
     f.write_str("[")?;
-    for (place, step) in steps.iter().enumerate() {
-        f.write_str(if place > 0 { " " } else { "" })?;
+    for (position, step) in steps.iter().enumerate() {
+        f.write_str(if position > 0 { " " } else { "" })?;
         match step.as_array().map(Vec::as_slice) {
             Some([Value::String(what), rest @ ..]) => {
                 write!(f, "[{}", Keyword(what))?;
@@ -72,15 +72,15 @@ impl Display for Edn<'_> {
             Value::String(value) => write!(f, "{}", Text(value)),
             Value::Array(values) => {
                 f.write_str("[")?;
-                for (place, value) in values.iter().enumerate() {
-                    write!(f, "{}{}", if place > 0 { " " } else { "" }, Edn(value))?;
+                for (position, value) in values.iter().enumerate() {
+                    write!(f, "{}{}", if position > 0 { " " } else { "" }, Edn(value))?;
                 }
                 f.write_str("]")
             }
             Value::Object(fields) => {
                 f.write_str("{")?;
-                for (place, (key, value)) in fields.iter().enumerate() {
-                    write!(f, "{}{} {}", if place > 0 { ", " } else { "" }, Keyword(key), Edn(value))?;
+                for (position, (key, value)) in fields.iter().enumerate() {
+                    write!(f, "{}{} {}", if position > 0 { ", " } else { "" }, Keyword(key), Edn(value))?;
                 }
                 f.write_str("}")
             }
@@ -88,7 +88,7 @@ impl Display for Edn<'_> {
     }
 }
 
-/// A keyword where the text can be one, else the text.
+/// Prints a keyword if the text is a valid one, otherwise a string.
 struct Keyword<'a>(&'a str);
 
 impl Display for Keyword<'_> {
@@ -99,7 +99,7 @@ impl Display for Keyword<'_> {
     }
 }
 
-/// EDN's strings know fewer escapes than JSON's: what has none stands as it is.
+/// An EDN string, which has fewer escapes than JSON.
 struct Text<'a>(&'a str);
 
 impl Display for Text<'_> {
@@ -126,11 +126,11 @@ mod tests {
     use serde_json::json;
 
     fn line(process: Process, phase: Phase, f: &str, value: Value) -> String {
-        Line(&Entry { index: 3, time: 9, process, node: Some("s1".into()), phase, f: f.into(), value, error: None }).to_string()
+        EdnEntry(&Entry { index: 3, time: 9, process, node: Some("s1".into()), phase, f: f.into(), value, error: None }).to_string()
     }
 
     #[test]
-    fn it_looks_like_jepsens() {
+    fn entries_use_jepsens_edn_format() {
         assert_eq!(
             line(Process::Client(2), Phase::Ok, "txn", json!([["append", "x", 1], ["r", "y", null], ["r", "x", [1, 2]]])),
             r#"{:index 3, :time 9, :process 2, :type :ok, :f :txn, :value [[:append "x" 1] [:r "y" nil] [:r "x" [1 2]]], :node "s1"}"#

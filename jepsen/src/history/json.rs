@@ -1,4 +1,4 @@
-//! Histories as lines of JSON, one entry a line: ours to read again.
+//! Reads and writes histories as JSON Lines, one entry per line.
 
 use super::{Entry, History};
 use std::io::{BufRead, Error, ErrorKind, Result, Write};
@@ -12,7 +12,7 @@ pub fn write(history: &History, mut to: impl Write) -> Result<()> {
     to.flush()
 }
 
-/// Reads a history. Empty lines are passed over; a line that is no entry is an error that names it.
+/// Reads a history, skipping empty lines. An error names the invalid line.
 pub fn read(from: impl BufRead) -> Result<History> {
     let mut history = History::default();
     for (number, line) in from.lines().enumerate() {
@@ -21,7 +21,7 @@ pub fn read(from: impl BufRead) -> Result<History> {
             continue;
         }
         let entry: Entry = serde_json::from_str(&line)
-            .map_err(|error| Error::new(ErrorKind::InvalidData, format!("line {} is no entry of a history: {error}", number + 1)))?;
+            .map_err(|error| Error::new(ErrorKind::InvalidData, format!("line {} is not a history entry: {error}", number + 1)))?;
         history.entries.push(entry);
     }
     Ok(history)
@@ -34,7 +34,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn history_round_trips() {
         let entry = |index, process, phase, value| Entry {
             index,
             time: 7,
@@ -54,6 +54,6 @@ mod tests {
         write(&history, &mut text).unwrap();
         assert_eq!(text.iter().filter(|byte| **byte == b'\n').count(), 2);
         assert_eq!(read(text.as_slice()).unwrap(), history);
-        assert!(read(&b"{}\n"[..]).unwrap_err().to_string().starts_with("line 1 is no entry"));
+        assert!(read(&b"{}\n"[..]).unwrap_err().to_string().starts_with("line 1 is not a history entry"));
     }
 }

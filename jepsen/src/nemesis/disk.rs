@@ -1,10 +1,10 @@
-//! Disks that are slow, full or broken, or that hang.
+//! Disk faults: slow, full, failing and hung disks.
 
-use super::processes::{no_shim, well, with_shims};
-use super::{Company, Fault, leader, majority, some};
+use super::processes::{needs_shim, wait_until_healthy, with_shims};
+use super::{Fault, Overlap, leader, majority, random_members};
 use crate::shim::DiskError;
-use crate::target::{GroupOptions, System};
-use crate::workload::Needs;
+use crate::target::{ClusterOptions, System};
+use crate::workload::RequiredApi;
 use anyhow::Result;
 use async_trait::async_trait;
 use rand::RngExt;
@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 enum Disk {
-    /// Each sync takes long, on a majority of the members.
+    /// fsync is slow on a majority of the members.
     Slow,
-    /// No byte can be written on one member.
+    /// Writes fail with ENOSPC on one member.
     Full,
-    /// Syncs fail on one member. What was written is there all the same: the kernel loses nothing, as it would when the power goes.
+    /// fsync fails with EIO on one member. Unlike in a power failure, the written data stays in the page cache.
     BrokenSync,
-    /// No write or sync returns on one member, whose process lives on. The others must do without it.
+    /// Writes and fsyncs block on one member, whose process stays alive. The others must keep serving.
     Hung,
 }
 
@@ -35,49 +35,49 @@ impl Fault for Disk {
         }
     }
 
-    fn unfit(&self, group: &GroupOptions, _serves: Needs) -> Option<String> {
-        no_shim(group)
+    fn unsupported(&self, cluster: &ClusterOptions, _serves: RequiredApi) -> Option<String> {
+        needs_shim(cluster)
     }
 
-    fn company(&self) -> Company {
-        if matches!(self, Self::Slow) { Company::Stays } else { Company::Strikes }
+    fn overlap(&self) -> Overlap {
+        if matches!(self, Self::Slow) { Overlap::Background } else { Overlap::Foreground }
     }
 
-    async fn begin(&self, group: &dyn System, rng: &mut StdRng) -> Result<Value> {
-        let one = if rng.random_bool(0.5) { leader(group, rng).await } else { some(group, rng, 1).remove(0) };
+    async fn begin(&self, cluster: &dyn System, rng: &mut StdRng) -> Result<Value> {
+        let one = if rng.random_bool(0.5) { leader(cluster, rng).await } else { random_members(cluster, rng, 1).remove(0) };
         match self {
             Self::Slow => {
-                let (names, millis) = (some(group, rng, majority(group)), rng.random_range(50..500));
-                with_shims(group, &names, |shim| shim.slow_sync(Duration::from_millis(millis)))?;
+                let (names, millis) = (random_members(cluster, rng, majority(cluster)), rng.random_range(50..500));
+                with_shims(cluster, &names, |shim| shim.slow_sync(Duration::from_millis(millis)))?;
                 Ok(json!({ "members": names, "milliseconds": millis }))
             }
             Self::Full => {
-                with_shims(group, std::slice::from_ref(&one), |shim| shim.fail_write(Some(DiskError::Full)))?;
+                with_shims(cluster, std::slice::from_ref(&one), |shim| shim.fail_write(Some(DiskError::Full)))?;
                 Ok(json!({ "members": [one] }))
             }
             Self::BrokenSync => {
-                with_shims(group, std::slice::from_ref(&one), |shim| shim.fail_sync(Some(DiskError::Broken)))?;
+                with_shims(cluster, std::slice::from_ref(&one), |shim| shim.fail_sync(Some(DiskError::Broken)))?;
                 Ok(json!({ "members": [one] }))
             }
             Self::Hung => {
-                with_shims(group, std::slice::from_ref(&one), |shim| shim.hang(true))?;
-                let others: Vec<String> = group.names().into_iter().filter(|name| *name != one).collect();
-                Ok(json!({ "members": [one], "majority": (others.len() >= majority(group)).then_some(others) }))
+                with_shims(cluster, std::slice::from_ref(&one), |shim| shim.hang(true))?;
+                let others: Vec<String> = cluster.names().into_iter().filter(|name| *name != one).collect();
+                Ok(json!({ "members": [one], "majority": (others.len() >= majority(cluster)).then_some(others) }))
             }
         }
     }
 
-    async fn end(&self, group: &dyn System) -> Result<()> {
+    async fn end(&self, cluster: &dyn System) -> Result<()> {
         match self {
-            Self::Slow => return with_shims(group, &group.hosts(), |shim| shim.slow_sync(Duration::ZERO)),
-            Self::Hung => return with_shims(group, &group.hosts(), |shim| shim.hang(false)),
-            Self::Full => with_shims(group, &group.hosts(), |shim| shim.fail_write(None))?,
-            Self::BrokenSync => with_shims(group, &group.hosts(), |shim| shim.fail_sync(None))?,
+            Self::Slow => return with_shims(cluster, &cluster.hosts(), |shim| shim.slow_sync(Duration::ZERO)),
+            Self::Hung => return with_shims(cluster, &cluster.hosts(), |shim| shim.hang(false)),
+            Self::Full => with_shims(cluster, &cluster.hosts(), |shim| shim.fail_write(None))?,
+            Self::BrokenSync => with_shims(cluster, &cluster.hosts(), |shim| shim.fail_sync(None))?,
         }
-        // A member whose disk failed says so and ends, perhaps only now: a person would start it again. Whether it comes back in time is for
-        // the judges to say.
-        if let Err(late) = well(group).await {
-            tracing::info!(%late, "a member whose disk failed");
+        // A member whose disk failed exits, perhaps only now, and an operator would restart it. The checkers decide whether it recovers in
+        // time.
+        if let Err(late) = wait_until_healthy(cluster).await {
+            tracing::info!(%late, "the cluster did not recover from a disk fault in time");
         }
         Ok(())
     }

@@ -1,9 +1,9 @@
-//! Members that come, go, and are lost with their data. One at a time, while all others are well: the group keeps its quorum.
+//! Membership changes. They run one at a time on a healthy cluster, so quorum is never lost.
 
-use super::processes::well;
-use super::{Company, Fault, leader, some};
-use crate::target::{GroupOptions, Membership, System};
-use crate::workload::Needs;
+use super::processes::wait_until_healthy;
+use super::{Fault, Overlap, leader, random_members};
+use crate::target::{ClusterOptions, Membership, System};
+use crate::workload::RequiredApi;
 use anyhow::{Context, Result};
 use async_trait::async_trait;
 use rand::RngExt;
@@ -13,21 +13,21 @@ use std::sync::Arc;
 
 #[derive(Clone, Copy)]
 enum Change {
-    /// One more comes; then one goes, perhaps the leader.
+    /// Adds a member, then removes the leader.
     Add,
-    /// One is removed while it runs, and has to find that out; then it comes back, empty, as another member.
+    /// Removes a running member, which has to detect that. Its host then rejoins empty, as a new member.
     Remove,
-    /// One is lost with its data; it is removed, and another host takes its place, or its own one if there is no other.
+    /// Destroys a member with its data, removes it, and adds a spare host, or the same host if there is no spare.
     Replace,
 }
 
-async fn anyone(group: &dyn System, rng: &mut StdRng) -> String {
-    if rng.random_bool(0.5) { leader(group, rng).await } else { some(group, rng, 1).remove(0) }
+async fn leader_or_random(cluster: &dyn System, rng: &mut StdRng) -> String {
+    if rng.random_bool(0.5) { leader(cluster, rng).await } else { random_members(cluster, rng, 1).remove(0) }
 }
 
-async fn removed(group: &dyn Membership, name: &str) -> Result<()> {
-    group.remove(name).await?;
-    group.forget(name).await
+async fn remove_and_wipe(cluster: &dyn Membership, name: &str) -> Result<()> {
+    cluster.remove(name).await?;
+    cluster.wipe(name).await
 }
 
 #[async_trait]
@@ -40,22 +40,22 @@ impl Fault for Change {
         }
     }
 
-    fn unfit(&self, _group: &GroupOptions, serves: Needs) -> Option<String> {
-        let hosts = serves == Needs::Api && matches!(self, Self::Add);
+    fn unsupported(&self, _group: &ClusterOptions, serves: RequiredApi) -> Option<String> {
+        let hosts = serves == RequiredApi::Api && matches!(self, Self::Add);
         hosts.then(|| "all hosts are servers already".into())
     }
 
-    fn company(&self) -> Company {
-        Company::Alone
+    fn overlap(&self) -> Overlap {
+        Overlap::Exclusive
     }
 
-    async fn begin(&self, group: &dyn System, rng: &mut StdRng) -> Result<Value> {
-        let Some(members) = group.membership() else { return Ok(Value::Null) };
-        well(group).await?;
-        let one = anyone(group, rng).await;
+    async fn begin(&self, cluster: &dyn System, rng: &mut StdRng) -> Result<Value> {
+        let Some(members) = cluster.membership() else { return Ok(Value::Null) };
+        wait_until_healthy(cluster).await?;
+        let one = leader_or_random(cluster, rng).await;
         match self {
             Self::Add => {
-                let new = members.spare().context("a host that is nobody's")?;
+                let new = members.spare().context("there is no spare host")?;
                 members.join(&new).await?;
                 Ok(json!({ "added": new }))
             }
@@ -65,7 +65,7 @@ impl Fault for Change {
             }
             Self::Replace => {
                 let new = members.spare().unwrap_or_else(|| one.clone());
-                members.forget(&one).await?;
+                members.wipe(&one).await?;
                 members.remove(&one).await?;
                 members.join(&new).await?;
                 Ok(json!({ "lost": one, "added": new }))
@@ -73,14 +73,14 @@ impl Fault for Change {
         }
     }
 
-    async fn end(&self, group: &dyn System) -> Result<()> {
-        let Some(members) = group.membership() else { return Ok(()) };
+    async fn end(&self, cluster: &dyn System) -> Result<()> {
+        let Some(members) = cluster.membership() else { return Ok(()) };
         match (self, members.spare()) {
-            // As many as there were; nobody is drawn here, so the leader goes, which is the harder case.
+            // Restore the original size. Removing the leader is the harder case.
             (Self::Add, None) => {
-                well(group).await?;
-                let one = group.leader().await.or_else(|| group.names().into_iter().next()).context("a member")?;
-                removed(members, &one).await
+                wait_until_healthy(cluster).await?;
+                let one = cluster.leader().await.or_else(|| cluster.names().into_iter().next()).context("the cluster has no member")?;
+                remove_and_wipe(members, &one).await
             }
             (Self::Remove, Some(gone)) => members.join(&gone).await,
             _ => Ok(()),

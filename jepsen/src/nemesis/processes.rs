@@ -1,9 +1,9 @@
-//! Members that are killed, lose their power, sleep, or have a wrong clock.
+//! Process faults: kills, power failures, pauses and clock skew.
 
-use super::{Company, Fault, leader, majority, some};
+use super::{Fault, Overlap, leader, majority, random_members};
 use crate::shim::Shim;
-use crate::target::{GroupOptions, System};
-use crate::workload::Needs;
+use crate::target::{ClusterOptions, System};
+use crate::workload::RequiredApi;
 use anyhow::Result;
 use async_trait::async_trait;
 use rand::RngExt;
@@ -15,50 +15,50 @@ use tokio::time::Instant;
 use tricorn_testbed::{Disk, Leaves};
 
 #[derive(Clone, Copy)]
-enum Who {
+enum Victims {
     One,
     Leader,
     Majority,
     All,
 }
 
-impl Who {
-    async fn drawn(self, group: &dyn System, rng: &mut StdRng) -> Vec<String> {
+impl Victims {
+    async fn chosen(self, cluster: &dyn System, rng: &mut StdRng) -> Vec<String> {
         match self {
-            Self::One => some(group, rng, 1),
-            Self::Leader => vec![leader(group, rng).await],
-            Self::Majority => some(group, rng, majority(group)),
-            Self::All => group.names(),
+            Self::One => random_members(cluster, rng, 1),
+            Self::Leader => vec![leader(cluster, rng).await],
+            Self::Majority => random_members(cluster, rng, majority(cluster)),
+            Self::All => cluster.names(),
         }
     }
 }
 
-/// Nothing is told to anybody: as when the power goes, but for what the kernel still writes.
-struct Kill(Who);
+/// SIGKILL. Unlike in a power failure, the kernel still writes back the page cache.
+struct Kill(Victims);
 
 #[async_trait]
 impl Fault for Kill {
     fn name(&self) -> &'static str {
         match self.0 {
-            Who::One => "kill-one",
-            Who::Leader => "kill-leader",
-            Who::Majority => "kill-majority",
-            Who::All => "kill-all",
+            Victims::One => "kill-one",
+            Victims::Leader => "kill-leader",
+            Victims::Majority => "kill-majority",
+            Victims::All => "kill-all",
         }
     }
 
-    async fn begin(&self, group: &dyn System, rng: &mut StdRng) -> Result<Value> {
-        let names = self.0.drawn(group, rng).await;
-        group.kill(&names).await?;
+    async fn begin(&self, cluster: &dyn System, rng: &mut StdRng) -> Result<Value> {
+        let names = self.0.chosen(cluster, rng).await;
+        cluster.kill(&names).await?;
         Ok(json!({ "members": names }))
     }
 
-    async fn end(&self, group: &dyn System) -> Result<()> {
-        restart_ended(group).await
+    async fn end(&self, cluster: &dyn System) -> Result<()> {
+        restart_stopped(cluster).await
     }
 }
 
-/// Members are killed, and what they had written and not synced is gone. It takes a majority to lose what was acknowledged too early.
+/// Kills members and discards their unsynced writes. It must hit a majority to expose a write that was acknowledged before fsync.
 struct PowerCut {
     of_all: bool,
 }
@@ -69,7 +69,7 @@ impl Fault for PowerCut {
         if self.of_all { "power-cut-all" } else { "power-cut-majority" }
     }
 
-    fn unfit(&self, _group: &GroupOptions, _serves: Needs) -> Option<String> {
+    fn unsupported(&self, _group: &ClusterOptions, _serves: RequiredApi) -> Option<String> {
         Disk::unavailable().map(Into::into)
     }
 
@@ -77,27 +77,27 @@ impl Fault for PowerCut {
         true
     }
 
-    async fn begin(&self, group: &dyn System, rng: &mut StdRng) -> Result<Value> {
-        let names = if self.of_all { Who::All } else { Who::Majority }.drawn(group, rng).await;
+    async fn begin(&self, cluster: &dyn System, rng: &mut StdRng) -> Result<Value> {
+        let names = if self.of_all { Victims::All } else { Victims::Majority }.chosen(cluster, rng).await;
         let leaves = if rng.random_bool(0.5) { Leaves::Names } else { Leaves::Nothing };
-        tricorn_testbed::cut_power(group.file(), &names, leaves).await?;
+        tricorn_testbed::cut_power(cluster.file(), &names, leaves).await?;
         Ok(json!({ "members": names, "leaves": leaves }))
     }
 
-    async fn end(&self, group: &dyn System) -> Result<()> {
-        restart_ended(group).await
+    async fn end(&self, cluster: &dyn System) -> Result<()> {
+        restart_stopped(cluster).await
     }
 }
 
-/// How long all members may take to be well: an earlier fault may just be over.
-const WELL: Duration = Duration::from_secs(45);
+/// How long to wait for a healthy cluster, which may still be recovering from the previous fault.
+const READY_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// Waits until all members are well. One whose disk failed just before may end only now, and is started again.
-pub(super) async fn well(group: &dyn System) -> Result<()> {
-    let deadline = Instant::now() + WELL;
+/// Waits until all members are healthy. Restarts any that exit meanwhile because of an earlier disk fault.
+pub(super) async fn wait_until_healthy(cluster: &dyn System) -> Result<()> {
+    let deadline = Instant::now() + READY_TIMEOUT;
     loop {
-        restart_ended(group).await?;
-        match group.ready(WELL).await {
+        restart_stopped(cluster).await?;
+        match cluster.ready(READY_TIMEOUT).await {
             Err(_) if Instant::now() < deadline => {}
             done => return done,
         }
@@ -105,53 +105,53 @@ pub(super) async fn well(group: &dyn System) -> Result<()> {
 }
 
 /// Starts every member that does not run.
-pub(super) async fn restart_ended(group: &dyn System) -> Result<()> {
-    for name in group.names() {
-        let state = group.file().read()?.host(&name)?.state();
+pub(super) async fn restart_stopped(cluster: &dyn System) -> Result<()> {
+    for name in cluster.names() {
+        let state = cluster.file().read()?.host(&name)?.state();
         if state == "off" || state == "failed" {
-            group.restart(std::slice::from_ref(&name)).await?;
+            cluster.restart(std::slice::from_ref(&name)).await?;
         }
     }
     Ok(())
 }
 
-/// Stopped in their tracks: a leader that wakes up does not know what it has missed.
-struct Pause(Who);
+/// Freezes members. A paused leader resumes without knowing that it was replaced.
+struct Pause(Victims);
 
 #[async_trait]
 impl Fault for Pause {
     fn name(&self) -> &'static str {
         match self.0 {
-            Who::One => "pause-one",
-            Who::Leader => "pause-leader",
-            Who::Majority => "pause-majority",
-            Who::All => "pause-all",
+            Victims::One => "pause-one",
+            Victims::Leader => "pause-leader",
+            Victims::Majority => "pause-majority",
+            Victims::All => "pause-all",
         }
     }
 
-    async fn begin(&self, group: &dyn System, rng: &mut StdRng) -> Result<Value> {
-        let names = self.0.drawn(group, rng).await;
+    async fn begin(&self, cluster: &dyn System, rng: &mut StdRng) -> Result<Value> {
+        let names = self.0.chosen(cluster, rng).await;
         for name in &names {
-            tricorn_testbed::pause(group.file(), name)?;
+            tricorn_testbed::pause(cluster.file(), name)?;
         }
         Ok(json!({ "members": names }))
     }
 
-    async fn end(&self, group: &dyn System) -> Result<()> {
-        for name in group.names() {
-            if group.file().read()?.host(&name)?.paused {
-                tricorn_testbed::resume(group.file(), &name)?;
+    async fn end(&self, cluster: &dyn System) -> Result<()> {
+        for name in cluster.names() {
+            if cluster.file().read()?.host(&name)?.paused {
+                tricorn_testbed::resume(cluster.file(), &name)?;
             }
         }
         Ok(())
     }
 }
 
-/// Wall clocks that are off, or jump to and fro.
+/// Skews each member's wall clock by a random offset.
 struct Clock;
 
-/// Milliseconds that a clock may be off.
-const SKEW: i64 = 600_000;
+/// The largest clock offset.
+const MAX_SKEW_MILLIS: i64 = 600_000;
 
 #[async_trait]
 impl Fault for Clock {
@@ -159,19 +159,19 @@ impl Fault for Clock {
         "clock-skew"
     }
 
-    fn unfit(&self, group: &GroupOptions, _serves: Needs) -> Option<String> {
-        no_shim(group)
+    fn unsupported(&self, cluster: &ClusterOptions, _serves: RequiredApi) -> Option<String> {
+        needs_shim(cluster)
     }
 
-    fn company(&self) -> Company {
-        Company::Stays
+    fn overlap(&self) -> Overlap {
+        Overlap::Background
     }
 
-    async fn begin(&self, group: &dyn System, rng: &mut StdRng) -> Result<Value> {
+    async fn begin(&self, cluster: &dyn System, rng: &mut StdRng) -> Result<Value> {
         let mut skews = serde_json::Map::new();
-        for name in group.names() {
-            let millis = rng.random_range(-SKEW..=SKEW);
-            if let Some(shim) = group.shim(&name) {
+        for name in cluster.names() {
+            let millis = rng.random_range(-MAX_SKEW_MILLIS..=MAX_SKEW_MILLIS);
+            if let Some(shim) = cluster.shim(&name) {
                 shim.skew_clock(millis)?;
             }
             skews.insert(name, json!(millis));
@@ -179,26 +179,26 @@ impl Fault for Clock {
         Ok(json!({ "milliseconds": skews }))
     }
 
-    async fn end(&self, group: &dyn System) -> Result<()> {
-        with_shims(group, &group.hosts(), |shim| shim.skew_clock(0))
+    async fn end(&self, cluster: &dyn System) -> Result<()> {
+        with_shims(cluster, &cluster.hosts(), |shim| shim.skew_clock(0))
     }
 }
 
-pub(super) fn no_shim(group: &GroupOptions) -> Option<String> {
-    let tampered = group.program.shimmed;
-    (!tampered).then(|| format!("{} makes no calls of the C library that could be tampered with", group.program.name))
+pub(super) fn needs_shim(cluster: &ClusterOptions) -> Option<String> {
+    let tampered = cluster.program.shimmed;
+    (!tampered).then(|| format!("{} does not use libc, so the shim cannot inject faults", cluster.program.name))
 }
 
-/// Has the shims of some hosts do something.
-pub(super) fn with_shims(group: &dyn System, names: &[String], does: impl Fn(&Shim) -> Result<()>) -> Result<()> {
-    names.iter().filter_map(|name| group.shim(name)).try_for_each(does)
+/// Applies a setting to the shims of some hosts.
+pub(super) fn with_shims(cluster: &dyn System, names: &[String], does: impl Fn(&Shim) -> Result<()>) -> Result<()> {
+    names.iter().filter_map(|name| cluster.shim(name)).try_for_each(does)
 }
 
 pub(super) fn all() -> Vec<Arc<dyn Fault>> {
     let mut all: Vec<Arc<dyn Fault>> = Vec::new();
-    for who in [Who::One, Who::Leader, Who::Majority, Who::All] {
-        all.push(Arc::new(Kill(who)));
-        all.push(Arc::new(Pause(who)));
+    for victims in [Victims::One, Victims::Leader, Victims::Majority, Victims::All] {
+        all.push(Arc::new(Kill(victims)));
+        all.push(Arc::new(Pause(victims)));
     }
     for of_all in [false, true] {
         all.push(Arc::new(PowerCut { of_all }));

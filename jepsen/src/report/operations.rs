@@ -1,4 +1,4 @@
-//! Operations as a report shows them, whatever they ask and answer.
+//! Untyped operations for reports.
 
 use crate::history::{History, Phase, Process};
 use serde_json::Value;
@@ -6,15 +6,15 @@ use std::collections::HashMap;
 
 /// How an operation ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum End {
+pub(super) enum Completion {
     Ok,
     Info,
     Fail,
-    /// It never did.
+    /// It never completed.
     Open,
 }
 
-impl End {
+impl Completion {
     pub(super) const ALL: [Self; 4] = [Self::Ok, Self::Info, Self::Fail, Self::Open];
 
     pub(super) fn name(self) -> &'static str {
@@ -33,17 +33,17 @@ pub(super) struct Operation<'a> {
     pub(super) client: u64,
     pub(super) node: Option<&'a str>,
     pub(super) f: &'a str,
-    pub(super) begun: u64,
+    pub(super) started: u64,
     pub(super) ended: Option<u64>,
-    pub(super) end: End,
+    pub(super) end: Completion,
     pub(super) index: usize,
     pub(super) returned: Option<usize>,
     pub(super) request: &'a Value,
-    pub(super) answer: Option<&'a Value>,
+    pub(super) response: Option<&'a Value>,
     pub(super) error: Option<&'a str>,
 }
 
-/// All operations of clients, by their invocations.
+/// All client operations, in invocation order.
 pub(super) fn operations(history: &History) -> Vec<Operation<'_>> {
     let mut operations: Vec<Operation<'_>> = Vec::new();
     let mut open: HashMap<(u64, &str), usize> = HashMap::new();
@@ -55,24 +55,24 @@ pub(super) fn operations(history: &History) -> Vec<Operation<'_>> {
                 client,
                 node: entry.node.as_deref(),
                 f: &entry.f,
-                begun: entry.time,
+                started: entry.time,
                 ended: None,
-                end: End::Open,
+                end: Completion::Open,
                 index: entry.index,
                 returned: None,
                 request: &entry.value,
-                answer: None,
+                response: None,
                 error: None,
             });
             continue;
         }
-        let Some(operation) = open.remove(&(client, entry.f.as_str())).and_then(|place| operations.get_mut(place)) else { continue };
+        let Some(operation) = open.remove(&(client, entry.f.as_str())).and_then(|position| operations.get_mut(position)) else { continue };
         (operation.ended, operation.returned) = (Some(entry.time), Some(entry.index));
-        (operation.answer, operation.error) = (Some(&entry.value).filter(|value| !value.is_null()), entry.error.as_deref());
+        (operation.response, operation.error) = (Some(&entry.value).filter(|value| !value.is_null()), entry.error.as_deref());
         operation.end = match entry.phase {
-            Phase::Ok => End::Ok,
-            Phase::Fail => End::Fail,
-            Phase::Info | Phase::Invoke => End::Info,
+            Phase::Ok => Completion::Ok,
+            Phase::Fail => Completion::Fail,
+            Phase::Info | Phase::Invoke => Completion::Info,
         };
     }
     operations

@@ -1,18 +1,18 @@
-//! The page of a run: one file that opens without a network.
+//! The HTML report of a run: one self-contained file.
 
-use super::operations::{End, operations};
+use super::operations::{Completion, operations};
 use super::plot::{self, shorten};
 use super::timeline::timeline;
 use super::{RunInfo, escape};
-use crate::check::available::faults;
+use crate::check::availability::faults;
 use crate::check::{Finding, Validity, Verdict};
 use crate::history::History;
 use std::fmt::Write;
 
-/// So many findings get a picture of what happened around them.
-const MAX_PICTURES: usize = 6;
-/// So many findings of one checker are told on the page; `results.json` has more.
-const MAX_TOLD: usize = 20;
+/// The most findings that get a timeline.
+const MAX_TIMELINES: usize = 6;
+/// The most findings listed per checker; `results.json` has more.
+const MAX_LISTED_FINDINGS: usize = 20;
 
 const STYLE: &str = "
 :root{color-scheme:light dark;--ink:#1d2430;--paper:#fff;--soft:#6b7484;--rule:#dfe3ea;--ok:#2f9e62;--info:#e08a00;--fail:#c9364b;--open:#7a5cc9;--fault:#c9364b}
@@ -31,7 +31,7 @@ svg{width:100%;height:auto;display:block;margin:.4rem 0}svg text{font-size:11px;
 .key span{display:inline-block;width:.7em;height:.7em;margin:0 .3em 0 .9em}.key .ok{background:var(--ok)}.key .info{background:var(--info)}.key .fail{background:var(--fail)}.key .open{background:var(--open)}
 ";
 
-/// What a page is about.
+/// The inputs of a report.
 pub(super) struct Run<'a> {
     pub(super) run: &'a RunInfo,
     pub(super) history: &'a History,
@@ -53,8 +53,8 @@ pub(super) fn page(of: &Run<'_>) -> String {
     _ = write!(page, "<h1>{}</h1><p>{}</p>", escape(&run.name), escape(line));
     head(&mut page, run, operations.len(), logs);
     results(&mut page, verdicts);
-    let key = End::ALL.map(|end| format!(r#"<span class="{0}"></span>{0}"#, end.name())).concat();
-    _ = write!(page, r#"<h2>Latency</h2><p class="key soft">an operation a dot, shaded while something is broken:{key}</p>"#);
+    let key = Completion::ALL.map(|end| format!(r#"<span class="{0}"></span>{0}"#, end.name())).concat();
+    _ = write!(page, r#"<h2>Latency</h2><p class="key soft">one dot per operation; faults are shaded:{key}</p>"#);
     page.push_str(&plot::latencies(&operations, &faults, last));
     page.push_str("<h2>Rate</h2>");
     page.push_str(&plot::rates(&operations, &faults, last));
@@ -62,7 +62,7 @@ pub(super) fn page(of: &Run<'_>) -> String {
     let wrong = verdicts.iter().filter(|verdict| verdict.valid == Validity::Invalid);
     for (verdict, finding) in wrong.flat_map(|verdict| verdict.findings.iter().take(2).map(move |finding| (verdict, finding))) {
         let around = finding.indexes.last().and_then(|index| history.entries.get(*index)).map_or(0, |entry| entry.time);
-        let picture = timeline(&operations, &faults, &finding.indexes, around).filter(|_| pictures < MAX_PICTURES);
+        let picture = timeline(&operations, &faults, &finding.indexes, around).filter(|_| pictures < MAX_TIMELINES);
         if let Some(picture) = picture {
             pictures += 1;
             _ = write!(
@@ -85,12 +85,12 @@ pub(super) fn page(of: &Run<'_>) -> String {
 fn head(page: &mut String, run: &RunInfo, operations: usize, logs: &[String]) {
     _ = write!(
         page,
-        "<p class=\"soft\">{} on {}, with {}; seed {}; begun {}; {:.0} s; {operations} operations</p><p>",
+        "<p class=\"soft\">{} on {}, with {}; seed {}; started {}; {:.0} s; {operations} operations</p><p>",
         escape(&run.workload),
         escape(&run.target),
         escape(&run.nemesis),
         run.seed,
-        when(run.started),
+        format_time(run.started),
         run.seconds
     );
     let files = ["results.json", "history.jsonl", "history.edn"].into_iter().chain(logs.iter().map(String::as_str));
@@ -100,20 +100,14 @@ fn head(page: &mut String, run: &RunInfo, operations: usize, logs: &[String]) {
     page.push_str("</p>");
 }
 
-/// Seconds of Unix as a date and a time of day. The days of the civil calendar, after Hinnant's `civil_from_days`.
-fn when(seconds: u64) -> String {
-    let (days, second) = (seconds / 86_400 + 719_468, seconds % 86_400);
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let of_year = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * of_year + 2) / 153;
-    let (day, month) = (of_year - (153 * month + 2) / 5 + 1, if month < 10 { month + 3 } else { month - 9 });
-    let year = year + era * 400 + u64::from(month <= 2);
-    format!("{year}-{month:02}-{day:02} {:02}:{:02}:{:02} UTC", second / 3600, second / 60 % 60, second % 60)
+/// Formats Unix seconds as a UTC date and time.
+fn format_time(seconds: u64) -> String {
+    let time = i64::try_from(seconds).ok().and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
+    time.unwrap_or_default().strftime("%F %T UTC").to_string()
 }
 
 fn results(page: &mut String, verdicts: &[Verdict]) {
-    page.push_str("<h2>Results</h2><table><tr><th>checker</th><th>result</th><th>what was looked at</th></tr>");
+    page.push_str("<h2>Results</h2><table><tr><th>checker</th><th>result</th><th>details</th></tr>");
     for verdict in verdicts {
         let class = verdict.valid.to_string();
         let class = class.split(' ').next().unwrap_or_default();
@@ -127,7 +121,7 @@ fn results(page: &mut String, verdicts: &[Verdict]) {
         );
         if !verdict.findings.is_empty() {
             page.push_str("<ul>");
-            for Finding { what, indexes } in verdict.findings.iter().take(MAX_TOLD) {
+            for Finding { what, indexes } in verdict.findings.iter().take(MAX_LISTED_FINDINGS) {
                 let indexes = shorten(&format!("{indexes:?}"), 60);
                 _ = write!(page, "<li>{} <code>{}</code></li>", escape(&shorten(what, 600)), escape(&indexes));
             }

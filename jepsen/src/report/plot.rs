@@ -1,8 +1,8 @@
-//! Pictures of a run, as SVG: how long operations took, how many there were, and when something was broken.
+//! SVG plots of latency and throughput, with faults shaded.
 
 use super::escape;
-use super::operations::{End, Operation};
-use crate::check::available::Interval;
+use super::operations::{Completion, Operation};
+use crate::check::availability::Interval;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Display, Write};
 
@@ -13,7 +13,7 @@ const RIGHT: f64 = 12.0;
 const TOP: f64 = 10.0;
 const BOTTOM: f64 = 26.0;
 
-/// Where things are in a picture: times go from left to right.
+/// The coordinates of a plot, with time on the x axis.
 pub(super) struct Frame {
     pub(super) from: f64,
     pub(super) until: f64,
@@ -36,7 +36,7 @@ impl Frame {
         self.height - BOTTOM - part.clamp(0.0, 1.0) * (self.height - TOP - BOTTOM)
     }
 
-    /// The picture: shades where something was broken, a scale of seconds, and what is in it.
+    /// Draws the fault shading, the time axis and `inside`.
     pub(super) fn draw(&self, faults: &[Interval], inside: impl Display) -> String {
         let mut svg = format!(r#"<svg viewBox="0 0 {WIDTH} {}" role="img">"#, self.height);
         let bottom = self.height - BOTTOM;
@@ -86,22 +86,22 @@ pub(super) fn shorten(text: &str, most: usize) -> String {
     if text.chars().count() <= most { text.to_owned() } else { text.chars().take(most).chain("…".chars()).collect() }
 }
 
-/// Seconds between two marks: about ten of them, of 1, 2 or 5 times a power of ten.
+/// The tick interval in seconds: 1, 2 or 5 times a power of ten, for about ten ticks.
 fn scale_step(span: f64) -> f64 {
     let rough = (span / 10.0).max(1e-6);
     let power = 10f64.powf(rough.log10().floor());
     [1.0, 2.0, 5.0, 10.0].into_iter().map(|factor| factor * power).find(|step| *step >= rough).unwrap_or(rough)
 }
 
-/// How long operations took, each a dot, on a scale of powers of ten. Dots that would lie on one another are one.
+/// A scatter plot of latencies on a log scale. Overlapping dots are merged.
 pub(super) fn latencies(operations: &[Operation<'_>], faults: &[Interval], until: f64) -> String {
     let frame = Frame::new(until);
     let (low, high) = (0.1f64, 100_000.0f64);
     let part = |milliseconds: f64| (milliseconds.max(low) / low).log10() / (high / low).log10();
-    let mut dots: BTreeMap<End, BTreeSet<(i64, i64)>> = BTreeMap::new();
+    let mut dots: BTreeMap<Completion, BTreeSet<(i64, i64)>> = BTreeMap::new();
     for operation in operations.iter().filter(|operation| operation.f != "watch") {
         let Some(ended) = operation.ended else { continue };
-        let (x, y) = (frame.x(seconds(operation.begun)), frame.y(part((ended - operation.begun) as f64 / 1e6)));
+        let (x, y) = (frame.x(seconds(operation.started)), frame.y(part((ended - operation.started) as f64 / 1e6)));
         dots.entry(operation.end).or_default().insert(((x * 2.0) as i64, (y * 2.0) as i64));
     }
     let mut inside = String::new();
@@ -123,11 +123,11 @@ pub(super) fn latencies(operations: &[Operation<'_>], faults: &[Interval], until
     frame.draw(faults, inside)
 }
 
-/// How many operations ended in each second, by how they ended.
+/// Completions per second, by outcome.
 pub(super) fn rates(operations: &[Operation<'_>], faults: &[Interval], until: f64) -> String {
     let frame = Frame::new(until);
     let buckets = (until.ceil() as usize).clamp(1, 100_000);
-    let mut counts: BTreeMap<End, Vec<usize>> = BTreeMap::new();
+    let mut counts: BTreeMap<Completion, Vec<usize>> = BTreeMap::new();
     for operation in operations.iter().filter(|operation| operation.f != "watch") {
         let Some(ended) = operation.ended else { continue };
         let bucket = (seconds(ended) as usize).min(buckets - 1);

@@ -1,5 +1,5 @@
 use super::*;
-use crate::check::{self, available};
+use crate::check::{self, availability};
 use crate::history::{Entry, Phase, Process};
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ fn history() -> History {
         }
         if n == 900 {
             note(at, Process::Nemesis, Phase::Info, "partition", json!({"end": {}}));
-            note(at, Process::Nemesis, Phase::Info, available::HEAL, json!({}));
+            note(at, Process::Nemesis, Phase::Info, availability::HEAL, json!({}));
         }
         let process = Process::Client(n % 5);
         note(at, process, Phase::Invoke, "id", json!({}));
@@ -28,7 +28,7 @@ fn history() -> History {
 }
 
 #[test]
-fn a_run_leaves_a_folder_that_can_be_read_again() {
+fn saved_run_can_be_read_back() {
     let folder = tempfile::tempdir().unwrap();
     let history = history();
     let run = RunInfo {
@@ -64,7 +64,7 @@ fn a_run_leaves_a_folder_that_can_be_read_again() {
 }
 
 #[test]
-fn a_run_of_nothing_leaves_a_folder_too() {
+fn empty_run_is_saved_too() {
     let folder = tempfile::tempdir().unwrap();
     let summary = write(folder.path(), &RunInfo::default(), &History::default(), &[]).unwrap();
     assert_eq!(summary.valid, Validity::NothingToCheck);

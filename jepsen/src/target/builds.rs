@@ -1,4 +1,4 @@
-//! Two builds of one program, between which members are upgraded and go back.
+//! The two builds that a rolling upgrade switches between.
 
 use anyhow::{Context, Result, bail};
 use std::fmt;
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Two builds.
 #[derive(Debug)]
 pub struct Builds {
-    /// What members begin with.
+    /// The build that members start with.
     pub first: PathBuf,
     /// What they are upgraded to.
     pub second: PathBuf,
@@ -18,7 +18,7 @@ pub struct Builds {
 }
 
 impl Builds {
-    /// The build that members begin with and another, which may be a copy of it.
+    /// `second` may be a copy of `first`, but not the same file.
     pub fn new(first: &Path, second: &Path) -> Result<Self> {
         let find = |path: &Path| path.canonicalize().with_context(|| format!("find {}", path.display()));
         let (first, second) = (find(first)?, find(second)?);
@@ -29,12 +29,12 @@ impl Builds {
         Ok(Self { first, second, same, one_way: AtomicBool::new(false) })
     }
 
-    /// Notes that the first build refuses what the second has written: nobody goes back any more.
-    pub fn refuse_the_way_back(&self) {
+    /// Stops further downgrades, because the first build rejected the second one's data.
+    pub fn disable_downgrade(&self) {
         self.one_way.store(true, Ordering::Relaxed);
     }
 
-    /// The build that all change to next, when this is what they run now.
+    /// The build to switch to next, given the builds that members run now.
     pub fn next(&self, running: &[PathBuf]) -> &Path {
         let upgraded = running.iter().all(|build| *build == self.second);
         if upgraded && !self.one_way.load(Ordering::Relaxed) { &self.first } else { &self.second }
@@ -48,7 +48,7 @@ impl fmt::Display for Builds {
     }
 }
 
-/// Whether two files hold the same.
+/// Whether two files have the same contents.
 fn same(first: &Path, second: &Path) -> std::io::Result<bool> {
     let open = |path: &Path| std::fs::File::open(path).map(BufReader::new);
     let (mut first, mut second) = (open(first)?, open(second)?);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_told_from_another_build() {
+    fn copy_is_distinguished_from_a_different_build() {
         let long = vec![7; 100_000];
         for (first, second, words) in [
             (&long[..], &long[..], "a copy of the same build at"),
@@ -96,14 +96,14 @@ mod tests {
     }
 
     #[test]
-    fn all_go_to_and_fro_until_the_way_back_is_refused() {
+    fn builds_alternate_until_a_downgrade_is_rejected() {
         let (_dir, builds) = builds(b"1", b"2");
         let builds = builds.unwrap();
         let (first, second) = (builds.first.clone(), builds.second.clone());
         assert_eq!(builds.next(&[first.clone(), first.clone()]), second);
         assert_eq!(builds.next(&[second.clone(), first.clone()]), second);
         assert_eq!(builds.next(&[second.clone(), second.clone()]), first);
-        builds.refuse_the_way_back();
+        builds.disable_downgrade();
         assert_eq!(builds.next(&[second.clone(), second.clone()]), second);
     }
 }

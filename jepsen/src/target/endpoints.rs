@@ -1,4 +1,4 @@
-//! Members that somebody else runs. They are asked like any others; nothing is done to their hosts.
+//! An existing cluster given with `--endpoints`. It gets requests but no faults.
 
 use super::{Client, Failure, System};
 use crate::kv::{Op, Range, Request, Result as Found, Txn};
@@ -9,26 +9,26 @@ use std::path::Path;
 use std::time::Duration;
 use tricorn_testbed::{Dialer, StateFile};
 
-/// What reports call them.
+/// The target's name in reports.
 pub const ENDPOINTS: &str = "endpoints";
-/// How long all of them may take to answer.
-const READY: Duration = Duration::from_secs(20);
-/// Every key there is.
+/// How long to wait for all members to be healthy.
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
+/// As both key and range end, selects every key.
 const ALL: &str = "\0";
 
-/// Members that somebody else runs.
+/// The members of an existing cluster.
 pub struct Endpoints {
     names: Vec<String>,
     addresses: Vec<SocketAddr>,
     dialer: Dialer,
-    /// Of no hosts.
+    /// An empty state file, since there are no hosts.
     file: StateFile,
 }
 
-/// The address of an endpoint as etcd's clients take it.
+/// Resolves an endpoint in etcdctl's syntax.
 fn address(endpoint: &str) -> Result<SocketAddr> {
     if endpoint.starts_with("https://") {
-        bail!("{endpoint} wants TLS, which these clients do not speak");
+        bail!("{endpoint} uses TLS, which this harness does not support");
     }
     let plain = endpoint.trim_start_matches("http://").trim_end_matches('/');
     let found = plain.to_socket_addrs().with_context(|| format!("find {endpoint}: endpoints are HOST:PORT"))?.next();
@@ -36,16 +36,17 @@ fn address(endpoint: &str) -> Result<SocketAddr> {
 }
 
 impl Endpoints {
-    /// Finds members that hold nothing: what clients see is judged as if nobody else had written.
+    /// Connects to the members. The store must be empty, because the checkers assume that the workload's keys have no other writer.
     pub async fn reach(dir: &Path, endpoints: &[String]) -> Result<Self> {
         let addresses = endpoints.iter().map(|endpoint| address(endpoint)).collect::<Result<_>>()?;
-        let group = Self { names: endpoints.to_vec(), addresses, dialer: Dialer::start(None)?, file: StateFile::new(dir)? };
-        group.ready(READY).await?;
+        let cluster = Self { names: endpoints.to_vec(), addresses, dialer: Dialer::start(None)?, file: StateFile::new(dir)? };
+        cluster.ready(READY_TIMEOUT).await?;
         let read = Request::Range(Range { key: ALL.into(), end: Some(ALL.into()), limit: 1, ..Default::default() });
-        match group.first()?.ask(&read).await.map_err(|failure| anyhow!("look whether there are keys: {failure}"))?.result {
-            Found::Range(found) if found.count == 0 => Ok(group),
-            Found::Range(found) => bail!("there are {} keys at {}: give a store that is empty", found.count, endpoints.join(", ")),
-            other => bail!("look whether there are keys: {other:?}"),
+        match cluster.first()?.execute(&read).await.map_err(|failure| anyhow!("failed to check that the store is empty: {failure}"))?.result
+        {
+            Found::Range(found) if found.count == 0 => Ok(cluster),
+            Found::Range(found) => bail!("there are {} keys at {}: the store must be empty", found.count, endpoints.join(", ")),
+            other => bail!("failed to check that the store is empty: unexpected response {}", crate::check::as_json(&other)),
         }
     }
 
@@ -73,26 +74,26 @@ impl System for Endpoints {
     }
 
     fn member(&self, name: &str) -> Option<Client> {
-        let place = self.names.iter().position(|known| known == name)?;
-        Some(Client::new(name, self.addresses[place], self.dialer.clone()))
+        let position = self.names.iter().position(|known| known == name)?;
+        Some(Client::new(name, self.addresses[position], self.dialer.clone()))
     }
 
     async fn leader(&self) -> Option<String> {
         None
     }
 
-    async fn answers(&self, name: &str) -> Result<(), Failure> {
+    async fn check_health(&self, name: &str) -> Result<(), Failure> {
         match self.member(name) {
             Some(client) => client.healthy().await,
-            None => Err(Failure::Not(format!("there is no {name}"))),
+            None => Err(Failure::Definite(format!("there is no {name}"))),
         }
     }
 
-    /// Leaves them as they were found.
+    /// Deletes all keys, leaving the store empty as it was found.
     async fn down(&self) -> Result<()> {
         let delete = Op::Delete { key: ALL.into(), end: Some(ALL.into()) };
         let request = Request::Txn(Txn { then: vec![delete], ..Default::default() });
-        self.first()?.ask(&request).await.map(drop).map_err(|failure| anyhow!("delete what the run has written: {failure}"))
+        self.first()?.execute(&request).await.map(drop).map_err(|failure| anyhow!("failed to delete the run's keys: {failure}"))
     }
 }
 
@@ -102,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_taken_as_etcds_clients_take_them() {
+    fn endpoints_are_parsed_as_by_etcdctl() {
         let here = SocketAddr::from(([127, 0, 0, 1], 2379));
         assert_eq!(address("127.0.0.1:2379").unwrap(), here);
         assert_eq!(address("http://127.0.0.1:2379/").unwrap(), here);

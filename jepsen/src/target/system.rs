@@ -1,6 +1,6 @@
-//! What nemeses break and runs look after, whatever it serves.
+//! The interface to the system under test, shared by all kinds of cluster.
 
-use super::{ApiGroup, Builds, Client, Failure, Group, Membership};
+use super::{ApiCluster, Builds, Client, EtcdCluster, Failure, Membership};
 use crate::shim::Shim;
 use anyhow::{Result, bail};
 use async_trait::async_trait;
@@ -8,22 +8,22 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tricorn_testbed::{Cut, StateFile};
 
-/// How long a member may take to end.
-const GRACE: Duration = Duration::from_secs(10);
+/// How long a graceful shutdown may take.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Between two questions whether a member answers.
-const POLL: Duration = Duration::from_millis(50);
+/// The interval between health checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Members on hosts of their own.
+/// A cluster under test.
 #[async_trait]
 pub trait System: Send + Sync {
     /// What reports call it.
     fn program(&self) -> &str;
 
-    /// The names of those who are members now, in order.
+    /// The names of the current members, sorted.
     fn names(&self) -> Vec<String>;
 
-    /// The names of all hosts: those of members, and those that wait to become one.
+    /// The names of all hosts, including spares.
     fn hosts(&self) -> Vec<String> {
         self.names()
     }
@@ -36,7 +36,7 @@ pub trait System: Send + Sync {
         self.file().dir().join("logs").join(name).join("server.log")
     }
 
-    /// The hand on a member's disk and clock, where there is one.
+    /// A member's disk and clock shim, if it has one.
     fn shim(&self, _name: &str) -> Option<&Shim> {
         None
     }
@@ -46,26 +46,26 @@ pub trait System: Send + Sync {
         None
     }
 
-    /// The member that leads, as most of those who answer say.
+    /// The leader according to most reachable members.
     async fn leader(&self) -> Option<String>;
 
-    /// Asks a member for something that must not be stale.
-    async fn answers(&self, name: &str) -> Result<(), Failure>;
+    /// Sends a linearizable read to a member.
+    async fn check_health(&self, name: &str) -> Result<(), Failure>;
 
-    /// Waits until every member answers, or one has ended by itself.
+    /// Waits until every member is healthy. Fails at once if one exits.
     async fn ready(&self, within: Duration) -> Result<()> {
         let deadline = Instant::now() + within;
         for name in self.names() {
-            while let Err(failure) = self.answers(&name).await {
+            while let Err(failure) = self.check_health(&name).await {
                 if self.hosts().contains(&name)
                     && let Some(exit) = self.file().read()?.host(&name)?.last_exit.clone()
                 {
-                    bail!("{name} has ended ({exit}): see {}", self.log(&name).display());
+                    bail!("{name} exited ({exit}): see {}", self.log(&name).display());
                 }
                 if Instant::now() > deadline {
-                    bail!("{name} does not answer after {within:?} ({failure}): see {}", self.log(&name).display());
+                    bail!("{name} is still unhealthy after {within:?} ({failure}): see {}", self.log(&name).display());
                 }
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
@@ -76,30 +76,30 @@ pub trait System: Send + Sync {
         None
     }
 
-    /// It, if it is members that speak etcd's API, on hosts of their own.
-    fn store(&self) -> Option<&Group> {
+    /// This cluster, if it serves the etcd API on testbed hosts.
+    fn store(&self) -> Option<&EtcdCluster> {
         None
     }
 
-    /// Its members as those who come and go, if it is on hosts of its own.
+    /// This cluster's membership, if it runs on testbed hosts.
     fn membership(&self) -> Option<&dyn Membership> {
         None
     }
 
-    /// It, if it is servers that speak the Kubernetes API.
-    fn api(&self) -> Option<&ApiGroup> {
+    /// This cluster, if it serves the Kubernetes API.
+    fn api(&self) -> Option<&ApiCluster> {
         None
     }
 
-    /// Ends every member in good order; the hosts go when this is dropped.
+    /// Stops every member gracefully. The hosts are removed on drop.
     async fn down(&self) -> Result<()> {
         let hosts = self.hosts();
-        let stops = hosts.iter().map(|name| tricorn_testbed::stop(self.file(), name, GRACE));
+        let stops = hosts.iter().map(|name| tricorn_testbed::stop(self.file(), name, SHUTDOWN_TIMEOUT));
         futures::future::try_join_all(stops).await?;
         Ok(())
     }
 
-    /// Takes members away at once: nothing is told to anybody.
+    /// Kills members with SIGKILL.
     async fn kill(&self, names: &[String]) -> Result<()> {
         for name in names {
             tricorn_testbed::kill(self.file(), name).await?;
@@ -115,7 +115,7 @@ pub trait System: Send + Sync {
         Ok(())
     }
 
-    /// Makes `cuts` the only ones there are.
+    /// Replaces the set of cut links.
     async fn partition(&self, cuts: Vec<Cut>) -> Result<()> {
         Ok(tricorn_testbed::partition(self.file(), cuts).await?)
     }

@@ -1,7 +1,7 @@
-//! Server-side apply by several owners to the same objects: each owns a field of its own, and nobody's is lost.
+//! Server-side apply workload: several field managers each apply their own field to the same objects.
 
-use super::{Actor, Needs, Workload};
-use crate::check::apply::{APPLIED, APPLY, Applied, Apply as Request, Look};
+use super::{RequiredApi, Worker, Workload};
+use crate::check::kubernetes::apply::{APPLIED, APPLY, Applied, Apply as Request, ReadRequest};
 use crate::history::Process;
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -13,7 +13,7 @@ const OBJECTS: u32 = 3;
 
 static NEXT: AtomicI64 = AtomicI64::new(1);
 
-/// See above.
+/// The `apply` workload.
 pub struct Apply;
 
 fn owned(name: &str, manager: &str, value: i64) -> ConfigMap {
@@ -23,9 +23,9 @@ fn owned(name: &str, manager: &str, value: i64) -> ConfigMap {
     object
 }
 
-async fn look(actor: &mut Actor, name: &str) {
-    let request = Look { name: name.to_owned() };
-    let looked = actor.noted_api(APPLIED, &request, async |api| {
+async fn read(worker: &mut Worker, name: &str) {
+    let request = ReadRequest { name: name.to_owned() };
+    let looked = worker.perform_api(APPLIED, &request, async |api| {
         let data = api.get(name).await?.and_then(|object| object.data).unwrap_or_default();
         let values = data.into_iter().filter_map(|(manager, value)| Some((manager, value.parse().ok()?))).collect();
         Ok(Applied { values })
@@ -39,28 +39,28 @@ impl Workload for Apply {
         "apply"
     }
 
-    fn needs(&self) -> Needs {
-        Needs::Api
+    fn needs(&self) -> RequiredApi {
+        RequiredApi::Api
     }
 
-    async fn step(&self, actor: &mut Actor) {
-        let name = format!("a{}", actor.rng.random_range(0..OBJECTS));
-        if actor.rng.random_bool(0.4) {
-            return look(actor, &name).await;
+    async fn step(&self, worker: &mut Worker) {
+        let name = format!("a{}", worker.rng.random_range(0..OBJECTS));
+        if worker.rng.random_bool(0.4) {
+            return read(worker, &name).await;
         }
-        // A process that does not know whether it wrote is another one afterwards, and another owner.
-        let manager = match actor.process() {
+        // After an indeterminate apply the process number changes, and with it the field manager.
+        let manager = match worker.process() {
             Process::Client(number) => format!("m{number}"),
             Process::Nemesis => return,
         };
         let request = Request { name: name.clone(), manager: manager.clone(), value: NEXT.fetch_add(1, Ordering::Relaxed) };
         let object = owned(&name, &manager, request.value);
-        actor.noted_api(APPLY, &request, async |api| api.apply(&name, &manager, &object).await.map(|_| ())).await;
+        worker.perform_api(APPLY, &request, async |api| api.apply(&name, &manager, &object).await.map(|_| ())).await;
     }
 
-    async fn finish(&self, actor: &mut Actor) {
+    async fn finish(&self, worker: &mut Worker) {
         for number in 0..OBJECTS {
-            look(actor, &format!("a{number}")).await;
+            read(worker, &format!("a{number}")).await;
         }
     }
 }

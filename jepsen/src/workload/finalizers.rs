@@ -1,7 +1,7 @@
-//! Objects with finalizers: made, deleted, and let go one finalizer after the other, by processes that look first.
+//! Finalizer workload: processes read an object, then create it, delete it or remove one finalizer.
 
-use super::{Actor, Needs, Workload};
-use crate::check::finalizers::{END, End, LOOK, Look, MAKE, Named, UNFINISH, Unfinish};
+use super::{RequiredApi, Worker, Workload};
+use crate::check::kubernetes::finalizers::{CREATE, DELETE, DeleteRequest, GET, Named, ObjectState, REMOVE_FINALIZER, RemoveFinalizer};
 use crate::target::{ApiClient, Failure, version, within};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -13,12 +13,12 @@ use serde_json::json;
 const OBJECTS: u32 = 5;
 const FINALIZERS: [&str; 2] = ["jepsen.test/first", "jepsen.test/second"];
 
-/// See above.
+/// The `finalizers` workload.
 pub struct Finalizers;
 
-fn look_of(object: &ConfigMap) -> Look {
+fn state_of(object: &ConfigMap) -> ObjectState {
     let meta = &object.metadata;
-    Look {
+    ObjectState {
         uid: meta.uid.clone().unwrap_or_default(),
         version: version(object),
         finalizers: meta.finalizers.iter().flatten().cloned().collect(),
@@ -26,26 +26,26 @@ fn look_of(object: &ConfigMap) -> Look {
     }
 }
 
-async fn look(actor: &mut Actor, name: &str) -> Option<(Look, Option<ConfigMap>)> {
+async fn get(worker: &mut Worker, name: &str) -> Option<(ObjectState, Option<ConfigMap>)> {
     let request = Named { name: name.to_owned() };
     let mut object = None;
-    let found = actor.noted_api(LOOK, &request, async |api| {
+    let found = worker.perform_api(GET, &request, async |api| {
         object = api.get(name).await?;
-        Ok(object.as_ref().map(look_of).unwrap_or_default())
+        Ok(object.as_ref().map(state_of).unwrap_or_default())
     });
     let found = found.await?;
     Some((found, object))
 }
 
-async fn make(actor: &mut Actor, name: &str) {
+async fn create(worker: &mut Worker, name: &str) {
     let mut object = ConfigMap::default();
     object.metadata.name = Some(name.to_owned());
     object.metadata.finalizers = Some(FINALIZERS.map(str::to_owned).to_vec());
-    let made = async |api: &ApiClient| api.create(&object).await.map(|made| look_of(&made));
-    actor.noted_api(MAKE, &Named { name: name.to_owned() }, made).await;
+    let made = async |api: &ApiClient| api.create(&object).await.map(|made| state_of(&made));
+    worker.perform_api(CREATE, &Named { name: name.to_owned() }, made).await;
 }
 
-/// Deletes the life that was seen, and no other.
+/// Deletes an object with a UID precondition.
 async fn end(api: &ApiClient, name: &str, uid: &str) -> Result<serde_json::Value, Failure> {
     let only = Preconditions { uid: Some(uid.to_owned()), resource_version: None };
     within(api.objects.delete(name, &DeleteParams { preconditions: Some(only), ..Default::default() })).await.map(|_| json!({}))
@@ -57,36 +57,36 @@ impl Workload for Finalizers {
         "finalizers"
     }
 
-    fn needs(&self) -> Needs {
-        Needs::Api
+    fn needs(&self) -> RequiredApi {
+        RequiredApi::Api
     }
 
-    async fn step(&self, actor: &mut Actor) {
-        let name = format!("f{}", actor.rng.random_range(0..OBJECTS));
-        let Some((found, object)) = look(actor, &name).await else { return };
-        let Some(mut object) = object else { return make(actor, &name).await };
+    async fn step(&self, worker: &mut Worker) {
+        let name = format!("f{}", worker.rng.random_range(0..OBJECTS));
+        let Some((found, object)) = get(worker, &name).await else { return };
+        let Some(mut object) = object else { return create(worker, &name).await };
         let uid = found.uid;
-        let finalizer = found.finalizers.iter().choose(&mut actor.rng).cloned();
-        match (actor.rng.random_range(0..10), finalizer) {
+        let finalizer = found.finalizers.iter().choose(&mut worker.rng).cloned();
+        match (worker.rng.random_range(0..10), finalizer) {
             // Some are deleted before their finalizers go, some after that, and some twice.
             (0..4, _) => {
-                let request = End { name: name.clone(), uid: uid.clone() };
-                actor.noted_api(END, &request, async |api| end(api, &name, &uid).await).await;
+                let request = DeleteRequest { name: name.clone(), uid: uid.clone() };
+                worker.perform_api(DELETE, &request, async |api| end(api, &name, &uid).await).await;
             }
             (4..8, Some(finalizer)) => {
-                let request = Unfinish { name: name.clone(), uid, finalizer };
+                let request = RemoveFinalizer { name: name.clone(), uid, finalizer };
                 if let Some(finalizers) = &mut object.metadata.finalizers {
                     finalizers.retain(|other| *other != request.finalizer);
                 }
-                actor.noted_api(UNFINISH, &request, async |api| api.replace(&name, &object).await.map(|_| json!({}))).await;
+                worker.perform_api(REMOVE_FINALIZER, &request, async |api| api.replace(&name, &object).await.map(|_| json!({}))).await;
             }
             _ => {}
         }
     }
 
-    async fn finish(&self, actor: &mut Actor) {
+    async fn finish(&self, worker: &mut Worker) {
         for number in 0..OBJECTS {
-            look(actor, &format!("f{number}")).await;
+            get(worker, &format!("f{number}")).await;
         }
     }
 }

@@ -1,33 +1,33 @@
-//! Unique ids from one counter: read it, and take the next number if nobody else has.
+//! Unique-id workload: allocates ids from one counter with compare-and-swap.
 
-use super::{Actor, Workload, strange};
-use crate::check::ids::{ID, Made};
+use super::{Worker, Workload, unexpected_response};
+use crate::check::ids::{Allocated, ID};
 use crate::kv;
 use crate::target::{Client, Failure};
 use async_trait::async_trait;
 
 const COUNTER: &str = "ids/counter";
-const TRIES: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
-/// See above.
+/// The `ids` workload.
 pub struct Ids;
 
-async fn take(client: &Client) -> Result<Made, Failure> {
-    for _ in 0..TRIES {
+async fn take(client: &Client) -> Result<Allocated, Failure> {
+    for _ in 0..MAX_ATTEMPTS {
         let asked = kv::Request::Range(kv::Range { key: COUNTER.into(), ..Default::default() });
-        let answer = client.ask(&asked).await.map_err(|failure| Failure::Not(failure.to_string()))?;
-        let kv::Result::Range(found) = answer.result else { return Err(strange(&answer)) };
+        let response = client.execute(&asked).await.map_err(|failure| Failure::Definite(failure.to_string()))?;
+        let kv::Result::Range(found) = response.result else { return Err(unexpected_response(&response)) };
         let (revision, last) = found.kvs.first().map_or((0, Ok(0)), |kv| (kv.mod_revision, kv.value.parse::<i64>()));
-        let next = last.map_err(|error| strange(&error))? + 1;
+        let next = last.map_err(|error| unexpected_response(&error))? + 1;
         let put = kv::Op::Put { key: COUNTER.into(), value: next.to_string(), lease: 0 };
         let compares = vec![kv::Compare::ModRevision(COUNTER.into(), revision)];
-        match client.ask(&kv::Request::Txn(kv::Txn { compares, then: vec![put], ..Default::default() })).await?.result {
-            kv::Result::Txn { succeeded: true, .. } => return Ok(Made { id: next.into() }),
+        match client.execute(&kv::Request::Txn(kv::Txn { compares, then: vec![put], ..Default::default() })).await?.result {
+            kv::Result::Txn { succeeded: true, .. } => return Ok(Allocated { id: next.into() }),
             kv::Result::Txn { succeeded: false, .. } => {}
-            result => return Err(strange(&result)),
+            result => return Err(unexpected_response(&result)),
         }
     }
-    Err(Failure::Not("others were faster".into()))
+    Err(Failure::Definite("concurrent writers won every attempt".into()))
 }
 
 #[async_trait]
@@ -36,7 +36,7 @@ impl Workload for Ids {
         "ids"
     }
 
-    async fn step(&self, actor: &mut Actor) {
-        actor.noted(ID, &(), async |client| take(client).await).await;
+    async fn step(&self, worker: &mut Worker) {
+        worker.perform(ID, &(), async |client| take(client).await).await;
     }
 }

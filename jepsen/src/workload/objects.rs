@@ -1,9 +1,8 @@
-//! Objects of the Kubernetes API: made, changed if they are still what they were, deleted; and an informer on each server that lists, then
-//! watches, and must end with what the store holds.
+//! Object workload: creates, conditionally updates and deletes ConfigMaps. An informer on each server must end equal to the store.
 
-use super::{Actor, Needs, Workload};
-use crate::check::informer::{Cache, INFORMER, Informer, TRUTH, Truth};
-use crate::check::object::{CREATE, Create, DELETE, Delete, Found, GET, UPDATE, Update, Written};
+use super::{RequiredApi, Worker, Workload};
+use crate::check::kubernetes::informer::{Cache, FINAL_LIST, FinalList, INFORMER, Informer};
+use crate::check::kubernetes::object::{CREATE, Create, DELETE, Delete, Found, GET, UPDATE, Update, Written};
 use crate::history::{Process, Recorder};
 use crate::target::{System, version};
 use async_trait::async_trait;
@@ -20,15 +19,15 @@ use tokio_util::sync::CancellationToken;
 const OBJECTS: u32 = 6;
 const VALUE: &str = "value";
 const RESOURCE: &str = "configmaps";
-/// Informers are processes of their own, far from the numbers of the others.
-const FIRST: u64 = 1_000_000;
-/// In the end an informer is given so long to hear of what it still has to hear of.
-const LAST: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(100);
+/// The first process number for informers, far above those of clients.
+const FIRST_PROCESS: u64 = 1_000_000;
+/// How long an informer gets to catch up at the end.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 static NEXT: AtomicI64 = AtomicI64::new(1);
 
-/// See above.
+/// The `objects` workload.
 pub struct Objects;
 
 fn object(name: &str, value: i64, resource_version: Option<i64>) -> ConfigMap {
@@ -39,9 +38,9 @@ fn object(name: &str, value: i64, resource_version: Option<i64>) -> ConfigMap {
     object
 }
 
-async fn get(actor: &mut Actor, name: &str) -> Option<Found> {
+async fn get(worker: &mut Worker, name: &str) -> Option<Found> {
     let request = Delete { name: name.to_owned() };
-    let found = actor.noted_api(GET, &request, async |api| {
+    let found = worker.perform_api(GET, &request, async |api| {
         let found = api.get(name).await?;
         let value = |object: &ConfigMap| object.data.as_ref().and_then(|data| data.get(VALUE)?.parse().ok()).unwrap_or(0);
         Ok(found.map_or(Found::default(), |object| Found { resource_version: version(&object), value: value(&object) }))
@@ -51,14 +50,14 @@ async fn get(actor: &mut Actor, name: &str) -> Option<Found> {
 
 async fn inform(system: &dyn System, recorder: &Recorder, number: usize, stop: CancellationToken) {
     let node = system.names()[number].clone();
-    let Some(group) = system.api() else { return };
-    let Ok(client) = group.client(&node).await else { return };
+    let Some(cluster) = system.api() else { return };
+    let Ok(client) = cluster.client(&node).await else { return };
     let mut cache = Cache::default();
     let (mut listing, mut has_listed) = (BTreeMap::new(), true);
     let mut events = watcher::watcher(client.objects.clone(), watcher::Config::default()).boxed();
     let leave = async {
         stop.cancelled().await;
-        tokio::time::sleep(LAST).await;
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
     };
     tokio::pin!(leave);
     loop {
@@ -91,12 +90,12 @@ async fn inform(system: &dyn System, recorder: &Recorder, number: usize, stop: C
             }
             Some(Ok(Event::InitDone)) => (cache.objects, has_listed) = (std::mem::take(&mut listing), true),
             // The watcher tries again by itself; its server may be down.
-            Some(Err(_)) => tokio::time::sleep(PAUSE).await,
+            Some(Err(_)) => tokio::time::sleep(RETRY_DELAY).await,
             None => break,
         }
     }
     let request = Informer { informer: format!("{node}-{RESOURCE}"), resource: RESOURCE.into() };
-    recorder.invoke(Process::Client(FIRST + number as u64), Some(&node), INFORMER, &request).ok(&cache);
+    recorder.invoke(Process::Client(FIRST_PROCESS + number as u64), Some(&node), INFORMER, &request).ok(&cache);
 }
 
 #[async_trait]
@@ -105,45 +104,45 @@ impl Workload for Objects {
         "objects"
     }
 
-    fn needs(&self) -> Needs {
-        Needs::Api
+    fn needs(&self) -> RequiredApi {
+        RequiredApi::Api
     }
 
-    async fn step(&self, actor: &mut Actor) {
-        let name = format!("o{}", actor.rng.random_range(0..OBJECTS));
-        let Some(found) = get(actor, &name).await else { return };
+    async fn step(&self, worker: &mut Worker) {
+        let name = format!("o{}", worker.rng.random_range(0..OBJECTS));
+        let Some(found) = get(worker, &name).await else { return };
         let value = NEXT.fetch_add(1, Ordering::Relaxed);
         if found.resource_version == 0 {
-            let request = Create { name: name.clone(), by: format!("{}", actor.number) };
+            let request = Create { name: name.clone(), by: format!("{}", worker.number) };
             let made = async |api: &crate::target::ApiClient| {
                 let made = api.create(&object(&name, value, None)).await?;
                 Ok(Written { resource_version: version(&made) })
             };
-            actor.noted_api(CREATE, &request, made).await;
-        } else if actor.rng.random_bool(0.15) {
-            actor.noted_api(DELETE, &Delete { name: name.clone() }, async |api| api.delete(&name).await).await;
+            worker.perform_api(CREATE, &request, made).await;
+        } else if worker.rng.random_bool(0.15) {
+            worker.perform_api(DELETE, &Delete { name: name.clone() }, async |api| api.delete(&name).await).await;
         } else {
             let request = Update { name: name.clone(), resource_version: found.resource_version, value };
             let changed = async |api: &crate::target::ApiClient| {
                 let changed = api.replace(&name, &object(&name, value, Some(found.resource_version))).await?;
                 Ok(Written { resource_version: version(&changed) })
             };
-            actor.noted_api(UPDATE, &request, changed).await;
+            worker.perform_api(UPDATE, &request, changed).await;
         }
     }
 
-    async fn beside(&self, system: Arc<dyn System>, recorder: Recorder, stop: CancellationToken) {
+    async fn background(&self, system: Arc<dyn System>, recorder: Recorder, stop: CancellationToken) {
         let informers = (0..system.names().len()).map(|number| inform(system.as_ref(), &recorder, number, stop.clone()));
         futures::future::join_all(informers).await;
     }
 
-    async fn finish(&self, actor: &mut Actor) {
-        let request = Truth { resource: RESOURCE.into() };
-        let truth = actor.noted_api(TRUTH, &request, async |api| {
+    async fn finish(&self, worker: &mut Worker) {
+        let request = FinalList { resource: RESOURCE.into() };
+        let final_list = worker.perform_api(FINAL_LIST, &request, async |api| {
             let (revision, items) = api.list().await?;
             let objects = items.iter().map(|object| (object.metadata.name.clone().unwrap_or_default(), version(object))).collect();
             Ok(Cache { revision, objects, ..Cache::default() })
         });
-        truth.await;
+        final_list.await;
     }
 }

@@ -1,8 +1,8 @@
-//! A database that fills up: large values until members say that there is no room, and one process that makes room again as a person
-//! would: delete, compact, defragment each member, turn the alarm off.
+//! Backend quota workload: writes large values until the NOSPACE alarm. One process then recovers as an operator would: delete, compact,
+//! defragment each member, disarm.
 
-use super::{Actor, Workload};
-use crate::check::quota::{ALARM, Alarm, CLEAR, Clear, DISARM, Done, FILL, Fill, KEPT, Kept};
+use super::{Worker, Workload};
+use crate::check::quota::{ALARM, Alarm, CLEAR, Clear, DISARM, Done, FILL, Fill, LIST_KEYS, StoredKeys};
 use crate::kv;
 use crate::target::{Client, Failure, System};
 use async_trait::async_trait;
@@ -19,25 +19,25 @@ use tricorn_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
 const QUOTA_BYTES: u64 = 24 << 20;
 const VALUE_BYTES: usize = 64 << 10;
-const ANSWER: Duration = Duration::from_secs(5);
-/// How long the others see that there is no room before some is made.
-const FULL: Duration = Duration::from_millis(1500);
-const LOOK: Duration = Duration::from_millis(300);
-/// So many of the latest keys stay when room is made.
-const STAY: u64 = 20;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the alarm stays active before the recovery starts.
+const ALARM_DURATION: Duration = Duration::from_millis(1500);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// The number of recent keys that a recovery keeps.
+const RETAINED_KEYS: u64 = 20;
 
 static NEXT: AtomicU64 = AtomicU64::new(1);
-/// The highest key that is known to be written. Those that are refused have numbers, too.
+/// The highest acknowledged key. Rejected writes use up numbers too.
 static WRITTEN: AtomicU64 = AtomicU64::new(0);
 
-/// See above.
+/// The `quota` workload.
 pub struct Quota;
 
 fn key(number: u64) -> String {
     format!("q/{number:010}")
 }
 
-/// One that cannot be compressed: members count the room that it takes.
+/// An incompressible value, because the quota counts bytes on disk.
 fn value(number: u64) -> String {
     Alphanumeric.sample_string(&mut StdRng::seed_from_u64(number), VALUE_BYTES)
 }
@@ -45,19 +45,19 @@ fn value(number: u64) -> String {
 async fn fill(client: &Client, number: u64) -> Result<Done, Failure> {
     let channel = client.channel().await?;
     let request = pb::PutRequest { key: key(number).into(), value: value(number).into(), ..Default::default() };
-    let reply = client.call(ANSWER, KvClient::new(channel).put(request)).await?;
+    let reply = client.call(REQUEST_TIMEOUT, KvClient::new(channel).put(request)).await?;
     Ok(Done { revision: reply.header.map_or(0, |header| header.revision) })
 }
 
 async fn alarm(client: &Client, request: pb::AlarmRequest) -> Result<Vec<pb::AlarmMember>, Failure> {
     let channel = client.channel().await?;
-    Ok(client.call(ANSWER, MaintenanceClient::new(channel).alarm(request)).await?.alarms)
+    Ok(client.call(REQUEST_TIMEOUT, MaintenanceClient::new(channel).alarm(request)).await?.alarms)
 }
 
 async fn clear(client: &Client, below: u64) -> Result<Done, Failure> {
     let channel = client.channel().await?;
     let request = pb::DeleteRangeRequest { key: key(0).into(), range_end: key(below).into(), ..Default::default() };
-    let reply = client.call(ANSWER, KvClient::new(channel).delete_range(request)).await?;
+    let reply = client.call(REQUEST_TIMEOUT, KvClient::new(channel).delete_range(request)).await?;
     Ok(Done { revision: reply.header.map_or(0, |header| header.revision) })
 }
 
@@ -69,44 +69,47 @@ async fn disarm(client: &Client) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn kept(client: &Client) -> Result<Kept, Failure> {
+async fn stored_keys(client: &Client) -> Result<StoredKeys, Failure> {
     let channel = client.channel().await?;
     let request = pb::RangeRequest { key: "q/".into(), range_end: "q0".into(), keys_only: true, ..Default::default() };
-    let found = client.call(ANSWER, KvClient::new(channel).range(request)).await.map_err(|failure| Failure::Not(failure.to_string()))?;
+    let found = client
+        .call(REQUEST_TIMEOUT, KvClient::new(channel).range(request))
+        .await
+        .map_err(|failure| Failure::Definite(failure.to_string()))?;
     let number = |kv: &tricorn_proto::mvccpb::KeyValue| String::from_utf8_lossy(&kv.key).strip_prefix("q/")?.parse().ok();
-    Ok(Kept { keys: found.kvs.iter().filter_map(number).collect() })
+    Ok(StoredKeys { keys: found.kvs.iter().filter_map(number).collect() })
 }
 
-/// Makes room, if the alarm is on.
-async fn cure(actor: &mut Actor) {
+/// Frees space and disarms the alarm, if it is active.
+async fn recover(worker: &mut Worker) {
     let look = async |client: &Client| {
         let alarms = alarm(client, pb::AlarmRequest::default()).await?;
         Ok(Alarm { on: alarms.iter().any(|alarm| alarm.alarm() == pb::AlarmType::Nospace) })
     };
-    let Some(Alarm { on: true }) = actor.noted(ALARM, &json!({}), look).await else {
-        return tokio::time::sleep(LOOK).await;
+    let Some(Alarm { on: true }) = worker.perform(ALARM, &json!({}), look).await else {
+        return tokio::time::sleep(POLL_INTERVAL).await;
     };
-    tokio::time::sleep(FULL).await;
-    look_at_keys(actor).await;
-    let below = WRITTEN.load(Ordering::Relaxed).saturating_sub(STAY).max(1);
-    let Some(done) = actor.noted(CLEAR, &Clear { below }, async |client| clear(client, below).await).await else { return };
-    let Some(group) = actor.system.store() else { return };
-    let (mut revision, mut tidied) = (done.revision, true);
-    for name in group.names() {
-        let client = group.client(&name);
+    tokio::time::sleep(ALARM_DURATION).await;
+    list_keys(worker).await;
+    let below = WRITTEN.load(Ordering::Relaxed).saturating_sub(RETAINED_KEYS).max(1);
+    let Some(done) = worker.perform(CLEAR, &Clear { below }, async |client| clear(client, below).await).await else { return };
+    let Some(cluster) = worker.system.store() else { return };
+    let (mut revision, mut freed) = (done.revision, true);
+    for name in cluster.names() {
+        let client = cluster.client(&name);
         if revision > 0 {
-            // Once is enough; whoever is off now will have it in its log.
-            let compacted = client.ask(&kv::Request::Compact { revision }).await;
+            // One compaction is enough: a stopped member gets it from the Raft log.
+            let compacted = client.execute(&kv::Request::Compact { revision }).await;
             revision = if compacted.is_ok() { 0 } else { revision };
         }
-        tidied &= client.ask(&kv::Request::Defragment).await.is_ok() && revision == 0;
+        freed &= client.execute(&kv::Request::Defragment).await.is_ok() && revision == 0;
     }
-    actor.noted(DISARM, &json!({ "tidied": tidied }), async |client| disarm(client).await.map(|()| json!({}))).await;
-    look_at_keys(actor).await;
+    worker.perform(DISARM, &json!({ "tidied": freed }), async |client| disarm(client).await.map(|()| json!({}))).await;
+    list_keys(worker).await;
 }
 
-async fn look_at_keys(actor: &mut Actor) {
-    actor.noted(KEPT, &json!({}), async |client| kept(client).await).await;
+async fn list_keys(worker: &mut Worker) {
+    worker.perform(LIST_KEYS, &json!({}), async |client| stored_keys(client).await).await;
 }
 
 #[async_trait]
@@ -119,21 +122,21 @@ impl Workload for Quota {
         vec![format!("--quota-backend-bytes={QUOTA_BYTES}")]
     }
 
-    async fn step(&self, actor: &mut Actor) {
-        if actor.number == 0 {
-            return cure(actor).await;
+    async fn step(&self, worker: &mut Worker) {
+        if worker.number == 0 {
+            return recover(worker).await;
         }
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        if actor.noted(FILL, &Fill { key: number }, async |client| fill(client, number).await).await.is_some() {
+        if worker.perform(FILL, &Fill { key: number }, async |client| fill(client, number).await).await.is_some() {
             WRITTEN.fetch_max(number, Ordering::Relaxed);
         }
-        tokio::time::sleep(Duration::from_millis(actor.rng.random_range(0..60))).await;
+        tokio::time::sleep(Duration::from_millis(worker.rng.random_range(0..60))).await;
     }
 
-    async fn finish(&self, actor: &mut Actor) {
-        for node in actor.system.names() {
-            actor.turn_to(&node);
-            look_at_keys(actor).await;
+    async fn finish(&self, worker: &mut Worker) {
+        for node in worker.system.names() {
+            worker.switch_to(&node);
+            list_keys(worker).await;
         }
     }
 }

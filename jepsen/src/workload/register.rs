@@ -1,7 +1,7 @@
-//! Registers that are read, written, and compared and swapped.
+//! Register workload: reads, writes and compare-and-swap.
 
-use super::{Actor, Workload, strange};
-use crate::check::register::{Answer, REGISTER, Request};
+use super::{Worker, Workload, unexpected_response};
+use crate::check::register::{REGISTER, Request, Response};
 use crate::kv;
 use crate::target::{Client, Failure};
 use async_trait::async_trait;
@@ -10,14 +10,14 @@ use rand::RngExt;
 const KEYS: u32 = 6;
 const VALUES: i64 = 5;
 
-/// See above.
+/// The `register` workload.
 pub struct Registers;
 
 fn stored(key: &str) -> String {
     format!("r/{key}")
 }
 
-async fn ask(client: &Client, request: &Request) -> Result<Answer, Failure> {
+async fn execute(client: &Client, request: &Request) -> Result<Response, Failure> {
     let put = |key: &str, value: i64| kv::Op::Put { key: stored(key), value: value.to_string(), lease: 0 };
     let asked = match request {
         Request::Read(key) => kv::Request::Range(kv::Range { key: stored(key), ..Default::default() }),
@@ -28,14 +28,14 @@ async fn ask(client: &Client, request: &Request) -> Result<Answer, Failure> {
             ..Default::default()
         }),
     };
-    match (request, client.ask(&asked).await?.result) {
+    match (request, client.execute(&asked).await?.result) {
         (Request::Read(_), kv::Result::Range(found)) => {
-            let value = found.kvs.first().map(|kv| kv.value.parse().map_err(|_| strange(kv))).transpose()?;
-            Ok(Answer { value, ..Default::default() })
+            let value = found.kvs.first().map(|kv| kv.value.parse().map_err(|_| unexpected_response(kv))).transpose()?;
+            Ok(Response { value, ..Default::default() })
         }
-        (Request::Write(..), kv::Result::Txn { succeeded: true, .. }) => Ok(Answer::default()),
-        (Request::Cas(..), kv::Result::Txn { succeeded, .. }) => Ok(Answer { swapped: Some(succeeded), ..Default::default() }),
-        (_, result) => Err(strange(&result)),
+        (Request::Write(..), kv::Result::Txn { succeeded: true, .. }) => Ok(Response::default()),
+        (Request::Cas(..), kv::Result::Txn { succeeded, .. }) => Ok(Response { swapped: Some(succeeded), ..Default::default() }),
+        (_, result) => Err(unexpected_response(&result)),
     }
 }
 
@@ -45,15 +45,15 @@ impl Workload for Registers {
         "register"
     }
 
-    async fn step(&self, actor: &mut Actor) {
-        let key = format!("{}", actor.rng.random_range(0..KEYS));
-        let mut value = || actor.rng.random_range(0..VALUES);
+    async fn step(&self, worker: &mut Worker) {
+        let key = format!("{}", worker.rng.random_range(0..KEYS));
+        let mut value = || worker.rng.random_range(0..VALUES);
         let (old, new) = (value(), value());
-        let request = match actor.rng.random_range(0..3) {
+        let request = match worker.rng.random_range(0..3) {
             0 => Request::Read(key),
             1 => Request::Write(key, new),
             _ => Request::Cas(key, old, new),
         };
-        actor.noted(REGISTER, &request, async |client| ask(client, &request).await).await;
+        worker.perform(REGISTER, &request, async |client| execute(client, &request).await).await;
     }
 }

@@ -1,9 +1,11 @@
-//! A namespace with places for a few objects: everybody makes them, deletes them and tries again, through any server, and now and then somebody
-//! changes how many places there are.
+//! ResourceQuota workload: processes create and delete ConfigMaps through any server under a small quota, whose limit changes from time to
+//! time.
 
-use super::{Actor, Needs, Workload};
-use crate::check::resource_quota::{At, CLAIM, Change, Claim, EXCEEDED, PLACES, Places, Round, STORY, Story, THERE, There, USAGE, Usage};
-use crate::target::{ApiClient, Failure, of_read, version, within};
+use super::{RequiredApi, Worker, Workload};
+use crate::check::kubernetes::resource_quota::{
+    AtRevision, CHANGE_LOG, CLAIM, Change, ChangeLog, Claim, EXCEEDED, LIST, Listed, Round, SET_LIMIT, SetLimit, USAGE, Usage,
+};
+use crate::target::{ApiClient, Failure, as_read, version, within};
 use anyhow::{Context, bail};
 use async_trait::async_trait;
 use futures::TryStreamExt;
@@ -21,24 +23,24 @@ use tokio::time::{Instant, timeout};
 
 const QUOTA: &str = "places";
 const LIMITED: &str = "configmaps";
-/// Objects of every namespace begin so; nobody here deletes them.
-const NOT_OURS: &str = "kube-";
-/// How many places there may be.
-const MANY: std::ops::Range<i64> = 3..10;
-/// How long a quota may take to tell what there is: when it is new, and when everything is over.
-const COUNTED: Duration = Duration::from_secs(20);
-const LOOK: Duration = Duration::from_millis(300);
-/// The longest pause between two changes of a story that is read.
-const NEXT_CHANGE: Duration = Duration::from_secs(5);
-/// How often a story is begun anew, at another server.
-const TRIES: usize = 5;
+/// The name prefix of the ConfigMaps that every namespace gets. The workload never deletes them.
+const SYSTEM_PREFIX: &str = "kube-";
+/// The range of the hard limit.
+const LIMITS: std::ops::Range<i64> = 3..10;
+/// How long the quota's usage may take to become exact, at the start and at the end.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// The longest wait for the next event of the change log.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Attempts to read the change log, each on a random server.
+const MAX_ATTEMPTS: usize = 5;
 
 static NEXT: AtomicU64 = AtomicU64::new(1);
 
-/// See above.
+/// The `resource-quota` workload.
 #[derive(Default)]
 pub struct ResourceQuotas {
-    /// The revision that the story begins behind.
+    /// The revision after which the change log starts.
     from: AtomicI64,
     /// How many objects there were then.
     there: AtomicI64,
@@ -48,8 +50,8 @@ fn amount(amounts: Option<&BTreeMap<String, Quantity>>) -> Option<i64> {
     amounts?.get(LIMITED)?.0.parse().ok()
 }
 
-/// What a quota lets there be, and says there is; nothing before its controller has seen it.
-fn said(quota: &ResourceQuota) -> Option<(i64, i64)> {
+/// The limit and usage in a quota's status; `None` until the controller has set them.
+fn limit_and_usage(quota: &ResourceQuota) -> Option<(i64, i64)> {
     let status = quota.status.as_ref()?;
     Some((amount(status.hard.as_ref())?, amount(status.used.as_ref())?))
 }
@@ -59,10 +61,10 @@ fn number<T>(of: &[T]) -> i64 {
 }
 
 async fn usage(api: &ApiClient) -> Result<Usage, Failure> {
-    let quota = of_read(within(api.of::<ResourceQuota>().get(QUOTA)).await)?;
+    let quota = as_read(within(api.of::<ResourceQuota>().get(QUOTA)).await)?;
     let wanted = amount(quota.spec.as_ref().and_then(|spec| spec.hard.as_ref()));
-    let (Some(wanted), Some((places, used))) = (wanted, said(&quota)) else {
-        return Err(Failure::Not("the quota says nothing yet".into()));
+    let (Some(wanted), Some((places, used))) = (wanted, limit_and_usage(&quota)) else {
+        return Err(Failure::Definite("the quota has no status yet".into()));
     };
     Ok(Usage { wanted, places, used, there: number(&api.list().await?.1) })
 }
@@ -71,48 +73,48 @@ fn is_counted(usage: &Usage) -> bool {
     (usage.wanted, usage.used) == (usage.places, usage.there)
 }
 
-/// Makes an object; whether it is certain that there was no place.
-async fn claim(actor: &mut Actor) -> bool {
+/// Creates an object, and returns whether the quota rejected it.
+async fn claim(worker: &mut Worker) -> bool {
     let mut object = ConfigMap::default();
     let request = Claim { name: format!("q{}", NEXT.fetch_add(1, Ordering::Relaxed)) };
     object.metadata.name = Some(request.name.clone());
     let mut full = false;
-    let made = actor.noted_api(CLAIM, &request, async |api| {
+    let made = worker.perform_api(CLAIM, &request, async |api| {
         let made = api.create(&object).await;
-        full = matches!(&made, Err(Failure::Not(why)) if why.contains(EXCEEDED));
-        Ok(At { revision: version(&made?) })
+        full = matches!(&made, Err(Failure::Definite(why)) if why.contains(EXCEEDED));
+        Ok(AtRevision { revision: version(&made?) })
     });
     made.await;
     full
 }
 
 /// Deletes one of the objects that are there, if there is one.
-async fn leave(actor: &mut Actor) {
+async fn delete_one(worker: &mut Worker) {
     let (mut names, request) = (Vec::new(), json!({}));
-    let looked = actor.noted_api(THERE, &request, async |api| {
+    let looked = worker.perform_api(LIST, &request, async |api| {
         let (revision, objects) = api.list().await?;
-        let there = There { revision, number: number(&objects) };
+        let there = Listed { revision, number: number(&objects) };
         names = objects.into_iter().filter_map(|object| object.metadata.name).collect();
         Ok(there)
     });
     looked.await;
-    names.retain(|name| !name.starts_with(NOT_OURS));
-    if let Some(name) = names.choose(&mut actor.rng).cloned() {
-        actor.noted_api("leave", &Claim { name: name.clone() }, async |api| api.delete(&name).await.map(|()| json!({}))).await;
+    names.retain(|name| !name.starts_with(SYSTEM_PREFIX));
+    if let Some(name) = names.choose(&mut worker.rng).cloned() {
+        worker.perform_api("leave", &Claim { name: name.clone() }, async |api| api.delete(&name).await.map(|()| json!({}))).await;
     }
 }
 
-async fn change_places(actor: &mut Actor) {
-    let request = Places { places: actor.rng.random_range(MANY) };
+async fn change_limit(worker: &mut Worker) {
+    let request = SetLimit { places: worker.rng.random_range(LIMITS) };
     let patch = json!({ "spec": { "hard": { LIMITED: request.places.to_string() } } });
     let change = async |api: &ApiClient| {
         let changed = within(api.of::<ResourceQuota>().patch(QUOTA, &PatchParams::default(), &Patch::Merge(&patch))).await?;
-        Ok(At { revision: version(&changed) })
+        Ok(AtRevision { revision: version(&changed) })
     };
-    actor.noted_api(PLACES, &request, change).await;
+    worker.perform_api(SET_LIMIT, &request, change).await;
 }
 
-/// All changes of objects behind one revision, up to and including another at which one of them was changed.
+/// Visits all changes after revision `from`, through `until`, at which one of the objects must have changed.
 async fn changes<K>(api: &ApiClient, from: i64, until: i64, mut note: impl FnMut(i64, &K, bool)) -> Result<(), Failure>
 where
     K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope> + Clone + std::fmt::Debug + DeserializeOwned,
@@ -122,16 +124,17 @@ where
         return Ok(());
     }
     let objects = api.of::<K>();
-    let events = of_read(within(objects.watch(&WatchParams::default(), &from.to_string())).await)?;
+    let events = as_read(within(objects.watch(&WatchParams::default(), &from.to_string())).await)?;
     tokio::pin!(events);
     loop {
-        let event = timeout(NEXT_CHANGE, events.try_next()).await.map_err(|_| Failure::Not("the story does not go on".into()))?;
-        let (object, gone) = match event.map_err(|error| Failure::Not(error.to_string()))? {
+        let event =
+            timeout(EVENT_TIMEOUT, events.try_next()).await.map_err(|_| Failure::Definite("timed out reading the change log".into()))?;
+        let (object, gone) = match event.map_err(|error| Failure::Definite(error.to_string()))? {
             Some(WatchEvent::Added(object) | WatchEvent::Modified(object)) => (object, false),
             Some(WatchEvent::Deleted(object)) => (object, true),
             Some(WatchEvent::Bookmark(_)) => continue,
-            Some(WatchEvent::Error(status)) => return Err(Failure::Not(status.to_string())),
-            None => return Err(Failure::Not("the story ends too soon".into())),
+            Some(WatchEvent::Error(status)) => return Err(Failure::Definite(status.to_string())),
+            None => return Err(Failure::Definite("the watch ended before the change log was complete".into())),
         };
         note(version(&object), &object, gone);
         if version(&object) >= until {
@@ -141,21 +144,21 @@ where
 }
 
 impl ResourceQuotas {
-    async fn story(&self, api: &ApiClient) -> Result<Story, Failure> {
+    async fn change_log(&self, api: &ApiClient) -> Result<ChangeLog, Failure> {
         let from = self.from.load(Ordering::Relaxed);
-        let mut story = Story { there: self.there.load(Ordering::Relaxed), changes: Vec::new() };
-        let quota = of_read(within(api.of::<ResourceQuota>().get(QUOTA)).await)?;
+        let mut change_log = ChangeLog { there: self.there.load(Ordering::Relaxed), changes: Vec::new() };
+        let quota = as_read(within(api.of::<ResourceQuota>().get(QUOTA)).await)?;
         let note = |revision, quota: &ResourceQuota, _| {
-            story.changes.extend(said(quota).map(|(places, used)| Change::Quota(revision, places, used)));
+            change_log.changes.extend(limit_and_usage(quota).map(|(places, used)| Change::Quota(revision, places, used)));
         };
         changes(api, from, version(&quota), note).await?;
         let newest = api.list().await?.1.iter().map(version).max().unwrap_or(0);
         let note = |revision, object: &ConfigMap, gone| {
             let name = object.metadata.name.clone().unwrap_or_default();
-            story.changes.push(if gone { Change::Gone(revision, name) } else { Change::Made(revision, name) });
+            change_log.changes.push(if gone { Change::Gone(revision, name) } else { Change::Made(revision, name) });
         };
         changes(api, from, newest, note).await?;
-        Ok(story)
+        Ok(change_log)
     }
 }
 
@@ -165,67 +168,67 @@ impl Workload for ResourceQuotas {
         "resource-quota"
     }
 
-    fn needs(&self) -> Needs {
-        Needs::Api
+    fn needs(&self) -> RequiredApi {
+        RequiredApi::Api
     }
 
-    async fn prepare(&self, actor: &mut Actor) -> anyhow::Result<()> {
-        let Some(group) = actor.system.api() else { bail!("there are no servers that hold quotas") };
-        let api = group.client(&actor.system.names()[0]).await?;
-        let deadline = Instant::now() + COUNTED;
-        // What every namespace begins with is there before the story.
+    async fn prepare(&self, worker: &mut Worker) -> anyhow::Result<()> {
+        let Some(cluster) = worker.system.api() else { bail!("this workload needs the Kubernetes API") };
+        let api = cluster.client(&worker.system.names()[0]).await?;
+        let deadline = Instant::now() + USAGE_TIMEOUT;
+        // Wait for the namespace's default ConfigMap, so that it precedes the change log.
         let (from, there) = loop {
             match api.list().await {
                 Ok((revision, objects)) if !objects.is_empty() => break (revision, number(&objects)),
-                _ if Instant::now() > deadline => bail!("the namespace has not got what it begins with within {COUNTED:?}"),
-                _ => tokio::time::sleep(LOOK).await,
+                _ if Instant::now() > deadline => bail!("the namespace got no default ConfigMap within {USAGE_TIMEOUT:?}"),
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
         self.from.store(from, Ordering::Relaxed);
         self.there.store(there, Ordering::Relaxed);
-        let quota = json!({ "metadata": { "name": QUOTA }, "spec": { "hard": { LIMITED: MANY.start.to_string() } } });
+        let quota = json!({ "metadata": { "name": QUOTA }, "spec": { "hard": { LIMITED: LIMITS.start.to_string() } } });
         let quota: ResourceQuota = serde_json::from_value(quota)?;
-        api.of::<ResourceQuota>().create(&PostParams::default(), &quota).await.context("make the quota")?;
+        api.of::<ResourceQuota>().create(&PostParams::default(), &quota).await.context("create the quota")?;
         while !usage(&api).await.is_ok_and(|usage| is_counted(&usage)) {
             if Instant::now() > deadline {
-                bail!("the quota does not say what there is within {COUNTED:?}");
+                bail!("the quota's usage was not calculated within {USAGE_TIMEOUT:?}");
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    async fn step(&self, actor: &mut Actor) {
-        if actor.number == 0 && actor.rng.random_bool(0.03) {
-            return change_places(actor).await;
+    async fn step(&self, worker: &mut Worker) {
+        if worker.number == 0 && worker.rng.random_bool(0.03) {
+            return change_limit(worker).await;
         }
-        if actor.rng.random_bool(0.4) {
-            return leave(actor).await;
+        if worker.rng.random_bool(0.4) {
+            return delete_one(worker).await;
         }
-        claim(actor).await;
+        claim(worker).await;
     }
 
-    async fn finish(&self, actor: &mut Actor) {
-        // Once with what the faults have left, and once more with the place of somebody who has gone.
+    async fn finish(&self, worker: &mut Worker) {
+        // Once in the state that the faults left, and again after deleting one object.
         for round in 1..=2 {
-            let deadline = Instant::now() + COUNTED;
-            while !actor.noted_api(USAGE, &Round { round }, usage).await.is_some_and(|usage| is_counted(&usage))
+            let deadline = Instant::now() + USAGE_TIMEOUT;
+            while !worker.perform_api(USAGE, &Round { round }, usage).await.is_some_and(|usage| is_counted(&usage))
                 && Instant::now() < deadline
             {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            let most = MANY.end;
+            let most = LIMITS.end;
             for _ in 0..=most {
-                if claim(actor).await {
+                if claim(worker).await {
                     break;
                 }
             }
             if round == 1 {
-                leave(actor).await;
+                delete_one(worker).await;
             }
         }
-        for _ in 0..TRIES {
-            if actor.noted_api(STORY, &json!({}), async |api| self.story(api).await).await.is_some() {
+        for _ in 0..MAX_ATTEMPTS {
+            if worker.perform_api(CHANGE_LOG, &json!({}), async |api| self.change_log(api).await).await.is_some() {
                 break;
             }
         }

@@ -1,22 +1,22 @@
-//! Many keys with long values, read whole while they are written: at once, as a stream, and page by page. Transactions change keys that
-//! are far apart, so that a read that is not of one revision shows. All the while what was is forgotten: a read that this overtakes may be
-//! refused, and may not have a hole.
+//! Range stream workload: reads many large values, in one response, as a stream and in pages, during writes and compactions. Transactions
+//! change keys that are far apart, which exposes a read that spans revisions. A read that a compaction overtakes may fail, but must not
+//! have a gap.
 
-use super::{Actor, Workload};
-use crate::kv::{Answer, KeyValue, Op, OpResult, Pieces, Range, Request, Result as KvResult, Txn};
+use super::{Worker, Workload};
+use crate::kv::{KeyValue, Op, OpResult, Range, Request, Response, Result as KvResult, Transfer, Txn};
 use async_trait::async_trait;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 /// More than a member sends in the first chunk of a stream.
 const KEYS: u32 = 160;
-/// Bytes of a value at most, so that all of them are several chunks.
-const LONG: u32 = 24_000;
+/// The largest value, chosen so that the whole range takes several chunks.
+const MAX_VALUE_BYTES: u32 = 24_000;
 /// Keys that one transaction changes at most, spread over all.
 const SPREAD: u32 = 6;
 const PAGES: [i64; 3] = [7, 40, 150];
 
-/// See above.
+/// The `range-stream` workload.
 pub struct Streams;
 
 fn key(number: u32) -> String {
@@ -27,77 +27,77 @@ fn all() -> Range {
     Range { key: "p/".into(), end: Some("p0".into()), ..Default::default() }
 }
 
-/// What is stored for a value that histories hold: the same and a tail that it determines, longer than the history has room for.
-fn long(value: &str) -> String {
+/// The stored form of a history value: the value plus deterministic padding, which would bloat the history.
+fn padded(value: &str) -> String {
     let number = value.bytes().fold(7u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
-    let tail = usize::try_from(number % LONG).unwrap_or(0);
+    let tail = usize::try_from(number % MAX_VALUE_BYTES).unwrap_or(0);
     format!("{value}:{}", "x".repeat(tail))
 }
 
-/// The value in what was found; all of what was found if it is not as it was stored.
-fn short(found: &mut KeyValue) {
+/// Strips the padding from a value. A value with the wrong padding stays as it is.
+fn unpad(found: &mut KeyValue) {
     if let Some((value, _)) = found.value.split_once(':')
-        && long(value) == found.value
+        && padded(value) == found.value
     {
         found.value = value.to_owned();
     }
 }
 
-fn shorten(answer: &mut Answer) {
-    match &mut answer.result {
-        KvResult::Range(found) => found.kvs.iter_mut().for_each(short),
+fn shorten(response: &mut Response) {
+    match &mut response.result {
+        KvResult::Range(found) => found.kvs.iter_mut().for_each(unpad),
         KvResult::Txn { results, .. } => results.iter_mut().for_each(|result| {
             if let OpResult::Range(found) = result {
-                found.kvs.iter_mut().for_each(short);
+                found.kvs.iter_mut().for_each(unpad);
             }
         }),
         _ => {}
     }
 }
 
-fn lengthened(request: &Request) -> Request {
+fn with_padding(request: &Request) -> Request {
     let mut request = request.clone();
     if let Request::Txn(txn) = &mut request {
         for op in txn.then.iter_mut().chain(&mut txn.otherwise) {
             if let Op::Put { value, .. } = op {
-                *value = long(value);
+                *value = padded(value);
             }
         }
     }
     request
 }
 
-async fn ask(actor: &mut Actor, request: Request) -> Option<Answer> {
-    let sent = lengthened(&request);
+async fn execute(worker: &mut Worker, request: Request) -> Option<Response> {
+    let sent = with_padding(&request);
     let asked = async |client: &crate::target::Client| {
-        let mut answer = client.ask(&sent).await?;
-        shorten(&mut answer);
-        Ok(answer)
+        let mut response = client.execute(&sent).await?;
+        shorten(&mut response);
+        Ok(response)
     };
-    actor.noted("kv", &request, asked).await
+    worker.perform("kv", &request, asked).await
 }
 
-/// Reads everything as it has just been, or has all before it forgotten while others may be reading that.
-async fn past(actor: &mut Actor) {
-    let Some(now) = ask(actor, Request::Range(Range { key: key(0), ..Default::default() })).await else { return };
-    let request = if actor.rng.random_bool(0.5) {
+/// Reads everything at the current revision, or compacts it while other reads may be in progress.
+async fn read_or_compact_history(worker: &mut Worker) {
+    let Some(now) = execute(worker, Request::Range(Range { key: key(0), ..Default::default() })).await else { return };
+    let request = if worker.rng.random_bool(0.5) {
         Request::Compact { revision: now.revision }
     } else {
-        Request::Range(Range { revision: now.revision, pieces: pieces(actor), ..all() })
+        Request::Range(Range { revision: now.revision, pieces: pieces(worker), ..all() })
     };
-    ask(actor, request).await;
+    execute(worker, request).await;
 }
 
-fn pieces(actor: &mut Actor) -> Pieces {
-    match actor.rng.random_range(0..6) {
-        0 => Pieces::One,
-        1..4 => Pieces::Streamed,
-        _ => Pieces::Pages(*PAGES.choose(&mut actor.rng).unwrap_or(&1)),
+fn pieces(worker: &mut Worker) -> Transfer {
+    match worker.rng.random_range(0..6) {
+        0 => Transfer::One,
+        1..4 => Transfer::Streamed,
+        _ => Transfer::Pages(*PAGES.choose(&mut worker.rng).unwrap_or(&1)),
     }
 }
 
-fn put(actor: &mut Actor, number: u32) -> Op {
-    Op::Put { key: key(number), value: format!("{}-{:08x}", actor.number, actor.rng.random::<u32>()), lease: 0 }
+fn put(worker: &mut Worker, number: u32) -> Op {
+    Op::Put { key: key(number), value: format!("{}-{:08x}", worker.number, worker.rng.random::<u32>()), lease: 0 }
 }
 
 #[async_trait]
@@ -107,36 +107,36 @@ impl Workload for Streams {
     }
 
     fn stored(&self, value: &str) -> String {
-        long(value)
+        padded(value)
     }
 
-    async fn step(&self, actor: &mut Actor) {
-        let then = match actor.rng.random_range(0..100) {
+    async fn step(&self, worker: &mut Worker) {
+        let then = match worker.rng.random_range(0..100) {
             0..35 => {
-                let pieces = pieces(actor);
-                // A limit is the client's own way of paging; it has its place in streams only.
-                let limited = pieces == Pieces::Streamed && actor.rng.random_bool(0.3);
-                let limit = if limited { actor.rng.random_range(1..KEYS).into() } else { 0 };
-                ask(actor, Request::Range(Range { pieces, limit, ..all() })).await;
+                let pieces = pieces(worker);
+                // A limit conflicts with client-side paging, so only streams get one.
+                let limited = pieces == Transfer::Streamed && worker.rng.random_bool(0.3);
+                let limit = if limited { worker.rng.random_range(1..KEYS).into() } else { 0 };
+                execute(worker, Request::Range(Range { pieces, limit, ..all() })).await;
                 return;
             }
-            35..43 => return past(actor).await,
+            35..43 => return read_or_compact_history(worker).await,
             43..60 => {
-                let number = actor.rng.random_range(0..KEYS);
-                vec![put(actor, number)]
+                let number = worker.rng.random_range(0..KEYS);
+                vec![put(worker, number)]
             }
-            60..70 => vec![Op::Delete { key: key(actor.rng.random_range(0..KEYS)), end: None }],
+            60..70 => vec![Op::Delete { key: key(worker.rng.random_range(0..KEYS)), end: None }],
             _ => {
-                let (first, apart) = (actor.rng.random_range(0..KEYS / SPREAD), KEYS / SPREAD);
-                (0..SPREAD).map(|step| put(actor, first + step * apart)).collect()
+                let (first, apart) = (worker.rng.random_range(0..KEYS / SPREAD), KEYS / SPREAD);
+                (0..SPREAD).map(|step| put(worker, first + step * apart)).collect()
             }
         };
-        ask(actor, Request::Txn(Txn { then, ..Default::default() })).await;
+        execute(worker, Request::Txn(Txn { then, ..Default::default() })).await;
     }
 
-    async fn finish(&self, actor: &mut Actor) {
-        for pieces in [Pieces::One, Pieces::Streamed, Pieces::Pages(40)] {
-            ask(actor, Request::Range(Range { pieces, ..all() })).await;
+    async fn finish(&self, worker: &mut Worker) {
+        for pieces in [Transfer::One, Transfer::Streamed, Transfer::Pages(40)] {
+            execute(worker, Request::Range(Range { pieces, ..all() })).await;
         }
     }
 }
@@ -147,13 +147,13 @@ mod tests {
 
     #[test]
     fn values_are_long_in_the_store_and_short_in_the_history() {
-        let mut found = KeyValue { value: long("1-00c0ffee"), ..Default::default() };
+        let mut found = KeyValue { value: padded("1-00c0ffee"), ..Default::default() };
         assert!(found.value.len() > 20);
-        short(&mut found);
+        unpad(&mut found);
         assert_eq!(found.value, "1-00c0ffee");
-        // What was damaged on its way stays as it is, and fits nothing that was written.
-        let mut damaged = KeyValue { value: long("1-00c0ffee") + "x", ..Default::default() };
-        short(&mut damaged);
+        // A corrupted value stays unchanged, and so matches no write.
+        let mut damaged = KeyValue { value: padded("1-00c0ffee") + "x", ..Default::default() };
+        unpad(&mut damaged);
         assert_ne!(damaged.value, "1-00c0ffee");
     }
 }

@@ -1,9 +1,9 @@
-//! Watchers: each follows a range of keys for as long as a run lasts, from member to member, and notes every message. In the end every member is
-//! asked for the last changes once more.
+//! Watchers that follow a key range for the whole run, moving from member to member, and record every message. At the end each member must
+//! deliver the latest changes again.
 
-use crate::check::watch::LAST_LOOK;
+use crate::check::watch::FINAL_WATCH;
 use crate::history::{Process, Recorder};
-use crate::kv::{Range, Request, Watch, WatchMessage, Watched};
+use crate::kv::{Range, Request, Watch, WatchMessage, WatchResult};
 use crate::target::{Client, Failure, System, watch_message};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,40 +13,45 @@ use tokio_util::sync::CancellationToken;
 use tricorn_proto::etcdserverpb as pb;
 use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
 
-/// Watchers are processes of their own, far from the numbers of the others.
-const FIRST: u64 = 1_000_000;
-/// A watcher turns to another member after so long, whether it has to or not.
-const STAY: Duration = Duration::from_secs(5);
+/// The first process number for watchers, far above those of clients.
+const FIRST_PROCESS: u64 = 1_000_000;
+/// A watcher moves to the next member after this long.
+const MEMBER_DURATION: Duration = Duration::from_secs(5);
 /// How often a watcher asks for progress.
-const PROGRESS: Duration = Duration::from_millis(700);
-const PAUSE: Duration = Duration::from_millis(100);
-/// In the end a watcher is given so long to hear of what it still has to hear of.
-const LAST: Duration = Duration::from_secs(2);
-const MESSAGES: usize = 100_000;
-/// So many of the last revisions are asked for in the end: nobody has compacted them.
-const LAST_FEW: i64 = 20;
-/// How long a member may take to tell them. It is longer than what runs are held to, so that silence is found.
-const SILENCE: Duration = Duration::from_secs(15);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(700);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a watcher gets to catch up at the end.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_MESSAGES: usize = 100_000;
+/// The number of revisions that the final watch requests. They are never compacted.
+const FINAL_REVISIONS: i64 = 20;
+/// The timeout of the final watch. It exceeds the checker's bound, so a stalled watch is reported.
+const FINAL_WATCH_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Follows the keys of `range` from each member until `stop`; every other watcher wants to know what was before.
+/// Runs one watcher per member on `range` until `stop`. Every second watcher requests `prev_kv`.
 pub async fn follow_from_each(system: Arc<dyn System>, recorder: Recorder, range: (&str, &str), stop: CancellationToken) {
     let watchers =
         (0..system.names().len()).map(|number| follow(system.clone(), recorder.clone(), number, range, number % 2 == 0, stop.clone()));
     futures::future::join_all(watchers).await;
     let clients = system.names().into_iter().filter_map(|name| system.member(&name));
-    futures::future::join_all(clients.enumerate().map(|(number, client)| look_back(client, &recorder, number, range))).await;
+    futures::future::join_all(clients.enumerate().map(|(number, client)| final_watch(client, &recorder, number, range))).await;
 }
 
-/// Has a member tell the last changes again. By now nothing is broken and nobody writes, so whoever does not tell them has fallen silent.
-async fn look_back(client: Client, recorder: &Recorder, number: usize, range: (&str, &str)) {
-    let Ok(now) = client.ask(&Request::Range(Range { key: range.0.into(), ..Default::default() })).await else { return };
-    let from = (now.revision - LAST_FEW).max(1);
-    // A connection may break though all is well, but not again and again.
-    for look in ["a look", "another look", LAST_LOOK] {
-        let watch =
-            Watch { key: range.0.into(), end: Some(range.1.into()), from, prev_kv: false, watcher: format!("{look} at {}", client.node) };
-        let pending = recorder.invoke(Process::Client(FIRST + number as u64), Some(&client.node), "watch", &watch);
-        match listen(&client, &watch, recorder, tokio::time::sleep(SILENCE), now.revision).await {
+/// Watches the latest changes on a member again. All faults and writes have stopped, so a member that does not deliver them has stalled.
+async fn final_watch(client: Client, recorder: &Recorder, number: usize, range: (&str, &str)) {
+    let Ok(now) = client.execute(&Request::Range(Range { key: range.0.into(), ..Default::default() })).await else { return };
+    let from = (now.revision - FINAL_REVISIONS).max(1);
+    // A healthy connection may break once, but not three times in a row.
+    for attempt in ["a look", "another look", FINAL_WATCH] {
+        let watch = Watch {
+            key: range.0.into(),
+            end: Some(range.1.into()),
+            from,
+            prev_kv: false,
+            watcher: format!("{attempt} at {}", client.node),
+        };
+        let pending = recorder.invoke(Process::Client(FIRST_PROCESS + number as u64), Some(&client.node), "watch", &watch);
+        match listen(&client, &watch, recorder, tokio::time::sleep(FINAL_WATCH_TIMEOUT), now.revision).await {
             Ok(watched) if watched.error.is_none() => return pending.ok(&watched),
             Ok(watched) => pending.ok(&watched),
             Err(failure) => pending.fail(failure.to_string()),
@@ -56,7 +61,7 @@ async fn look_back(client: Client, recorder: &Recorder, number: usize, range: (&
 
 /// Follows the keys of `range` until `stop`.
 async fn follow(system: Arc<dyn System>, recorder: Recorder, number: usize, range: (&str, &str), prev_kv: bool, stop: CancellationToken) {
-    let (watcher, process) = (format!("w{number}"), Process::Client(FIRST + number as u64));
+    let (watcher, process) = (format!("w{number}"), Process::Client(FIRST_PROCESS + number as u64));
     let mut from = 0;
     let mut turn = number;
     while !stop.is_cancelled() {
@@ -65,49 +70,49 @@ async fn follow(system: Arc<dyn System>, recorder: Recorder, number: usize, rang
         turn += 1;
         let watch = Watch { key: range.0.into(), end: Some(range.1.into()), from, prev_kv, watcher: watcher.clone() };
         let pending = recorder.invoke(process, Some(&client.node), "watch", &watch);
-        let leave = async {
+        let closing = async {
             tokio::select! {
-                () = tokio::time::sleep(STAY) => {}
-                () = last_words(&stop) => {}
+                () = tokio::time::sleep(MEMBER_DURATION) => {}
+                () = stop_after_drain(&stop) => {}
             }
         };
-        match listen(&client, &watch, &recorder, leave, i64::MAX).await {
+        match listen(&client, &watch, &recorder, closing, i64::MAX).await {
             Ok(watched) => {
                 from = next(from, &watched);
                 pending.ok(&watched);
             }
             Err(failure) => {
                 pending.fail(failure.to_string());
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-/// Where the next watch begins: after what was told; after what was compacted, if that was missed.
-fn next(from: i64, watched: &Watched) -> i64 {
+/// The start revision of the next watch: after the last event, or at the compacted revision.
+fn next(from: i64, watched: &WatchResult) -> i64 {
     let mut next = if from == 0 && watched.created_at > 0 { watched.created_at + 1 } else { from };
     for message in &watched.messages {
-        let told = message.events.iter().map(|event| event.kv.mod_revision + 1).max().unwrap_or(0);
-        next = next.max(told).max(message.compact_revision);
+        let after_events = message.events.iter().map(|event| event.kv.mod_revision + 1).max().unwrap_or(0);
+        next = next.max(after_events).max(message.compact_revision);
     }
     next
 }
 
-/// How far a message says that everything has been told.
-fn told_up_to(message: &WatchMessage) -> i64 {
+/// The revision through which a message confirms delivery.
+fn delivered_through(message: &WatchMessage) -> i64 {
     message.events.iter().map(|event| event.kv.mod_revision).max().unwrap_or(message.revision)
 }
 
-/// Listens until it is time to leave, or everything up to a revision has been told.
+/// Receives messages until `stop` completes or revision `until` has been delivered.
 async fn listen(
     client: &Client,
     watch: &Watch,
     recorder: &Recorder,
-    leave: impl Future<Output = ()>,
+    closing: impl Future<Output = ()>,
     until: i64,
-) -> Result<Watched, Failure> {
-    let (ask, requests) = mpsc::channel(8);
+) -> Result<WatchResult, Failure> {
+    let (sender, requests) = mpsc::channel(8);
     let create = pb::WatchCreateRequest {
         key: watch.key.clone().into(),
         range_end: watch.end.clone().unwrap_or_default().into(),
@@ -116,24 +121,24 @@ async fn listen(
         progress_notify: true,
         ..Default::default()
     };
-    let gone = || Failure::Not("the stream has ended".into());
+    let gone = || Failure::Definite("the stream has ended".into());
     let request = |union| pb::WatchRequest { request_union: Some(union) };
-    ask.send(request(RequestUnion::CreateRequest(create))).await.map_err(|_| gone())?;
+    sender.send(request(RequestUnion::CreateRequest(create))).await.map_err(|_| gone())?;
     let mut replies = client.watch(ReceiverStream::new(requests)).await?;
-    let mut watched = Watched::default();
-    tokio::pin!(leave);
-    let mut progress = tokio::time::interval(PROGRESS);
+    let mut watched = WatchResult::default();
+    tokio::pin!(closing);
+    let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
     let (mut created, mut left) = (false, false);
     loop {
         let reply = tokio::select! {
             reply = replies.message() => reply,
-            () = &mut leave => {
+            () = &mut closing => {
                 left = true;
                 break;
             }
             _ = progress.tick(), if created => {
-                // A queue that is full has a question in it already.
-                let _full = ask.try_send(request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})));
+                // A full queue already holds a progress request.
+                let _full = sender.try_send(request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})));
                 continue;
             }
         };
@@ -147,9 +152,9 @@ async fn listen(
                     watched.error = Some(reply.cancel_reason.clone());
                 }
                 let message: WatchMessage = watch_message(&reply, recorder.now());
-                let all = told_up_to(&message) >= until;
+                let all = delivered_through(&message) >= until;
                 watched.messages.push(message);
-                if reply.canceled || all || watched.messages.len() >= MESSAGES {
+                if reply.canceled || all || watched.messages.len() >= MAX_MESSAGES {
                     break;
                 }
             }
@@ -163,11 +168,11 @@ async fn listen(
             }
         }
     }
-    // A member that did not even say that it has the watch has told nothing, which is for the checkers to judge.
+    // A watch that was never confirmed is recorded as empty, so that the checker can report the stall.
     if created || left || watched.messages.iter().any(|message| message.compact_revision > 0) { Ok(watched) } else { Err(gone()) }
 }
 
-async fn last_words(stop: &CancellationToken) {
+async fn stop_after_drain(stop: &CancellationToken) {
     stop.cancelled().await;
-    tokio::time::sleep(LAST).await;
+    tokio::time::sleep(DRAIN_TIMEOUT).await;
 }

@@ -1,4 +1,4 @@
-//! The API as its clients see it: requests and answers over HTTPS, with nothing between that knows any kind.
+//! A raw HTTPS client for the API, with no knowledge of any kind.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use http_body_util::BodyExt;
 use kube::client::Body;
 use serde_json::Value;
 
-/// No answer may take longer.
+/// The timeout of a request or a watch event.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 pub const JSON: &str = "application/json";
 pub const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 pub const CBOR: &str = "application/cbor";
 pub const YAML: &str = "application/yaml";
-/// How `kubectl get` asks.
+/// The `Accept` header of `kubectl get`.
 pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 pub const METADATA: &str = "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io";
 pub const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
@@ -24,11 +24,11 @@ pub const MERGE: &str = "application/merge-patch+json";
 pub const STRATEGIC: &str = "application/strategic-merge-patch+json";
 pub const APPLY: &str = "application/apply-patch+yaml";
 
-/// What came back.
-pub struct Answer {
+/// An HTTP response.
+pub struct Response {
     /// The request, for messages.
-    pub asked: String,
-    /// 0 if there was no answer.
+    pub request_line: String,
+    /// 0 if there was no response.
     pub code: u16,
     pub headers: HeaderMap,
     pub bytes: Vec<u8>,
@@ -36,7 +36,7 @@ pub struct Answer {
     pub body: Value,
 }
 
-impl Answer {
+impl Response {
     /// All warnings.
     pub fn warnings(&self) -> Vec<String> {
         self.headers.get_all("warning").iter().map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()).collect()
@@ -57,7 +57,7 @@ impl Answer {
     }
 }
 
-/// The administrator's way to the server.
+/// A client with the admin credentials.
 #[derive(Clone)]
 pub struct Api {
     client: kube::Client,
@@ -75,56 +75,56 @@ impl Api {
         }
         let request = request.body(Body::from(body)).unwrap();
         let response = tokio::time::timeout(DEADLINE, self.client.send(request)).await;
-        response.map_err(|_| format!("no answer within {DEADLINE:?}"))?.map_err(|error| error.to_string())
+        response.map_err(|_| format!("no response within {DEADLINE:?}"))?.map_err(|error| error.to_string())
     }
 
     /// Any request.
-    pub async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Answer {
-        let asked = format!("{method} {path}");
-        let answer = async {
+    pub async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Response {
+        let request_line = format!("{method} {path}");
+        let response = async {
             let (head, body) = self.open(method, path, headers, body).await?.into_parts();
             let bytes = tokio::time::timeout(DEADLINE, body.collect_bytes()).await;
-            let bytes = bytes.map_err(|_| format!("no whole answer within {DEADLINE:?}"))?.map_err(|error| error.to_string())?;
+            let bytes = bytes.map_err(|_| format!("incomplete response after {DEADLINE:?}"))?.map_err(|error| error.to_string())?;
             Ok::<_, String>((head, bytes.to_vec()))
         };
-        match answer.await {
+        match response.await {
             Ok((head, bytes)) => {
                 let body = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
-                Answer { asked, code: head.status.as_u16(), headers: head.headers, bytes, body }
+                Response { request_line, code: head.status.as_u16(), headers: head.headers, bytes, body }
             }
-            Err(why) => Answer { asked, code: 0, headers: HeaderMap::new(), bytes: why.into_bytes(), body: Value::Null },
+            Err(why) => Response { request_line, code: 0, headers: HeaderMap::new(), bytes: why.into_bytes(), body: Value::Null },
         }
     }
 
-    async fn send_json(&self, method: &str, path: &str, media: &str, body: &Value) -> Answer {
+    async fn send_json(&self, method: &str, path: &str, media: &str, body: &Value) -> Response {
         self.send(method, path, &[("content-type", media), ("accept", JSON)], body.to_string().into_bytes()).await
     }
 
-    pub async fn get(&self, path: &str) -> Answer {
+    pub async fn get(&self, path: &str) -> Response {
         self.get_as(path, JSON).await
     }
 
-    pub async fn get_as(&self, path: &str, accept: &str) -> Answer {
+    pub async fn get_as(&self, path: &str, accept: &str) -> Response {
         self.send("GET", path, &[("accept", accept)], Vec::new()).await
     }
 
-    pub async fn post(&self, path: &str, object: &Value) -> Answer {
+    pub async fn post(&self, path: &str, object: &Value) -> Response {
         self.send_json("POST", path, JSON, object).await
     }
 
-    pub async fn put(&self, path: &str, object: &Value) -> Answer {
+    pub async fn put(&self, path: &str, object: &Value) -> Response {
         self.send_json("PUT", path, JSON, object).await
     }
 
-    pub async fn patch(&self, path: &str, media: &str, patch: &Value) -> Answer {
+    pub async fn patch(&self, path: &str, media: &str, patch: &Value) -> Response {
         self.send_json("PATCH", path, media, patch).await
     }
 
-    pub async fn delete(&self, path: &str) -> Answer {
+    pub async fn delete(&self, path: &str) -> Response {
         self.send("DELETE", path, &[("accept", JSON)], Vec::new()).await
     }
 
-    pub async fn delete_with(&self, path: &str, options: &Value) -> Answer {
+    pub async fn delete_with(&self, path: &str, options: &Value) -> Response {
         self.send_json("DELETE", path, JSON, options).await
     }
 
@@ -137,16 +137,16 @@ impl Api {
     }
 }
 
-/// Events as they come.
+/// An open watch.
 pub struct Watch {
-    /// That of the answer; 0 if there is none.
+    /// The response code; 0 if there was no response.
     pub code: u16,
     body: Body,
     left: Vec<u8>,
 }
 
 impl Watch {
-    /// The next event; nothing when the stream has ended, or has been silent for too long.
+    /// The next event; `None` if the stream ended or timed out.
     pub async fn next(&mut self) -> Option<Value> {
         loop {
             if let Some(end) = self.left.iter().position(|byte| *byte == b'\n') {
@@ -160,7 +160,7 @@ impl Watch {
         }
     }
 
-    /// Events up to the first of which `last` holds, that one included; fewer when the stream ends before.
+    /// Collects events through the first that satisfies `last`, or until the stream ends.
     pub async fn until(&mut self, last: impl Fn(&Value) -> bool) -> Vec<Value> {
         let mut seen = Vec::new();
         while let Some(event) = self.next().await {
@@ -179,8 +179,8 @@ pub fn is(event: &Value, kind: &str) -> bool {
     event["type"] == kind
 }
 
-/// Text for a query.
-pub fn quoted(text: &str) -> String {
+/// Percent-encodes a query value.
+pub fn url_encode(text: &str) -> String {
     text.bytes()
         .map(|byte| match byte {
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' => char::from(byte).to_string(),

@@ -1,4 +1,4 @@
-//! What was found wrong: everything is noted, so that one run tells all of it.
+//! Soft assertions: a case collects its failures, so that one run reports all of them.
 
 use std::fmt::Debug;
 use std::sync::Mutex;
@@ -6,17 +6,17 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::conformance::api::Answer;
+use crate::conformance::api::Response;
 
-/// This much of an answer is told.
-const TOLD_BYTES: usize = 600;
-/// This much of what made it go wrong: enough to send it again.
-const SENT_BYTES: usize = 8 << 10;
-/// How long controllers have for what they do.
-pub const SOON: Duration = Duration::from_secs(60);
+/// How much of a response a failure shows.
+const MAX_RESPONSE_BYTES: usize = 600;
+/// How much of a request a failure shows: enough to reproduce it.
+const MAX_REQUEST_BYTES: usize = 8 << 10;
+/// How long to wait for controllers.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
 
-/// One kind, or one area, and what is wrong with it.
+/// The failures of one resource or scenario.
 pub struct Case {
     pub name: String,
     failures: Mutex<Vec<String>>,
@@ -31,76 +31,76 @@ impl Case {
         self.failures.lock().unwrap().push(what.into());
     }
 
-    /// Everything that was noted.
+    /// All failures, prefixed with the case's name.
     pub fn failures(&self) -> Vec<String> {
         self.failures.lock().unwrap().iter().map(|what| format!("{}: {what}", self.name)).collect()
     }
 
-    /// Notes that something does not hold.
+    /// Records a failure unless `holds`.
     pub fn check(&self, what: &str, holds: bool, seen: impl Debug) -> bool {
         if !holds {
-            self.fail(format!("{what}: {}", cut(&format!("{seen:?}"))));
+            self.fail(format!("{what}: {}", truncate(&format!("{seen:?}"))));
         }
         holds
     }
 
-    /// Notes that two things differ.
+    /// Records a failure unless the values are equal.
     pub fn equal<T: PartialEq + Debug>(&self, what: &str, seen: T, expected: T) -> bool {
         let holds = seen == expected;
         if !holds {
-            self.fail(format!("{what}: expected {}, seen {}", cut(&format!("{expected:?}")), cut(&format!("{seen:?}"))));
+            self.fail(format!("{what}: expected {}, seen {}", truncate(&format!("{expected:?}")), truncate(&format!("{seen:?}"))));
         }
         holds
     }
 
-    /// Notes an answer with another code.
-    pub fn code(&self, what: &str, answer: &Answer, expected: u16) -> bool {
-        let holds = answer.code == expected;
+    /// Records a failure unless the response has the expected code.
+    pub fn code(&self, what: &str, response: &Response, expected: u16) -> bool {
+        let holds = response.code == expected;
         if !holds {
-            let body = cut(&String::from_utf8_lossy(&answer.bytes));
-            self.fail(format!("{what}: {} answers {} instead of {expected}: {body}", answer.asked, answer.code));
+            let body = truncate(&String::from_utf8_lossy(&response.bytes));
+            self.fail(format!("{what}: {} returned {} instead of {expected}: {body}", response.request_line, response.code));
         }
         holds
     }
 
-    /// Notes a refusal that is not this one. A part of its message is given in `words`.
-    pub fn refused(&self, what: &str, answer: &Answer, code: u16, reason: &str, words: &str) -> bool {
-        self.code(what, answer, code)
+    /// Records a failure unless the response is a Status with this code and reason, and a message that contains `words`.
+    pub fn rejected(&self, what: &str, response: &Response, code: u16, reason: &str, words: &str) -> bool {
+        self.code(what, response, code)
             && self.check(
-                &format!("{what}: {} is to say {reason} {words:?}", answer.asked),
-                answer.text("/reason") == reason && answer.text("/message").contains(words) && answer.text("/status") == "Failure",
-                &answer.body,
+                &format!("{what}: {} should return {reason} {words:?}", response.request_line),
+                response.text("/reason") == reason && response.text("/message").contains(words) && response.text("/status") == "Failure",
+                &response.body,
             )
     }
 
-    /// Notes an answer that is neither a success nor a refusal that says with a Status what is wrong with what was `sent`. Whether it is a
-    /// refusal.
-    pub fn answered(&self, answer: &Answer, sent: &[u8]) -> bool {
-        let status = &answer.body;
-        let is_told = status["kind"] == "Status" && status["status"] == "Failure" && status["code"] == answer.code;
-        let holds = match answer.code {
+    /// Records a failure unless the response is a success or a well-formed rejection. Returns whether it is a rejection.
+    pub fn well_formed(&self, response: &Response, sent: &[u8]) -> bool {
+        let status = &response.body;
+        let is_status = status["kind"] == "Status" && status["status"] == "Failure" && status["code"] == response.code;
+        let holds = match response.code {
             200..=399 => true,
-            // Paths that are none of the API's have a page of their own.
-            400..=499 => is_told || (answer.code == 404 && answer.bytes == b"404 page not found\n"),
-            // In upstream's words, and with upstream's code.
-            500 => is_told && answer.text("/message").starts_with("failed to create typed patch object"),
+            // Paths outside the API return a plain-text 404.
+            400..=499 => is_status || (response.code == 404 && response.bytes == b"404 page not found\n"),
+            // kube-apiserver also returns 500 for this error.
+            500 => is_status && response.text("/message").starts_with("failed to create typed patch object"),
             _ => false,
         };
         if !holds {
-            let (sent, body) = (sent[..sent.len().min(SENT_BYTES)].escape_ascii(), cut(&String::from_utf8_lossy(&answer.bytes)));
-            self.fail(format!("{} with \"{sent}\" answers {}: {body}", cut(&answer.asked), answer.code));
+            let (sent, body) =
+                (sent[..sent.len().min(MAX_REQUEST_BYTES)].escape_ascii(), truncate(&String::from_utf8_lossy(&response.bytes)));
+            self.fail(format!("{} with \"{sent}\" returned {}: {body}", truncate(&response.request_line), response.code));
         }
-        holds && answer.code >= 400
+        holds && response.code >= 400
     }
 
-    /// Waits for something to become true; notes it if it does not.
-    pub async fn soon<E: Debug>(&self, what: &str, mut ask: impl AsyncFnMut() -> Result<(), E>) -> bool {
-        let begun = Instant::now();
+    /// Polls a condition, and records a failure on timeout.
+    pub async fn eventually<E: Debug>(&self, what: &str, mut check: impl AsyncFnMut() -> Result<(), E>) -> bool {
+        let started = Instant::now();
         loop {
-            match ask().await {
+            match check().await {
                 Ok(()) => return true,
-                Err(seen) if begun.elapsed() > SOON => {
-                    self.fail(format!("{what}: not within {SOON:?}: {}", cut(&format!("{seen:?}"))));
+                Err(seen) if started.elapsed() > TIMEOUT => {
+                    self.fail(format!("{what}: not within {TIMEOUT:?}: {}", truncate(&format!("{seen:?}"))));
                     return false;
                 }
                 Err(_) => tokio::time::sleep(POLL).await,
@@ -109,14 +109,14 @@ impl Case {
     }
 }
 
-fn cut(text: &str) -> String {
-    if text.len() <= TOLD_BYTES {
+fn truncate(text: &str) -> String {
+    if text.len() <= MAX_RESPONSE_BYTES {
         return text.to_owned();
     }
-    format!("{}...", &text[..text.floor_char_boundary(TOLD_BYTES)])
+    format!("{}...", &text[..text.floor_char_boundary(MAX_RESPONSE_BYTES)])
 }
 
-/// Whether all of `part` is in `whole`; lists must be equal.
+/// Whether `whole` contains all fields of `part`. Arrays must have the same length.
 pub fn contains(whole: &Value, part: &Value) -> bool {
     match (whole, part) {
         (Value::Object(whole), Value::Object(part)) => {

@@ -1,4 +1,4 @@
-//! What the server says that it serves: the walk takes every kind from here, so that no new one can be forgotten.
+//! Reads the server's discovery documents. The per-resource tests run on every resource found, so a new one cannot be missed.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use crate::conformance::api::Api;
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// What hangs below an object.
+/// A subresource and its verbs.
 #[derive(Clone, Debug)]
 pub struct Subresource {
     pub name: String,
@@ -35,8 +35,8 @@ impl Kind {
         if self.group.is_empty() { self.version.clone() } else { format!("{}/{}", self.group, self.version) }
     }
 
-    /// The path of all its objects.
-    pub fn everywhere(&self) -> String {
+    /// The collection path across all namespaces.
+    pub fn all_namespaces(&self) -> String {
         let root = if self.group.is_empty() { "api" } else { "apis" };
         format!("/{root}/{}/{}", self.api_version(), self.plural)
     }
@@ -44,7 +44,7 @@ impl Kind {
     /// The path of its objects in a namespace.
     pub fn collection(&self, namespace: &str) -> String {
         if !self.namespaced {
-            return self.everywhere();
+            return self.all_namespaces();
         }
         let root = if self.group.is_empty() { "api" } else { "apis" };
         format!("/{root}/{}/namespaces/{namespace}/{}", self.api_version(), self.plural)
@@ -67,12 +67,12 @@ fn words(list: &Value) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-/// Everything, from the aggregated documents.
+/// All resources, from aggregated discovery.
 pub async fn kinds(api: &Api) -> Vec<Kind> {
     let mut kinds = Vec::new();
     for path in ["/api", "/apis"] {
-        let answer = api.get_as(path, AGGREGATED).await;
-        for group in answer.body["items"].as_array().into_iter().flatten() {
+        let response = api.get_as(path, AGGREGATED).await;
+        for group in response.body["items"].as_array().into_iter().flatten() {
             for version in group["versions"].as_array().into_iter().flatten() {
                 kinds.extend(version["resources"].as_array().into_iter().flatten().map(|resource| kind(group, version, resource)));
             }

@@ -1,9 +1,9 @@
-//! What is known to be missing, each with its reason. A gap that is closed must be taken off here: one that nothing falls into fails the suite.
+//! Known conformance gaps. An entry that matches no failure fails the suite, so a fixed gap must be removed.
 
-/// A case, words of what is wrong with it, and why it is so.
+/// The case, the start of its failure message, and the reason.
 pub const GAPS: &[(&str, &str, &str)] = &[];
 
-/// The gap that a failure falls into.
+/// The index of the gap that matches a failure.
 pub fn of(failure: &str) -> Option<usize> {
     GAPS.iter().position(|(case, words, _)| failure.starts_with(&format!("{case}: {words}")))
 }

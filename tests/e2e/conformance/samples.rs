@@ -7,31 +7,31 @@ use serde_json::{Value, json};
 
 use crate::conformance::discovery::Kind;
 
-/// What is known of a kind beyond its discovery.
+/// The test inputs for one resource.
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Sample {
-    /// The object. `$I` in it is the number of the object, from 1 on; `$NAMESPACE` is where it lives.
+    /// The object. `$I` stands for its number, from 1, and `$NAMESPACE` for its namespace.
     pub object: Value,
-    /// A merge patch that changes what is wanted; none where nothing may change.
+    /// A merge patch of the spec; `None` if the object is immutable.
     #[serde(default)]
     pub change: Option<Value>,
     /// A merge patch of the status.
     #[serde(default)]
     pub status: Option<Value>,
-    /// Core objects of the namespace that must be there first, by their plurals.
+    /// Core objects that must exist in the namespace first, by plural.
     #[serde(default)]
     pub needs: BTreeMap<String, Value>,
 }
 
 /// All samples, by the ids of their kinds.
 pub fn read() -> BTreeMap<String, Sample> {
-    serde_yaml_ng::from_str(include_str!("samples.yaml")).expect("samples.yaml")
+    serde_saphyr::from_str(include_str!("samples.yaml")).expect("samples.yaml")
 }
 
 impl Sample {
-    /// Whether the kind's names are free, so that the server may make one.
-    pub fn is_named_freely(&self) -> bool {
+    /// Whether any name is valid, so that `generateName` works.
+    pub fn allows_any_name(&self) -> bool {
         self.object["metadata"].get("name").is_none()
     }
 

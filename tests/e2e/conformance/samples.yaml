@@ -1,5 +1,5 @@
-# One small valid object of each kind, by what discovery calls it: object, change (a merge patch of what is wanted), status (a merge patch).
-# $I stands for the object's number. A kind without a line here fails the suite.
+# One small valid object per resource in discovery: object, change (a merge patch of the spec) and status (a merge patch of the status).
+# $I stands for the object's number. A resource without an entry fails the suite.
 
 v1/bindings:
   object: {metadata: {name: to-bind-$I}, target: {apiVersion: v1, kind: Node, name: nowhere}}
@@ -164,7 +164,7 @@ batch/v1/jobs:
   status: {status: {conditions: [{type: Walked, status: "True", lastTransitionTime: "2026-01-01T00:00:00Z"}]}}
 certificates.k8s.io/v1/certificatesigningrequests:
   object: {spec: {signerName: example.com/walk, usages: [client auth], request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlIaE1JR0pBZ0VBTUNjeEZEQVNCZ05WQkFvTUMyTnZibVp2Y20xaGJtTmxNUTh3RFFZRFZRUUREQVozWVd4cgpaWEl3V1RBVEJnY3Foa2pPUFFJQkJnZ3Foa2pPUFFNQkJ3TkNBQVRYNzNuTjVwRGh0RzczMnBCT29zOXhiTTdxCnV4dXM3MnZvWGVkbGFISnR1ZndDa2M2bjFVU3h2OTQzUE82SE91dlBEc2V5aHdzdmhlRTFVOEVFVTBYR29BQXcKQ2dZSUtvWkl6ajBFQXdJRFJ3QXdSQUlnSGpMUGVsYXpSL0srL0p1TU00SmYya3BtaGxTNVJMaGNOWVJ0V1ZjSwp5bkVDSUFyS0hsZHNZcmhrV0lnakwwV1Q3eDY4TGxhaHN0bVZmVStFN3JGSjVMWFMKLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==}}
-  # Conditions belong to whoever approves: the owner of the status has the certificate.
+  # Conditions are written through the approval subresource, so the status patch sets the certificate.
   status:
     status:
       conditions: [{type: Walked, status: "True", reason: Suite, message: m}]

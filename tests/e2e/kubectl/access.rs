@@ -1,4 +1,4 @@
-//! `auth`, `certificate`, `create token`, and whom a kubeconfig names.
+//! `auth`, `certificate`, `create token` and kubeconfig credentials.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -7,47 +7,50 @@ use tricorn_e2e::run;
 use crate::kubectl::client::Kubectl;
 
 pub async fn all(k: &Kubectl) {
-    k.says("create serviceaccount robot", &["created"]).await;
-    k.says("create rolebinding robot --clusterrole=view --serviceaccount={ns}:robot", &["created"]).await;
-    // Until roles and bindings have been heard of.
+    k.succeeds("create serviceaccount robot", &["created"]).await;
+    k.succeeds("create rolebinding robot --clusterrole=view --serviceaccount={ns}:robot", &["created"]).await;
+    // Wait until the authorizer has seen the binding.
     k.until("auth can-i list pods --as=system:serviceaccount:{ns}:robot", &["yes"]).await;
-    asked(k).await;
+    can_i(k).await;
     reconciled(k).await;
-    if k.knows(28, "auth whoami: it asks in a version that is served now") {
-        k.says("auth whoami", &["ATTRIBUTE VALUE", "Username", "system:masters"]).await;
+    if k.supports(28, "auth whoami with a served API version") {
+        k.succeeds("auth whoami", &["ATTRIBUTE VALUE", "Username", "system:masters"]).await;
         k.is("auth whoami -o jsonpath={.status.userInfo.username} --as=ann --as-group=crew", "ann").await;
-        k.says("auth whoami --as=ann --as-group=crew", &["Username ann", "crew", "system:authenticated"]).await;
+        k.succeeds("auth whoami --as=ann --as-group=crew", &["Username ann", "crew", "system:authenticated"]).await;
     }
-    if k.knows(24, "create token") {
+    if k.supports(24, "create token") {
         token(k).await;
     }
     certificates(k).await;
-    k.says("delete serviceaccount/robot rolebinding/robot", &["\"robot\" deleted"]).await;
+    k.succeeds("delete serviceaccount/robot rolebinding/robot", &["\"robot\" deleted"]).await;
 }
 
-async fn asked(k: &Kubectl) {
+async fn can_i(k: &Kubectl) {
     const ROBOT: &str = "--as=system:serviceaccount:{ns}:robot";
     for line in ["create pods", "'*' '*'", "get pods --subresource=log", "get /logs/", "delete nodes", "list deployments.apps -A"] {
-        k.judge(k.run(&format!("auth can-i {line}")).await, 0, &["yes"]);
+        k.check(k.run(&format!("auth can-i {line}")).await, 0, &["yes"]);
     }
     for line in ["list pods", "get configmap/shown", "watch deployments.apps", "get pods --subresource=log"] {
-        k.judge(k.run(&format!("auth can-i {line} {ROBOT}")).await, 0, &["yes"]);
+        k.check(k.run(&format!("auth can-i {line} {ROBOT}")).await, 0, &["yes"]);
     }
     for line in ["list secrets", "create pods", "list pods -A", "get nodes", "create pods --subresource=exec", "'*' '*'"] {
-        k.judge(k.run(&format!("auth can-i {line} {ROBOT}")).await, 1, &["no"]);
+        k.check(k.run(&format!("auth can-i {line} {ROBOT}")).await, 1, &["no"]);
     }
-    k.judge(k.run(&format!("auth can-i -q list secrets {ROBOT}")).await, 1, &["!no"]);
+    k.check(k.run(&format!("auth can-i -q list secrets {ROBOT}")).await, 1, &["!no"]);
     let all = k
-        .says(&format!("auth can-i --list {ROBOT}"), &["Resources Non-Resource URLs Resource Names Verbs", "pods [] [] [get list watch]"])
+        .succeeds(
+            &format!("auth can-i --list {ROBOT}"),
+            &["Resources Non-Resource URLs Resource Names Verbs", "pods [] [] [get list watch]"],
+        )
         .await;
     assert!(all.contains("selfsubjectaccessreviews.authorization.k8s.io") && !all.contains("secrets"), "{all}");
-    k.says("auth can-i --list", &["*.* [] [] [*]"]).await;
+    k.succeeds("auth can-i --list", &["*.* [] [] [*]"]).await;
     k.fails(
         "get pods --as=stranger",
         &["Error from server (Forbidden): pods is forbidden: User \"stranger\" cannot list resource \"pods\" in API group \"\""],
     )
     .await;
-    k.says("get pods --as=ann --as-group=system:masters -o name", &[]).await;
+    k.succeeds("get pods --as=ann --as-group=system:masters -o name", &[]).await;
     k.fails(&format!("create configmap x {ROBOT}"), &["forbidden", "cannot create resource \"configmaps\""]).await;
 }
 
@@ -67,42 +70,49 @@ subjects: [{kind: User, apiGroup: rbac.authorization.k8s.io, name: ann}]
 async fn reconciled(k: &Kubectl) {
     k.file("roles.yaml", ROLES);
     let words = ["role.rbac.authorization.k8s.io/reconciled reconciled", "rolebinding.rbac.authorization.k8s.io/reconciled reconciled"];
-    k.says("auth reconcile -f {dir}/roles.yaml --dry-run=client", &["reconciled"]).await;
+    k.succeeds("auth reconcile -f {dir}/roles.yaml --dry-run=client", &["reconciled"]).await;
     k.fails("get role reconciled", &["NotFound"]).await;
-    k.says("auth reconcile -f {dir}/roles.yaml", &words).await;
-    k.says("patch role reconciled --type=json -p '[{\"op\":\"replace\",\"path\":\"/rules/0/verbs\",\"value\":[\"list\"]}]'", &["patched"])
-        .await;
+    k.succeeds("auth reconcile -f {dir}/roles.yaml", &words).await;
+    k.succeeds(
+        "patch role reconciled --type=json -p '[{\"op\":\"replace\",\"path\":\"/rules/0/verbs\",\"value\":[\"list\"]}]'",
+        &["patched"],
+    )
+    .await;
     let rules = "get role reconciled -o jsonpath={.rules[*].verbs[*]}";
-    k.says("auth reconcile -f {dir}/roles.yaml", &words).await;
-    k.says(rules, &["list", "get"]).await;
-    k.says("auth reconcile -f {dir}/roles.yaml --remove-extra-permissions --remove-extra-subjects", &words).await;
+    k.succeeds("auth reconcile -f {dir}/roles.yaml", &words).await;
+    k.succeeds(rules, &["list", "get"]).await;
+    k.succeeds("auth reconcile -f {dir}/roles.yaml --remove-extra-permissions --remove-extra-subjects", &words).await;
     k.is(rules, "get").await;
-    k.says("delete -f {dir}/roles.yaml", &["\"reconciled\" deleted"]).await;
+    k.succeeds("delete -f {dir}/roles.yaml", &["\"reconciled\" deleted"]).await;
 }
 
 /// Another user in the kubeconfig, with a token.
 async fn token(k: &Kubectl) {
-    // kubectl writes the file anew while others read it, so this one is nobody else's.
+    // Use a private copy, because kubectl rewrites the file while other suites read it.
     std::fs::copy(k.path("kubeconfig"), k.path("robots")).unwrap();
     let own = "--kubeconfig={dir}/robots";
-    let token = k.says("create token robot --duration=10m", &[]).await;
-    let cluster = k.says("config view --minify -o jsonpath={.contexts[0].context.cluster}", &[]).await;
-    k.says(&format!("{own} config set-credentials robot --token={}", token.trim()), &["User \"robot\" set."]).await;
-    k.says(&format!("{own} config set-context robot --cluster={cluster} --user=robot --namespace={{ns}}"), &["Context \"robot\" created."])
-        .await;
-    k.says(&format!("{own} --context=robot get pods -o name"), &[]).await;
+    let token = k.succeeds("create token robot --duration=10m", &[]).await;
+    let cluster = k.succeeds("config view --minify -o jsonpath={.contexts[0].context.cluster}", &[]).await;
+    k.succeeds(&format!("{own} config set-credentials robot --token={}", token.trim()), &["User \"robot\" set."]).await;
+    k.succeeds(
+        &format!("{own} config set-context robot --cluster={cluster} --user=robot --namespace={{ns}}"),
+        &["Context \"robot\" created."],
+    )
+    .await;
+    k.succeeds(&format!("{own} --context=robot get pods -o name"), &[]).await;
     k.fails(
         &format!("{own} --context=robot get secrets"),
         &["Forbidden", "User \"system:serviceaccount:{ns}:robot\" cannot list resource \"secrets\""],
     )
     .await;
-    if k.knows(28, "auth whoami") {
-        k.says(&format!("{own} --context=robot auth whoami"), &["system:serviceaccount:{ns}:robot", "system:serviceaccounts:{ns}"]).await;
+    if k.supports(28, "auth whoami") {
+        k.succeeds(&format!("{own} --context=robot auth whoami"), &["system:serviceaccount:{ns}:robot", "system:serviceaccounts:{ns}"])
+            .await;
     }
-    k.says(&format!("{own} config set-credentials robot --token=spoilt"), &["set."]).await;
+    k.succeeds(&format!("{own} config set-credentials robot --token=spoilt"), &["set."]).await;
     k.fails(&format!("{own} --context=robot get pods"), &["You must be logged in to the server"]).await;
-    k.says(&format!("{own} config delete-context robot"), &["deleted context robot"]).await;
-    k.says(&format!("{own} config unset users.robot"), &["Property \"users.robot\" unset."]).await;
+    k.succeeds(&format!("{own} config delete-context robot"), &["deleted context robot"]).await;
+    k.succeeds(&format!("{own} config unset users.robot"), &["Property \"users.robot\" unset."]).await;
 }
 
 async fn certificates(k: &Kubectl) {
@@ -128,5 +138,5 @@ async fn certificates(k: &Kubectl) {
     .await;
     k.fails("certificate deny {ns}-good", &["Approved"]).await;
     k.fails("certificate approve nobody", &["certificatesigningrequests.certificates.k8s.io \"nobody\" not found"]).await;
-    k.says("delete csr {ns}-good {ns}-bad", &["\"{ns}-good\" deleted"]).await;
+    k.succeeds("delete csr {ns}-good {ns}-bad", &["\"{ns}-good\" deleted"]).await;
 }

@@ -1,4 +1,4 @@
-//! One version of kubectl, at work in a namespace and a home of its own.
+//! Drives one version of kubectl, with its own namespace and home directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -12,25 +12,25 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
-use tricorn_e2e::{Lab, Ran, run, until, upstream, within};
+use tricorn_e2e::{CommandOutput, TestCluster, run, until, upstream, within};
 
-use crate::kubectl::SOON;
+use crate::kubectl::TIMEOUT;
 
-/// A command that takes longer is told of.
-const SLOW: Duration = Duration::from_secs(5);
-/// No more of what is wrong is shown.
-const SHOWN_BYTES: usize = 2000;
-/// What an editor does here: it follows the sed script that lies beside it.
+/// Slower commands are reported.
+const SLOW_COMMAND: Duration = Duration::from_secs(5);
+/// How much of a failure is shown.
+const MAX_FAILURE_CHARS: usize = 2000;
+/// An editor that runs the sed script `edits` in its own directory.
 const EDITOR: &str = "#!/bin/sh\nexec sed -i -f \"$(dirname \"$0\")/edits\" \"$1\"\n";
 
-/// The clients to drive, by the second number of their versions: the oldest and the newest of the one on the PATH and those that lie
-/// beside it as `kubectl.1.*`; where none does, that one and conda-forge's.
+/// The oldest and the newest kubectl, by minor version, among the one on the PATH and the `kubectl.1.*` files next to it. If there is only
+/// one, conda-forge's is added.
 pub async fn installed() -> BTreeMap<u32, PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let usual = std::env::split_paths(&path).map(|dir| dir.join("kubectl")).find(|file| file.is_file()).expect("a kubectl on the PATH");
     let real = usual.canonicalize().unwrap();
-    let beside = std::fs::read_dir(real.parent().unwrap()).unwrap().map(|entry| entry.unwrap().path());
-    let mut all: BTreeMap<u32, PathBuf> = beside.filter_map(|path| Some((numbered(&path)?, path))).collect();
+    let siblings = std::fs::read_dir(real.parent().unwrap()).unwrap().map(|entry| entry.unwrap().path());
+    let mut all: BTreeMap<u32, PathBuf> = siblings.filter_map(|path| Some((numbered(&path)?, path))).collect();
     all.insert(minor_of(&usual).await, usual);
     if all.len() == 1
         && let Some(another) = upstream("kubectl").await
@@ -41,8 +41,8 @@ pub async fn installed() -> BTreeMap<u32, PathBuf> {
 }
 
 async fn minor_of(kubectl: &Path) -> u32 {
-    let said: Value = serde_json::from_str(&run(kubectl, &["version", "--client", "-o", "json"], &[]).await.ok()).unwrap();
-    said["clientVersion"]["minor"].as_str().unwrap().trim_end_matches('+').parse().unwrap()
+    let text: Value = serde_json::from_str(&run(kubectl, &["version", "--client", "-o", "json"], &[]).await.ok()).unwrap();
+    text["clientVersion"]["minor"].as_str().unwrap().trim_end_matches('+').parse().unwrap()
 }
 
 /// The 27 of `kubectl.1.27`.
@@ -50,7 +50,7 @@ fn numbered(path: &Path) -> Option<u32> {
     path.file_name()?.to_str()?.strip_prefix("kubectl.1.")?.parse().ok()
 }
 
-/// A kubectl. In its lines `{ns}` stands for its namespace and `{dir}` for its home; a word in single quotes may hold blanks.
+/// One kubectl. In its command lines `{ns}` stands for its namespace and `{dir}` for its home, and single quotes group words.
 pub struct Kubectl {
     program: PathBuf,
     minor: u32,
@@ -58,38 +58,38 @@ pub struct Kubectl {
     home: PathBuf,
     path: OsString,
     count: AtomicUsize,
-    /// How its commands begin, flags aside.
+    /// The first words of each command run, without flags.
     done: Mutex<BTreeSet<String>>,
     failures: Mutex<Vec<String>>,
 }
 
-/// What the output of a command must hold, whatever blanks are between the words of it; `!` before one: must not.
+/// Fragments that the output must contain, ignoring differences in whitespace. A leading `!` means that it must not.
 pub type Words<'a> = &'a [&'a str];
 
 impl Kubectl {
     /// Makes its home, its kubeconfig and its namespace.
-    pub async fn new(lab: &Lab, minor: u32, program: PathBuf) -> Self {
+    pub async fn new(cluster: &TestCluster, minor: u32, program: PathBuf) -> Self {
         let namespace = format!("v1-{minor}");
-        let home = lab.scratch(&namespace);
+        let home = cluster.scratch(&namespace);
         std::fs::create_dir_all(home.join("bin")).unwrap();
         let path = std::env::var_os("PATH").unwrap_or_default();
         let path = std::env::join_paths([home.join("bin")].into_iter().chain(std::env::split_paths(&path))).unwrap();
         let (count, done, failures) = (AtomicUsize::new(0), Mutex::default(), Mutex::default());
         let kubectl = Self { program, minor, namespace, home, path, count, done, failures };
-        let config = std::fs::read_to_string(lab.cluster.kubeconfig()).unwrap();
-        let mut config: Value = serde_yaml_ng::from_str(&config).unwrap();
+        let config = std::fs::read_to_string(cluster.testbed.kubeconfig()).unwrap();
+        let mut config: Value = serde_saphyr::from_str(&config).unwrap();
         config["contexts"][0]["context"]["namespace"] = kubectl.namespace.as_str().into();
         kubectl.file("kubeconfig", &config.to_string());
         kubectl.script("editor", EDITOR);
-        kubectl.says("create namespace {ns}", &["namespace/{ns} created"]).await;
-        // Pods are refused until it is there.
+        kubectl.succeeds("create namespace {ns}", &["namespace/{ns} created"]).await;
+        // Pods are rejected until the service account exists.
         kubectl.until("get serviceaccount default", &["default"]).await;
         kubectl
     }
 
-    /// Takes its namespace away.
-    pub async fn leave(&self) {
-        self.says("delete namespace {ns} --timeout=80s", &["namespace \"{ns}\" deleted"]).await;
+    /// Deletes its namespace.
+    pub async fn clean_up(&self) {
+        self.succeeds("delete namespace {ns} --timeout=80s", &["namespace \"{ns}\" deleted"]).await;
         self.fails("get namespace {ns}", &["NotFound"]).await;
     }
 
@@ -99,16 +99,16 @@ impl Kubectl {
     }
 
     /// Whether it has run a command that begins with these words.
-    pub fn has_done(&self, verb: &str) -> bool {
+    pub fn has_run(&self, verb: &str) -> bool {
         let is_it = |line: &String| line.strip_prefix(verb).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '));
         self.done.lock().iter().any(is_it)
     }
 
-    /// Whether it knows `what`, which came with version 1.`minor`. If not, that is said.
-    pub fn knows(&self, minor: u32, what: &str) -> bool {
+    /// Whether this kubectl is at least version 1.`minor`. Prints that `what` is skipped if not.
+    pub fn supports(&self, minor: u32, what: &str) -> bool {
         let known = self.minor >= minor;
         if !known {
-            eprintln!("kubectl 1.{}: skipped, since it came with 1.{minor}: {what}", self.minor);
+            eprintln!("kubectl 1.{}: skipped, needs 1.{minor}: {what}", self.minor);
         }
         known
     }
@@ -122,7 +122,7 @@ impl Kubectl {
         text.replace("{ns}", &self.namespace).replace("{dir}", self.home.to_str().unwrap())
     }
 
-    /// What a file holds. Older clients take whatever begins with a brace for JSON, so YAML gets its mark.
+    /// Expands a file's placeholders. Older clients parse anything that starts with a brace as JSON, so YAML gets a `---` marker.
     fn content(&self, text: &str) -> String {
         let mark = if text.trim_start().starts_with("{apiVersion:") { "---\n" } else { "" };
         format!("{mark}{}", self.fill(text))
@@ -168,184 +168,184 @@ impl Kubectl {
         command
     }
 
-    async fn ended(line: &str, mut command: Command, input: Option<&str>) -> Ran {
+    async fn finish(line: &str, mut command: Command, input: Option<&str>) -> CommandOutput {
         if input.is_some() {
             command.stdin(Stdio::piped());
         }
         let mut child = command.spawn().unwrap_or_else(|error| panic!("`kubectl {line}`: {error}"));
         if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
-            // A command that has seen enough may be gone already.
+            // The command may already have exited.
             drop(stdin.write_all(input.as_bytes()).await);
         }
-        let begun = Instant::now();
-        let output = within(&format!("`kubectl {line}` ends"), SOON * 2, child.wait_with_output()).await.unwrap();
-        if begun.elapsed() > SLOW {
-            eprintln!("{:.1?} took: kubectl {line}", begun.elapsed());
+        let started = Instant::now();
+        let output = within(&format!("`kubectl {line}` ends"), TIMEOUT * 2, child.wait_with_output()).await.unwrap();
+        if started.elapsed() > SLOW_COMMAND {
+            eprintln!("slow command ({:.1?}): kubectl {line}", started.elapsed());
         }
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        Ran { line: format!("kubectl {line}"), code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+        CommandOutput { line: format!("kubectl {line}"), code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
     }
 
     /// Runs it.
-    pub async fn run(&self, line: &str) -> Ran {
+    pub async fn run(&self, line: &str) -> CommandOutput {
         let line = self.fill(line);
-        Self::ended(&line, self.command(&self.program, &split(&line)), None).await
+        Self::finish(&line, self.command(&self.program, &split(&line)), None).await
     }
 
     /// Runs it with an input.
-    pub async fn fed(&self, line: &str, input: &str) -> Ran {
+    pub async fn run_with_input(&self, line: &str, input: &str) -> CommandOutput {
         let line = self.fill(line);
-        Self::ended(&line, self.command(&self.program, &split(&line)), Some(&self.content(input))).await
+        Self::finish(&line, self.command(&self.program, &split(&line)), Some(&self.content(input))).await
     }
 
     /// Runs it on a terminal.
-    pub async fn on_terminal(&self, line: &str) -> Ran {
+    pub async fn on_terminal(&self, line: &str) -> CommandOutput {
         let line = self.fill(line);
         let whole = format!("{} {line}", self.program.display());
         let arguments = ["-qec", &whole, "/dev/null"].map(str::to_owned);
-        Self::ended(&line, self.command(Path::new("script"), &arguments), None).await
+        Self::finish(&line, self.command(Path::new("script"), &arguments), None).await
     }
 
-    /// Starts it, to go on until the answer is dropped.
+    /// Starts a command, which runs until the result is dropped.
     pub fn start(&self, line: &str) -> Running {
         let line = self.fill(line);
         let mut command = self.command(&self.program, &split(&line));
-        let complaints = self.path(&format!("{}.err", self.count()));
-        let mut child = command.stdin(Stdio::piped()).stderr(std::fs::File::create(&complaints).unwrap()).spawn().unwrap();
+        let stderr = self.path(&format!("{}.err", self.count()));
+        let mut child = command.stdin(Stdio::piped()).stderr(std::fs::File::create(&stderr).unwrap()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Running { line, lines, input: child.stdin.take().unwrap(), complaints, child }
+        Running { line, lines, input: child.stdin.take().unwrap(), stderr, child }
     }
 
-    /// What is not as wanted.
-    fn wrong(&self, ran: &Ran, code: i32, words: Words<'_>) -> Option<String> {
-        let said = squeezed(&format!("{}\n{}", ran.out, ran.err));
+    /// Describes how the output differs from the expectation, if it does.
+    fn wrong(&self, output: &CommandOutput, code: i32, words: Words<'_>) -> Option<String> {
+        let text = collapse_whitespace(&format!("{}\n{}", output.out, output.err));
         let wrong = words.iter().find(|word| match word.strip_prefix('!') {
-            Some(word) => said.contains(&squeezed(&self.fill(word))),
-            None => !said.contains(&squeezed(&self.fill(word))),
+            Some(word) => text.contains(&collapse_whitespace(&self.fill(word))),
+            None => !text.contains(&collapse_whitespace(&self.fill(word))),
         });
-        let wrong = if ran.code == Some(code) { wrong?.to_string() } else { format!("an end with {code}") };
-        Some(shown(ran, &format!("wanted {wrong:?}")))
+        let wrong = if output.code == Some(code) { wrong?.to_string() } else { format!("exit code {code}") };
+        Some(describe(output, &format!("expected {wrong:?}")))
     }
 
-    /// The output of a command that should have ended with `code` and said `words`. That it did not is kept for the end, so that all that
-    /// is wrong is told at once.
-    pub fn judge(&self, ran: Ran, code: i32, words: Words<'_>) -> String {
-        self.failures.lock().extend(self.wrong(&ran, code, words));
-        ran.out
+    /// Records a failure unless the command exited with `code` and printed `words`. Returns its standard output. Failures are reported
+    /// together at the end.
+    pub fn check(&self, output: CommandOutput, code: i32, words: Words<'_>) -> String {
+        self.failures.lock().extend(self.wrong(&output, code, words));
+        output.out
     }
 
-    /// Keeps what is wrong beside that.
+    /// Records a failure.
     pub fn fail(&self, wrong: String) {
         self.failures.lock().push(wrong);
     }
 
-    /// What was wrong.
+    /// All failures.
     pub fn failures(&self) -> Vec<String> {
         self.failures.lock().iter().map(|wrong| format!("kubectl 1.{}: {wrong}", self.minor)).collect()
     }
 
-    /// Runs it; it succeeds and says `words`. Its output.
-    pub async fn says(&self, line: &str, words: Words<'_>) -> String {
-        self.judge(self.run(line).await, 0, words)
+    /// Runs a command that must succeed and print `words`. Returns its standard output.
+    pub async fn succeeds(&self, line: &str, words: Words<'_>) -> String {
+        self.check(self.run(line).await, 0, words)
     }
 
-    /// Runs it; it succeeds and its output is `wanted`, but for blanks around it.
+    /// Runs a command that must succeed and print exactly `wanted`, ignoring surrounding whitespace.
     pub async fn is(&self, line: &str, wanted: &str) {
-        let (ran, wanted) = (self.run(line).await, self.fill(wanted));
-        if ran.code != Some(0) || ran.out.trim() != wanted.trim() {
-            self.fail(shown(&ran, &format!("wanted only {wanted:?}")));
+        let (output, wanted) = (self.run(line).await, self.fill(wanted));
+        if output.code != Some(0) || output.out.trim() != wanted.trim() {
+            self.fail(describe(&output, &format!("expected exactly {wanted:?}")));
         }
     }
 
-    /// Runs it; it ends with 1 and says `words`.
+    /// Runs a command that must exit with 1 and print `words`.
     pub async fn fails(&self, line: &str, words: Words<'_>) {
-        self.judge(self.run(line).await, 1, words);
+        self.check(self.run(line).await, 1, words);
     }
 
-    /// Runs many, each of which succeeds and says its words.
+    /// Runs several commands that must succeed.
     pub async fn each(&self, lines: &[(&str, Words<'_>)]) {
         for (line, words) in lines {
-            self.says(line, words).await;
+            self.succeeds(line, words).await;
         }
     }
 
-    /// Runs many, each of which ends with 1 and says its words.
+    /// Runs several commands that must exit with 1.
     pub async fn each_fails(&self, lines: &[(&str, Words<'_>)]) {
         for (line, words) in lines {
             self.fails(line, words).await;
         }
     }
 
-    /// Runs it until it succeeds and says `words`. Its output.
+    /// Repeats a command until it succeeds and prints `words`. Returns its standard output.
     pub async fn until(&self, line: &str, words: Words<'_>) -> String {
-        until(line, SOON, async || {
-            let ran = self.run(line).await;
-            self.wrong(&ran, 0, words).map_or(Ok(ran.out), Err)
+        until(line, TIMEOUT, async || {
+            let output = self.run(line).await;
+            self.wrong(&output, 0, words).map_or(Ok(output.out), Err)
         })
         .await
     }
 
     /// Applies a manifest given as text.
     pub async fn apply(&self, manifest: &str) {
-        self.judge(self.fed("apply -f -", manifest).await, 0, &[]);
+        self.check(self.run_with_input("apply -f -", manifest).await, 0, &[]);
     }
 }
 
-/// A command that goes on.
+/// A running command.
 pub struct Running {
     line: String,
     lines: Lines<BufReader<ChildStdout>>,
     input: ChildStdin,
-    complaints: PathBuf,
+    stderr: PathBuf,
     child: Child,
 }
 
 impl Running {
-    /// Gives it some input, after which more may come.
-    pub async fn say(&mut self, text: &str) {
+    /// Writes to its standard input, which stays open.
+    pub async fn write_input(&mut self, text: &str) {
         self.input.write_all(text.as_bytes()).await.unwrap();
     }
 
-    /// What it has complained of so far.
-    pub fn complaints(&self) -> String {
-        std::fs::read_to_string(&self.complaints).unwrap_or_default()
+    /// Its standard error so far.
+    pub fn stderr(&self) -> String {
+        std::fs::read_to_string(&self.stderr).unwrap_or_default()
     }
 
-    /// Waits for its end, which is a success.
+    /// Waits for it to exit successfully.
     pub async fn succeeds(mut self) {
-        let status = within(&format!("`kubectl {}` ends", self.line), SOON, self.child.wait()).await.unwrap();
-        assert!(status.success(), "`kubectl {}` ended with {status}:\n{}", self.line, self.complaints());
+        let status = within(&format!("`kubectl {}` ends", self.line), TIMEOUT, self.child.wait()).await.unwrap();
+        assert!(status.success(), "`kubectl {}` ended with {status}:\n{}", self.line, self.stderr());
     }
 
     /// The next line of its output that holds `words`.
     pub async fn line(&mut self, words: &str) -> String {
-        let what = format!("`kubectl {}` says {words:?}", self.line);
+        let what = format!("`kubectl {}` prints {words:?}", self.line);
         let find = async {
             let mut seen = Vec::new();
             while let Some(line) = self.lines.next_line().await.unwrap() {
-                if squeezed(&line).contains(words) {
+                if collapse_whitespace(&line).contains(words) {
                     return line;
                 }
                 seen.push(line);
             }
-            let complaints = self.complaints();
-            panic!("`kubectl {}` ended without {words:?}: {seen:?}\n{complaints}", self.line)
+            let stderr = self.stderr();
+            panic!("`kubectl {}` ended without {words:?}: {seen:?}\n{stderr}", self.line)
         };
-        within(&what, SOON, find).await
+        within(&what, TIMEOUT, find).await
     }
 }
 
-fn shown(ran: &Ran, wrong: &str) -> String {
-    let all = format!("`{}`: {wrong}, and it ended with {:?}:\n{}{}", ran.line, ran.code, ran.out, ran.err);
-    all.chars().take(SHOWN_BYTES).collect()
+fn describe(output: &CommandOutput, wrong: &str) -> String {
+    let all = format!("`{}`: {wrong}; it exited with {:?}:\n{}{}", output.line, output.code, output.out, output.err);
+    all.chars().take(MAX_FAILURE_CHARS).collect()
 }
 
-/// Any blanks, and any number of them, are one.
-fn squeezed(text: &str) -> String {
+/// Collapses whitespace.
+fn collapse_whitespace(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// The words of a line; what is in single quotes is taken as it is.
+/// Splits a command line at whitespace, except within single quotes.
 fn split(line: &str) -> Vec<String> {
     let (mut words, mut word, mut quoted) = (Vec::new(), None::<String>, false);
     for letter in line.chars() {

@@ -4,7 +4,7 @@ use tricorn_e2e::run;
 
 use crate::kubectl::client::Kubectl;
 
-/// What kubectl makes: since which version it can, how, the object, a JSONPath, and what is there.
+/// Each generator: the minimum kubectl version, its arguments, the object, a JSONPath and the expected value.
 const GENERATORS: &[(u32, &str, &str, &str, &str)] = &[
     (20, "configmap said --from-literal=a=b --from-literal=c=d", "configmap/said", "{.data}", r#"{"a":"b","c":"d"}"#),
     (
@@ -165,18 +165,19 @@ pub async fn all(k: &Kubectl) {
     let into = ["-keyout", &dir("keys.key"), "-out", &dir("keys.crt")];
     run("openssl", &[&openssl[..], &into].concat(), &[]).await.ok();
     for (since, line, object, path, wanted) in GENERATORS {
-        if k.knows(*since, &format!("create {line}")) {
-            k.says(&format!("create {line}"), &["created"]).await;
+        if k.supports(*since, &format!("create {line}")) {
+            k.succeeds(&format!("create {line}"), &["created"]).await;
             k.is(&format!("get {object} -o jsonpath='{path}'"), wanted).await;
         }
     }
-    k.says("wait --for=condition=Complete job/made --timeout=60s", &["job.batch/made condition met"]).await;
+    k.succeeds("wait --for=condition=Complete job/made --timeout=60s", &["job.batch/made condition met"]).await;
     k.until("describe quota made", &["configmaps", "200", "services", "30"]).await;
     from_files(k).await;
-    without_doing_it(k).await;
+    dry_run(k).await;
     refused(k).await;
-    k.says("delete clusterrole {ns}-made {ns}-sum", &["\"{ns}-made\" deleted", "\"{ns}-sum\" deleted"]).await;
-    k.says("delete clusterrolebinding/{ns}-made priorityclass/{ns}-made namespace/{ns}-made", &["namespace \"{ns}-made\" deleted"]).await;
+    k.succeeds("delete clusterrole {ns}-made {ns}-sum", &["\"{ns}-made\" deleted", "\"{ns}-sum\" deleted"]).await;
+    k.succeeds("delete clusterrolebinding/{ns}-made priorityclass/{ns}-made namespace/{ns}-made", &["namespace \"{ns}-made\" deleted"])
+        .await;
 }
 
 const TWO: &str = "
@@ -189,37 +190,37 @@ metadata: {name: first, labels: {from: file}}
 const UNKNOWN: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: unknown}, dataa: {a: b}}";
 
 async fn from_files(k: &Kubectl) {
-    k.judge(k.fed("create -f -", TWO).await, 0, &["configmap/first created", "configmap/second created"]);
+    k.check(k.run_with_input("create -f -", TWO).await, 0, &["configmap/first created", "configmap/second created"]);
     k.file("two.yaml", TWO);
     k.fails("create -f {dir}/two.yaml", &["AlreadyExists", "configmaps \"first\" already exists", "\"second\" already exists"]).await;
-    k.says("delete -f {dir}/two.yaml", &["configmap \"first\" deleted"]).await;
+    k.succeeds("delete -f {dir}/two.yaml", &["configmap \"first\" deleted"]).await;
     k.is("create -f {dir}/two.yaml --save-config -o name", "configmap/first\nconfigmap/second").await;
-    k.says("get configmap first -o yaml", &["kubectl.kubernetes.io/last-applied-configuration"]).await;
+    k.succeeds("get configmap first -o yaml", &["kubectl.kubernetes.io/last-applied-configuration"]).await;
     k.file("made.json", r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"raw"}}"#);
-    k.says("create --raw /api/v1/namespaces/{ns}/configmaps -f {dir}/made.json", &["\"uid\":"]).await;
+    k.succeeds("create --raw /api/v1/namespaces/{ns}/configmaps -f {dir}/made.json", &["\"uid\":"]).await;
     k.file("generated.yaml", "{apiVersion: v1, kind: ConfigMap, metadata: {generateName: some-}}");
-    k.says("create -f {dir}/generated.yaml", &["configmap/some-"]).await;
+    k.succeeds("create -f {dir}/generated.yaml", &["configmap/some-"]).await;
     k.file("unknown.yaml", UNKNOWN);
     k.fails("create -f {dir}/unknown.yaml", &["unknown field", "dataa"]).await;
-    k.says("create -f {dir}/unknown.yaml --validate=false", &["configmap/unknown created"]).await;
-    if k.knows(25, "create --validate=warn") {
-        k.says("delete -f {dir}/unknown.yaml", &[]).await;
-        k.says("create -f {dir}/unknown.yaml --validate=warn", &["Warning: unknown field \"dataa\"", "created"]).await;
+    k.succeeds("create -f {dir}/unknown.yaml --validate=false", &["configmap/unknown created"]).await;
+    if k.supports(25, "create --validate=warn") {
+        k.succeeds("delete -f {dir}/unknown.yaml", &[]).await;
+        k.succeeds("create -f {dir}/unknown.yaml --validate=warn", &["Warning: unknown field \"dataa\"", "created"]).await;
     }
-    if k.knows(24, "create token") {
-        let token = k.says("create token made --duration=10m --audience=a.example", &[]).await;
+    if k.supports(24, "create token") {
+        let token = k.succeeds("create token made --duration=10m --audience=a.example", &[]).await;
         assert_eq!(token.trim().split('.').count(), 3, "not a JWT: {token}");
         let bound = "create token made --bound-object-kind=Secret --bound-object-name=word -o yaml";
-        k.says(bound, &["kind: TokenRequest", "boundObjectRef:", "token: "]).await;
+        k.succeeds(bound, &["kind: TokenRequest", "boundObjectRef:", "token: "]).await;
         k.fails("create token nobody", &["serviceaccounts \"nobody\" not found"]).await;
     }
 }
 
-async fn without_doing_it(k: &Kubectl) {
+async fn dry_run(k: &Kubectl) {
     let words = ["kind: Deployment", "image: x:1", "!uid:"];
-    k.says("create deployment dry --image=x:1 --dry-run=client -o yaml", &words).await;
-    k.says("create deployment dry --image=x:1 --dry-run=server -o yaml", &["uid:", "progressDeadlineSeconds: 600"]).await;
-    k.says("create configmap dry --dry-run=server", &["configmap/dry created (server dry run)"]).await;
+    k.succeeds("create deployment dry --image=x:1 --dry-run=client -o yaml", &words).await;
+    k.succeeds("create deployment dry --image=x:1 --dry-run=server -o yaml", &["uid:", "progressDeadlineSeconds: 600"]).await;
+    k.succeeds("create configmap dry --dry-run=server", &["configmap/dry created (server dry run)"]).await;
     k.fails("get deployment/dry configmap/dry", &["\"dry\" not found"]).await;
 }
 
@@ -234,9 +235,13 @@ async fn refused(k: &Kubectl) {
         ("create -f {dir}/nowhere.yaml", &["does not exist"]),
     ])
     .await;
-    k.says("create quota no-templates --hard=count/podtemplates=0", &["created"]).await;
+    k.succeeds("create quota no-templates --hard=count/podtemplates=0", &["created"]).await;
     k.until("get quota no-templates", &["count/podtemplates: 0/0"]).await;
     let template = "{apiVersion: v1, kind: PodTemplate, metadata: {name: x}, template: {spec: {containers: [{name: c, image: x}]}}}";
-    k.judge(k.fed("create -f -", template).await, 1, &["forbidden: exceeded quota: no-templates", "limited: count/podtemplates=0"]);
-    k.says("delete quota no-templates", &["resourcequota \"no-templates\" deleted"]).await;
+    k.check(
+        k.run_with_input("create -f -", template).await,
+        1,
+        &["forbidden: exceeded quota: no-templates", "limited: count/podtemplates=0"],
+    );
+    k.succeeds("delete quota no-templates", &["resourcequota \"no-templates\" deleted"]).await;
 }

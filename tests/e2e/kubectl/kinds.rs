@@ -1,12 +1,12 @@
-//! `get` and `describe` of every built-in kind that people look at, and of a kind of their own; `explain`.
+//! `get` and `describe` of the common built-in kinds and of a custom one; `explain`.
 
 use crate::kubectl::client::{Kubectl, Words};
 
 const OBJECTS: &str = include_str!("kinds.yaml");
 const WIDGET: &str = "{apiVersion: {ns}.example.com/v1, kind: Widget, metadata: {name: shown}, spec: {size: 3}}";
 
-/// An object, what `get` says of it, what `describe` does, and since which version kubectl can describe it as it is served now.
-const SHOWN: &[(u32, &str, Words<'_>, Words<'_>)] = &[
+/// The minimum kubectl version for `describe`, an object, and the expected output of `get` and `describe`.
+const EXPECTED_OUTPUT: &[(u32, &str, Words<'_>, Words<'_>)] = &[
     (
         20,
         "node w1",
@@ -124,29 +124,29 @@ const SHOWN: &[(u32, &str, Words<'_>, Words<'_>)] = &[
 
 pub async fn all(k: &Kubectl) {
     k.apply(OBJECTS).await;
-    k.says("wait --for=condition=Established crd/widgets.{ns}.example.com --timeout=60s", &["condition met"]).await;
+    k.succeeds("wait --for=condition=Established crd/widgets.{ns}.example.com --timeout=60s", &["condition met"]).await;
     k.apply(WIDGET).await;
     k.until("get replicasets -l app=shown-deployment", &["shown-"]).await;
     k.until("get resourcequota shown", &["/100"]).await;
     k.until("get endpointslices -l kubernetes.io/service-name=shown", &["NAME ADDRESSTYPE PORTS ENDPOINTS AGE shown-", "IPv4"]).await;
-    for (since, object, shown, described) in SHOWN {
-        k.says(&format!("get {object}"), shown).await;
-        if k.knows(*since, &format!("describe {object}")) {
-            k.says(&format!("describe {object}"), described).await;
+    for (since, object, listed, described) in EXPECTED_OUTPUT {
+        k.succeeds(&format!("get {object}"), listed).await;
+        if k.supports(*since, &format!("describe {object}")) {
+            k.succeeds(&format!("describe {object}"), described).await;
         }
     }
-    // A kind of which kubectl knows no lists is merged in three ways too: what is applied no more is gone.
+    // Custom resources get a three-way merge too: fields that are no longer applied are removed.
     let applied = "get wd shown -o jsonpath='{.spec.size}{.metadata.labels.a}'";
     k.apply(&WIDGET.replace("name: shown", "name: shown, labels: {a: b}").replace("size: 3", "size: 4")).await;
     k.is(applied, "4b").await;
     k.apply(WIDGET).await;
     k.is(applied, "3").await;
-    if k.knows(21, "describe endpointslice") {
-        k.says("describe endpointslice -l kubernetes.io/service-name=shown", &["AddressType: IPv4", "Endpoints: <none>"]).await;
+    if k.supports(21, "describe endpointslice") {
+        k.succeeds("describe endpointslice -l kubernetes.io/service-name=shown", &["AddressType: IPv4", "Endpoints: <none>"]).await;
     }
     k.file("kinds.yaml", OBJECTS);
-    if k.knows(21, "describe all of these kinds") {
-        k.says("describe -f {dir}/kinds.yaml --show-events=false", &["Name: shown"]).await;
+    if k.supports(21, "describe all of these kinds") {
+        k.succeeds("describe -f {dir}/kinds.yaml --show-events=false", &["Name: shown"]).await;
     }
     k.each(&[
         ("describe configmap sho", &["Name: shown"]),
@@ -162,7 +162,7 @@ pub async fn all(k: &Kubectl) {
     k.fails("describe configmap nowhere", &["configmaps \"nowhere\" not found"]).await;
     explain(k).await;
     let gone = k
-        .says("delete -f {dir}/kinds.yaml --timeout=60s", &["persistentvolume \"{ns}-disk\" deleted", "storageclass.storage.k8s.io"])
+        .succeeds("delete -f {dir}/kinds.yaml --timeout=60s", &["persistentvolume \"{ns}-disk\" deleted", "storageclass.storage.k8s.io"])
         .await;
     assert_eq!(gone.lines().count(), OBJECTS.matches("apiVersion: ").count() - 1, "{gone}");
 }
@@ -178,7 +178,7 @@ async fn explain(k: &Kubectl) {
         ("explain crd.spec.versions.schema", &["openAPIV3Schema"]),
     ])
     .await;
-    // The past is slow to be forgotten: the schema of a new kind is published a moment after it can be used.
+    // A new kind's schema is published shortly after the kind is served.
     k.until("explain widgets.spec", &["KIND: Widget", "What is wanted of a widget.", "size <integer>", "How large it is to be."]).await;
     k.each_fails(&[
         ("explain nonsense", &["nonsense"]),
@@ -186,7 +186,7 @@ async fn explain(k: &Kubectl) {
         ("explain pods --api-version=apps/v1", &[k.since(21, "pods", "apps/v1, Kind=Pod")]),
     ])
     .await;
-    if k.knows(27, "explain --output") {
-        k.says("explain pod.status.phase --output=plaintext-openapiv2", &["phase", "<string>"]).await;
+    if k.supports(27, "explain --output") {
+        k.succeeds("explain pod.status.phase --output=plaintext-openapiv2", &["phase", "<string>"]).await;
     }
 }

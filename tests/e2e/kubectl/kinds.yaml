@@ -1,4 +1,4 @@
-# One object of each kind that people look at; none of them runs anything.
+# One object of each common kind. None of them starts a pod.
 {apiVersion: v1, kind: ConfigMap, metadata: {name: shown}, data: {word: hello}}
 ---
 {apiVersion: v1, kind: Secret, metadata: {name: shown}, stringData: {word: sesame}}

@@ -1,4 +1,4 @@
-//! What kubectl says of the cluster as a whole, and what it does without asking a server.
+//! Cluster information, and commands that need no server.
 
 use serde_json::Value;
 use tricorn_e2e::run;
@@ -23,18 +23,18 @@ pub async fn all(k: &Kubectl) {
         ("help get", &["Usage: kubectl get"]),
     ])
     .await;
-    let version: Value = serde_json::from_str(&k.says("version -o json", &[]).await).unwrap();
+    let version: Value = serde_json::from_str(&k.succeeds("version -o json", &[]).await).unwrap();
     assert_eq!(
         (version["serverVersion"]["major"].as_str(), version["serverVersion"]["minor"].as_str()),
         (Some("1"), Some("36")),
         "{version}"
     );
     assert!(version["clientVersion"]["gitVersion"].is_string(), "{version}");
-    if k.knows(21, "__complete of names") {
-        k.says("create configmap completed", &["created"]).await;
-        k.says("__complete get configmap compl", &["completed", ":4"]).await;
-        k.says("__complete get configm", &["configmaps"]).await;
-        k.says("delete configmap completed", &["deleted"]).await;
+    if k.supports(21, "__complete of names") {
+        k.succeeds("create configmap completed", &["created"]).await;
+        k.succeeds("__complete get configmap compl", &["completed", ":4"]).await;
+        k.succeeds("__complete get configm", &["configmaps"]).await;
+        k.succeeds("delete configmap completed", &["deleted"]).await;
     }
     dump(k).await;
     config(k).await;
@@ -49,7 +49,7 @@ pub async fn all(k: &Kubectl) {
 }
 
 async fn dump(k: &Kubectl) {
-    k.says("cluster-info dump --output-directory={dir}/dump --namespaces={ns},kube-system", &["Cluster info dumped to"]).await;
+    k.succeeds("cluster-info dump --output-directory={dir}/dump --namespaces={ns},kube-system", &["Cluster info dumped to"]).await;
     let nodes: Value = serde_json::from_str(&k.read("dump/nodes.json")).unwrap();
     assert_eq!(nodes["items"].as_array().unwrap().len(), 2, "{nodes}");
     for file in ["events", "services", "deployments", "pods"] {
@@ -59,10 +59,10 @@ async fn dump(k: &Kubectl) {
     }
 }
 
-/// On a file of its own: others use the usual one at the same time.
+/// Uses a separate kubeconfig, because other suites read the default one.
 async fn config(k: &Kubectl) {
     // Debian's build of 1.20 ends in a segmentation fault where it writes maps.
-    if !k.knows(21, "config set-credentials") {
+    if !k.supports(21, "config set-credentials") {
         return;
     }
     let it = "config --kubeconfig={dir}/other";
@@ -86,17 +86,17 @@ async fn config(k: &Kubectl) {
         ("delete-context near", &["deleted context near"]),
         ("delete-cluster far", &["deleted cluster far"]),
     ] {
-        k.says(&format!("{it} {line}"), words).await;
+        k.succeeds(&format!("{it} {line}"), words).await;
     }
     k.fails(&format!("{it} use-context nowhere"), &["no context exists with the name: \"nowhere\""]).await;
-    k.says("config view --minify", &["namespace: {ns}", "server: https://127.0.0.1:"]).await;
+    k.succeeds("config view --minify", &["namespace: {ns}", "server: https://127.0.0.1:"]).await;
 }
 
 async fn plugins(k: &Kubectl) {
     k.script("bin/kubectl-greet", "#!/bin/sh\necho \"hello $1 from a plugin\"\n");
-    k.says("plugin list", &["{dir}/bin/kubectl-greet"]).await;
+    k.succeeds("plugin list", &["{dir}/bin/kubectl-greet"]).await;
     k.is("greet ann", "hello ann from a plugin").await;
-    // The words are the shell's own: completion is what it loads.
-    k.file("completion.bash", &k.says("completion bash", &[]).await);
+    // The completion script must be valid bash.
+    k.file("completion.bash", &k.succeeds("completion bash", &[]).await);
     run("bash", &["-n", k.path("completion.bash").to_str().unwrap()], &[]).await.ok();
 }

@@ -28,11 +28,11 @@ spec:
 const BUDGET: &str = "{apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: lone}, spec: {minAvailable: 1, selector: {matchLabels: {app: lone}}}}";
 
 pub async fn all(k: &Kubectl) {
-    marks(k).await;
+    labels_and_taints(k).await;
     drain(k).await;
 }
 
-async fn marks(k: &Kubectl) {
+async fn labels_and_taints(k: &Kubectl) {
     k.each(&[
         ("label node w2 disk=slow", &["node/w2 labeled"]),
         ("annotate node w2 example.com/note=here", &["node/w2 annotate"]),
@@ -50,20 +50,20 @@ async fn marks(k: &Kubectl) {
     .await;
     k.fails("taint nodes w2 dedicated-", &["taint \"dedicated\" not found"]).await;
     k.fails("taint nodes w2 dedicated=some:Never", &["invalid taint effect: Never"]).await;
-    k.says("taint nodes w2 twice=a:NoSchedule", &["tainted"]).await;
+    k.succeeds("taint nodes w2 twice=a:NoSchedule", &["tainted"]).await;
     k.fails("taint nodes w2 twice=b:NoSchedule", &["already has twice taint(s) with same effect(s) and --overwrite is false"]).await;
-    k.says("taint nodes w2 twice-", &["node/w2 untainted"]).await;
+    k.succeeds("taint nodes w2 twice-", &["node/w2 untainted"]).await;
 }
 
 async fn drain(k: &Kubectl) {
     k.apply(LONE).await;
     k.apply(DAEMON).await;
-    k.says("rollout status daemonset/everywhere --timeout=60s", &["successfully rolled out"]).await;
-    // Placed on the node that is drained, for there is no other.
-    k.says("cordon w1", &["node/w1 cordoned"]).await;
-    k.says("get node w1", &["w1 Ready,SchedulingDisabled"]).await;
+    k.succeeds("rollout status daemonset/everywhere --timeout=60s", &["successfully rolled out"]).await;
+    // With w1 cordoned, the pod lands on the node that will be drained.
+    k.succeeds("cordon w1", &["node/w1 cordoned"]).await;
+    k.succeeds("get node w1", &["w1 Ready,SchedulingDisabled"]).await;
     k.apply(&sleeper("moved")).await;
-    k.says("wait --for=condition=Available deployment/moved --timeout=60s", &["met"]).await;
+    k.succeeds("wait --for=condition=Available deployment/moved --timeout=60s", &["met"]).await;
     k.is("get pods -l app=moved -o jsonpath={.items[*].spec.nodeName}", "w2").await;
     k.each(&[
         ("uncordon w1", &["node/w1 uncordoned"]),
@@ -83,34 +83,34 @@ async fn drain(k: &Kubectl) {
     k.fails("drain w2", &reasons).await;
     k.fails("drain w2 --ignore-daemonsets --delete-emptydir-data", &["use --force to override", "lone"]).await;
     let all = "drain w2 --ignore-daemonsets --delete-emptydir-data --force";
-    if k.knows(21, "drain against a budget: it reads policy/v1beta1") {
+    if k.supports(21, "drain against a budget: it reads policy/v1beta1") {
         k.apply(BUDGET).await;
         k.fails(
             &format!("{all} --pod-selector=app=lone --timeout=2s"),
             &["error when evicting pods/\"lone\"", "disruption budget", "lone"],
         )
         .await;
-        k.says("get pod lone", &["1/1 Running"]).await;
-        k.says("delete pdb lone", &["\"lone\" deleted"]).await;
+        k.succeeds("get pod lone", &["1/1 Running"]).await;
+        k.succeeds("delete pdb lone", &["\"lone\" deleted"]).await;
     }
-    k.says(&format!("{all} --dry-run=server --timeout=60s"), &["node/w2 drained (server dry run)"]).await;
-    k.says("get pod lone", &["Running"]).await;
+    k.succeeds(&format!("{all} --dry-run=server --timeout=60s"), &["node/w2 drained (server dry run)"]).await;
+    k.succeeds("get pod lone", &["Running"]).await;
     let drained = k.since(21, "node/w2 drained", "node/w2 evicted");
     let words = ["Ignoring DaemonSet-managed Pods", "evicting pod {ns}/lone", "evicting pod {ns}/moved-", drained];
-    let said = k.run(&format!("{all} --timeout=60s")).await;
-    k.judge(tricorn_e2e::Ran { err: said.err.replace("ignoring", "Ignoring"), ..said }, 0, &words);
+    let text = k.run(&format!("{all} --timeout=60s")).await;
+    k.check(tricorn_e2e::CommandOutput { err: text.err.replace("ignoring", "Ignoring"), ..text }, 0, &words);
     k.fails("get pod lone", &["NotFound"]).await;
-    k.says("wait --for=condition=Available deployment/moved --timeout=60s", &["met"]).await;
+    k.succeeds("wait --for=condition=Available deployment/moved --timeout=60s", &["met"]).await;
     k.until("get pods -l app=moved -o jsonpath={.items[*].spec.nodeName}", &["w1", "!w2"]).await;
-    k.says("get pods --field-selector=spec.nodeName=w2 -o name", &["pod/everywhere-", "!moved"]).await;
-    // Without eviction, and only some.
-    k.says("uncordon w2", &["node/w2 uncordoned"]).await;
+    k.succeeds("get pods --field-selector=spec.nodeName=w2 -o name", &["pod/everywhere-", "!moved"]).await;
+    // Without the eviction API, and only selected pods.
+    k.succeeds("uncordon w2", &["node/w2 uncordoned"]).await;
     k.apply(LONE).await;
-    k.says("wait --for=condition=Ready pod/lone --timeout=60s", &["met"]).await;
+    k.succeeds("wait --for=condition=Ready pod/lone --timeout=60s", &["met"]).await;
     let words = [k.since(21, "node/w2 drained", "node/w2 deleted"), "pod/lone deleted"];
-    let some = k.says(&format!("{all} --pod-selector=app=lone --disable-eviction --timeout=60s"), &words).await;
+    let some = k.succeeds(&format!("{all} --pod-selector=app=lone --disable-eviction --timeout=60s"), &words).await;
     assert!(!some.contains("everywhere"), "{some}");
-    k.says("uncordon w2", &["node/w2 uncordoned"]).await;
-    k.says("delete deployment/moved daemonset/everywhere", &["deleted"]).await;
+    k.succeeds("uncordon w2", &["node/w2 uncordoned"]).await;
+    k.succeeds("delete deployment/moved daemonset/everywhere", &["deleted"]).await;
     k.fails("drain w9", &["nodes \"w9\" not found"]).await;
 }

@@ -1,4 +1,4 @@
-//! `get`: all its outputs and selections, and what it follows.
+//! `get`: output formats, selectors and watches.
 
 use serde_json::Value;
 
@@ -94,51 +94,52 @@ pub async fn all(k: &Kubectl) {
     }
     k.each(TABLES).await;
     k.each_fails(REFUSED).await;
-    let list: Value = serde_json::from_str(&k.says("get configmap -l read -o json", &[]).await).unwrap();
+    let list: Value = serde_json::from_str(&k.succeeds("get configmap -l read -o json", &[]).await).unwrap();
     assert_eq!((list["kind"].as_str(), list["items"][2]["data"]["order"].as_str()), (Some("List"), Some("a")), "{list:#}");
-    if k.knows(21, "get --show-managed-fields") {
-        k.says("get configmap read-a -o yaml", &["!managedFields:"]).await;
-        k.says("get configmap read-a -o yaml --show-managed-fields", &["managedFields:", "f:word: {}", "manager: kubectl"]).await;
+    if k.supports(21, "get --show-managed-fields") {
+        k.succeeds("get configmap read-a -o yaml", &["!managedFields:"]).await;
+        k.succeeds("get configmap read-a -o yaml --show-managed-fields", &["managedFields:", "f:word: {}", "manager: kubectl"]).await;
     }
-    if k.knows(24, "get --subresource") {
-        k.says("create deployment read --image=x --replicas=0", &["created"]).await;
-        k.says("get deployment read --subresource=scale", &["NAME DESIRED AVAILABLE AGE read 0 0"]).await;
-        k.says("get deployment read --subresource=status -o yaml", &["kind: Deployment"]).await;
-        k.says("delete deployment read", &["deployment.apps \"read\" deleted"]).await;
+    if k.supports(24, "get --subresource") {
+        k.succeeds("create deployment read --image=x --replicas=0", &["created"]).await;
+        k.succeeds("get deployment read --subresource=scale", &["NAME DESIRED AVAILABLE AGE read 0 0"]).await;
+        k.succeeds("get deployment read --subresource=status -o yaml", &["kind: Deployment"]).await;
+        k.succeeds("delete deployment read", &["deployment.apps \"read\" deleted"]).await;
     }
     followed(k).await;
-    k.says("delete -f {dir}/maps.yaml", &["configmap \"read-c\" deleted"]).await;
+    k.succeeds("delete -f {dir}/maps.yaml", &["configmap \"read-c\" deleted"]).await;
 }
 
-/// What is watched is shown while it happens.
+/// `get --watch`.
 async fn followed(k: &Kubectl) {
     let mut all = k.start("get configmap -l followed -w --output-watch-events");
     let mut one = k.start("get configmap read-a -w -o 'jsonpath={.data.word}{\"\\n\"}'");
     let mut only = k.start("get configmap -l read --watch-only -o name");
     one.line("hello").await;
-    k.says("create configmap followed", &["created"]).await;
-    k.says("label configmap followed followed=yes", &["labeled"]).await;
+    k.succeeds("create configmap followed", &["created"]).await;
+    k.succeeds("label configmap followed followed=yes", &["labeled"]).await;
     let mut changed = "ADDED followed 0";
     for (line, event) in [
         ("patch configmap followed -p '{\"data\":{\"a\":\"b\"}}'", "MODIFIED followed 1"),
         ("label configmap followed followed-", "DELETED followed 1"),
     ] {
         all.line(changed).await;
-        k.says(line, &["configmap/followed"]).await;
+        k.succeeds(line, &["configmap/followed"]).await;
         changed = event;
     }
     all.line(changed).await;
-    // It may not watch yet, so the object is changed until it is seen to change.
+    // The watch may not be open yet, so keep changing the object until it reports a change.
     let mut count = 0;
     let change = async {
         loop {
             count += 1;
-            k.says(&format!("patch configmap read-a -p '{{\"data\":{{\"word\":\"new{count}\"}}}}'"), &["configmap/read-a patched"]).await;
+            k.succeeds(&format!("patch configmap read-a -p '{{\"data\":{{\"word\":\"new{count}\"}}}}'"), &["configmap/read-a patched"])
+                .await;
         }
     };
     tokio::select! {
         () = change => {}
         _ = async { (only.line("configmap/read-a").await, one.line("new").await) } => {}
     }
-    k.says("delete configmap followed", &["deleted"]).await;
+    k.succeeds("delete configmap followed", &["deleted"]).await;
 }

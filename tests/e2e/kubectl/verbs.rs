@@ -1,8 +1,8 @@
-//! That nothing of what kubectl can do has been left out.
+//! Checks that the other suites have run every kubectl command.
 
 use crate::kubectl::client::Kubectl;
 
-/// What has verbs of its own, kubectl itself first.
+/// The commands that have subcommands, starting with kubectl itself.
 const GROUPS: [&str; 13] = [
     "",
     "apply",
@@ -20,17 +20,17 @@ const GROUPS: [&str; 13] = [
 ];
 
 pub async fn all(k: &Kubectl) {
-    // Older ones have verbs that ask for what is served no more.
-    if !k.knows(28, "all verbs that its completion lists") {
+    // Older clients have commands that use removed APIs.
+    if !k.supports(28, "all verbs that its completion lists") {
         return;
     }
     for group in GROUPS {
-        // cordon, a tab, and what it does; at the end a number for the shell
-        let listed = k.says(&format!("__complete {group} ''"), &[":4"]).await;
+        // Each line is a command, a tab and a description. The last line is a directive for the shell.
+        let listed = k.succeeds(&format!("__complete {group} ''"), &[":4"]).await;
         for (verb, _) in listed.lines().filter_map(|line| line.split_once('\t')) {
             let verb = format!("{group} {verb}");
-            if !k.has_done(verb.trim()) {
-                k.fail(format!("`kubectl {}` has never been tried", verb.trim()));
+            if !k.has_run(verb.trim()) {
+                k.fail(format!("no suite runs `kubectl {}`", verb.trim()));
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use tricorn_e2e::until;
 
-use crate::kubectl::SOON;
+use crate::kubectl::TIMEOUT;
 use crate::kubectl::client::Kubectl;
 
 const STATUS: &str = "rollout status deployment/roll --timeout=60s";
@@ -13,19 +13,19 @@ pub async fn all(k: &Kubectl) {
 }
 
 async fn deployment(k: &Kubectl) {
-    k.says("create deployment roll --image=tricorn.local/web:v1 --replicas=2 --port=8080", &["deployment.apps/roll created"]).await;
-    k.says(STATUS, DONE).await;
-    k.says("get deployment roll", &["NAME READY UP-TO-DATE AVAILABLE AGE roll 2/2 2 2"]).await;
+    k.succeeds("create deployment roll --image=tricorn.local/web:v1 --replicas=2 --port=8080", &["deployment.apps/roll created"]).await;
+    k.succeeds(STATUS, DONE).await;
+    k.succeeds("get deployment roll", &["NAME READY UP-TO-DATE AVAILABLE AGE roll 2/2 2 2"]).await;
     rolled(k).await;
     paused(k).await;
     scaled(k).await;
     exposed(k).await;
-    k.says("delete deployment,service,hpa roll", &["\"roll\" deleted"]).await;
+    k.succeeds("delete deployment,service,hpa roll", &["\"roll\" deleted"]).await;
 }
 
 async fn rolled(k: &Kubectl) {
-    k.says("annotate deployment roll kubernetes.io/change-cause=first", &["annotate"]).await;
-    // The controller hands the cause to the ReplicaSet that is current when it looks.
+    k.succeeds("annotate deployment roll kubernetes.io/change-cause=first", &["annotate"]).await;
+    // The controller copies the change cause to whichever ReplicaSet is current when it syncs.
     k.until("rollout history deployment/roll", &["1 first"]).await;
     k.each(&[
         ("set image deployment/roll web=tricorn.local/web:v2", &["deployment.apps/roll image updated"]),
@@ -57,37 +57,38 @@ async fn rolled(k: &Kubectl) {
 
 async fn paused(k: &Kubectl) {
     let revision = r"get deployment roll -o jsonpath='{.metadata.annotations.deployment\.kubernetes\.io/revision}'";
-    let before = k.says(revision, &[]).await;
-    k.says("rollout pause deployment/roll", &["deployment.apps/roll paused"]).await;
+    let before = k.succeeds(revision, &[]).await;
+    k.succeeds("rollout pause deployment/roll", &["deployment.apps/roll paused"]).await;
     k.fails("rollout pause deployment/roll", &["is already paused"]).await;
-    k.says("set image deployment/roll web=tricorn.local/web:v1", &["image updated"]).await;
+    k.succeeds("set image deployment/roll web=tricorn.local/web:v1", &["image updated"]).await;
     k.fails("rollout undo deployment/roll", &["paused"]).await;
     k.fails("rollout restart deployment/roll", &["can't restart paused deployment"]).await;
     k.until("get deployment roll -o jsonpath='{.status.observedGeneration} {.metadata.generation} {.status.conditions[?(@.type==\"Progressing\")].reason}'", &["DeploymentPaused"])
         .await;
     k.is(revision, &before).await;
-    k.says("rollout resume deployment/roll", &["deployment.apps/roll resumed"]).await;
+    k.succeeds("rollout resume deployment/roll", &["deployment.apps/roll resumed"]).await;
     k.fails("rollout resume deployment/roll", &["is not paused"]).await;
-    k.says(STATUS, DONE).await;
+    k.succeeds(STATUS, DONE).await;
     k.is("get deployment roll -o jsonpath={..image}", "tricorn.local/web:v1").await;
-    assert_ne!(k.says(revision, &[]).await, before);
+    assert_ne!(k.succeeds(revision, &[]).await, before);
 }
 
 async fn scaled(k: &Kubectl) {
-    k.says("scale deployment/roll --replicas=3 --current-replicas=2", &["deployment.apps/roll scaled"]).await;
+    k.succeeds("scale deployment/roll --replicas=3 --current-replicas=2", &["deployment.apps/roll scaled"]).await;
     k.fails("scale deployment/roll --replicas=1 --current-replicas=2", &["xpected replicas to be 2, was 3"]).await;
     k.fails("scale deployment/roll --replicas=1 --resource-version=1", &["esource version to be 1"]).await;
     // Before 1.28 it was "no objects passed to scale".
     k.fails("scale deployment/nobody --replicas=1", &["rror"]).await;
-    k.says(STATUS, DONE).await;
-    k.says("scale deployment -l app=roll --replicas=1", &["deployment.apps/roll scaled"]).await;
+    k.succeeds(STATUS, DONE).await;
+    k.succeeds("scale deployment -l app=roll --replicas=1", &["deployment.apps/roll scaled"]).await;
     k.until("get deployment roll -o jsonpath='{.spec.replicas} {.status.replicas}'", &["1 1"]).await;
-    if k.knows(23, "wait --for=jsonpath") {
-        k.says("wait --for=jsonpath={.status.readyReplicas}=1 deployment/roll --timeout=60s", &["condition met"]).await;
+    if k.supports(23, "wait --for=jsonpath") {
+        k.succeeds("wait --for=jsonpath={.status.readyReplicas}=1 deployment/roll --timeout=60s", &["condition met"]).await;
     }
-    // What it says of the target depends on the version; what it makes does not.
-    k.says("autoscale deployment roll --min=2 --max=5 --cpu-percent=70", &["horizontalpodautoscaler.autoscaling/roll autoscaled"]).await;
-    k.says("get hpa roll", &["Deployment/roll", "/70% 2 5"]).await;
+    // The printed target depends on the kubectl version; the created object does not.
+    k.succeeds("autoscale deployment roll --min=2 --max=5 --cpu-percent=70", &["horizontalpodautoscaler.autoscaling/roll autoscaled"])
+        .await;
+    k.succeeds("get hpa roll", &["Deployment/roll", "/70% 2 5"]).await;
     k.fails(k.since(34, "autoscale deployment roll --max=5 --cpu=70%", "autoscale deployment roll --max=5"), &["\"roll\" already exists"])
         .await;
 }
@@ -122,36 +123,36 @@ async fn sets(k: &Kubectl) {
         k.apply(&set(kind, more)).await;
         let it = format!("{kind}/roll-set");
         let status = format!("rollout status {it} --timeout=60s");
-        k.says(&status, &[done]).await;
-        k.says(&format!("set env {it} A=b"), &["env updated"]).await;
-        k.says(&status, &[done]).await;
-        until("both revisions are there", SOON, async || {
-            let said = k.says(&format!("rollout history {it}"), &["REVISION CHANGE-CAUSE"]).await;
-            if said.contains("\n2 ") { Ok(()) } else { Err(said) }
+        k.succeeds(&status, &[done]).await;
+        k.succeeds(&format!("set env {it} A=b"), &["env updated"]).await;
+        k.succeeds(&status, &[done]).await;
+        until("both revisions are there", TIMEOUT, async || {
+            let text = k.succeeds(&format!("rollout history {it}"), &["REVISION CHANGE-CAUSE"]).await;
+            if text.contains("\n2 ") { Ok(()) } else { Err(text) }
         })
         .await;
-        // As one does to change what cannot be changed: its pods and its history are taken over.
-        let again = k.says(&format!("get {it} -o json"), &[]).await;
-        k.says(&format!("delete {it} --cascade=orphan"), &["deleted"]).await;
+        // The usual way to change an immutable field: the new object adopts the pods and the history.
+        let again = k.succeeds(&format!("get {it} -o json"), &[]).await;
+        k.succeeds(&format!("delete {it} --cascade=orphan"), &["deleted"]).await;
         k.apply(&again).await;
-        k.says(&status, &[done]).await;
+        k.succeeds(&status, &[done]).await;
         k.until(&format!("rollout history {it}"), &["1 <none> 2 <none>"]).await;
-        k.says(&format!("rollout history {it} --revision=2"), &["tricorn.local/busybox:1", "A: b"]).await;
-        k.says(&format!("rollout undo {it}"), &["rolled back"]).await;
-        k.says(&status, &[done]).await;
+        k.succeeds(&format!("rollout history {it} --revision=2"), &["tricorn.local/busybox:1", "A: b"]).await;
+        k.succeeds(&format!("rollout undo {it}"), &["rolled back"]).await;
+        k.succeeds(&status, &[done]).await;
         k.is(&format!("get {it} -o jsonpath={{..env}}"), "").await;
-        k.says(&format!("rollout restart {it}"), &["restarted"]).await;
-        k.says(&status, &[done]).await;
+        k.succeeds(&format!("rollout restart {it}"), &["restarted"]).await;
+        k.succeeds(&status, &[done]).await;
         k.fails(&format!("rollout pause {it}"), &["pausing is not supported"]).await;
     }
-    k.says("scale statefulset roll-set --replicas=2", &["statefulset.apps/roll-set scaled"]).await;
-    k.says("rollout status statefulset/roll-set --timeout=60s", &["complete"]).await;
+    k.succeeds("scale statefulset roll-set --replicas=2", &["statefulset.apps/roll-set scaled"]).await;
+    k.succeeds("rollout status statefulset/roll-set --timeout=60s", &["complete"]).await;
     k.is("get pods -l app=StatefulSet -o name", "pod/roll-set-0\npod/roll-set-1").await;
     k.fails("scale daemonset roll-set --replicas=2", &["the server could not find the requested resource"]).await;
-    k.says("get controllerrevisions -l app=DaemonSet", &["NAME CONTROLLER REVISION AGE roll-set-", "daemonset.apps/roll-set"]).await;
-    k.says("delete daemonset,statefulset roll-set", &["\"roll-set\" deleted"]).await;
-    // The controller gives this label a value of its own: it would make pods without end.
+    k.succeeds("get controllerrevisions -l app=DaemonSet", &["NAME CONTROLLER REVISION AGE roll-set-", "daemonset.apps/roll-set"]).await;
+    k.succeeds("delete daemonset,statefulset roll-set", &["\"roll-set\" deleted"]).await;
+    // The controller overwrites this label, so its pods would never match and it would create them without end.
     k.apply(&set("DaemonSet", "").replace("roll-set", "endless").replace("app:", "controller-revision-hash:")).await;
     k.until("get events --field-selector involvedObject.name=endless", &["FailedCreate", "selector does not match"]).await;
-    k.says("delete daemonset endless", &["deleted"]).await;
+    k.succeeds("delete daemonset endless", &["deleted"]).await;
 }

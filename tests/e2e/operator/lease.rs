@@ -1,4 +1,4 @@
-//! A lease that one of many holds, as leader elections of Kubernetes' clients have it.
+//! Leader election on a Lease, as in client-go.
 
 use std::time::{Duration, Instant};
 
@@ -10,17 +10,17 @@ use kube::{Api, Client, ResourceExt};
 
 use super::MANAGER;
 
-/// Who has not renewed the lease for so long has lost it.
-const LEASE: Duration = Duration::from_secs(15);
-const RENEW: Duration = Duration::from_millis(500);
-/// An answer about the lease that takes longer is none.
-const ANSWER: Duration = Duration::from_secs(2);
+/// The lease duration.
+const LEASE_DURATION: Duration = Duration::from_secs(15);
+const RENEW_INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout of one acquire or renew attempt.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One of those who want the lease.
+/// A candidate in the election.
 pub struct Candidate {
     leases: Api<Lease>,
     name: &'static str,
-    /// The version that another's lease was seen in, and since when. Clocks of other machines are not trusted.
+    /// The version of another holder's Lease and when we first saw it. Other machines' clocks are not trusted.
     seen: Option<(String, Instant)>,
 }
 
@@ -29,27 +29,27 @@ impl Candidate {
         Self { leases: Api::namespaced(client.clone(), "default"), name, seen: None }
     }
 
-    /// Waits until the lease is its own.
+    /// Waits until this candidate holds the Lease.
     pub async fn elected(&mut self) {
-        while !matches!(tokio::time::timeout(ANSWER, self.take()).await, Ok(Ok(true))) {
-            tokio::time::sleep(RENEW).await;
+        while !matches!(tokio::time::timeout(REQUEST_TIMEOUT, self.take()).await, Ok(Ok(true))) {
+            tokio::time::sleep(RENEW_INTERVAL).await;
         }
     }
 
-    /// Renews the lease until another has it, or nobody answers any more.
+    /// Renews the Lease until it is lost or renewals fail for the lease duration.
     pub async fn deposed(&mut self) {
         let mut renewed = Instant::now();
-        while renewed.elapsed() < LEASE {
-            match tokio::time::timeout(ANSWER, self.take()).await {
+        while renewed.elapsed() < LEASE_DURATION {
+            match tokio::time::timeout(REQUEST_TIMEOUT, self.take()).await {
                 Ok(Ok(true)) => renewed = Instant::now(),
                 Ok(Ok(false)) => return,
                 Ok(Err(_)) | Err(_) => {}
             }
-            tokio::time::sleep(RENEW).await;
+            tokio::time::sleep(RENEW_INTERVAL).await;
         }
     }
 
-    /// Takes the lease if it is free, or renews it. Whether it is its own then.
+    /// Acquires or renews the Lease, and returns whether this candidate holds it.
     async fn take(&mut self) -> kube::Result<bool> {
         let found = self.leases.get_opt(MANAGER).await?;
         let spec = found.as_ref().and_then(|lease| lease.spec.clone()).unwrap_or_default();
@@ -57,7 +57,7 @@ impl Candidate {
         let own = spec.holder_identity.as_deref() == Some(self.name);
         if let Some(version) = version.clone().filter(|_| !own) {
             match &self.seen {
-                Some((seen, since)) if *seen == version && since.elapsed() > LEASE => {}
+                Some((seen, since)) if *seen == version && since.elapsed() > LEASE_DURATION => {}
                 Some((seen, _)) if *seen == version => return Ok(false),
                 _ => {
                     self.seen = Some((version, Instant::now()));
@@ -69,7 +69,7 @@ impl Candidate {
         let transitions = spec.lease_transitions.unwrap_or(0);
         let spec = LeaseSpec {
             holder_identity: Some(self.name.to_owned()),
-            lease_duration_seconds: i32::try_from(LEASE.as_secs()).ok(),
+            lease_duration_seconds: i32::try_from(LEASE_DURATION.as_secs()).ok(),
             acquire_time: if own { spec.acquire_time } else { Some(now.clone()) },
             renew_time: Some(now),
             lease_transitions: Some(if own || version.is_none() { transitions } else { transitions + 1 }),
@@ -84,7 +84,7 @@ impl Candidate {
         };
         match written {
             Ok(_) => Ok(true),
-            // Another was faster.
+            // Another candidate wrote first.
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(false),
             Err(error) => Err(error),
         }

@@ -1,4 +1,4 @@
-// What people do with JavaScript's etcd3 client, against the members whose URLs are given.
+// Exercises JavaScript's etcd3 client against the member URLs in the arguments.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -8,7 +8,7 @@ const hosts = process.argv.slice(2);
 const client = new Etcd3({ hosts });
 const own = client.namespace("/js/");
 
-// Keys, ranges, counts, the past.
+// Keys, ranges, counts and old revisions.
 const first = await own.put("a").value("1");
 await own.put("b").value("2");
 await own.put("c").value(JSON.stringify({ three: 3 }));
@@ -26,7 +26,7 @@ await own.put("a").touch();
 assert.equal((await own.get("a").exec()).kvs[0].version, "3");
 await assert.rejects(client.put("").value("x").exec(), GRPCInvalidArgumentError);
 
-// Transactions, by hand and as software transactional memory has them.
+// Transactions, explicit and through software transactional memory.
 const done = await own
   .if("a", "Value", "==", "one")
   .and("none", "Version", "==", 0)
@@ -42,7 +42,7 @@ const add = () => own.stm({ retries: 50 }).transact(async (tx) => tx.put("sum").
 await Promise.all(Array.from({ length: 8 }, add));
 assert.equal(await own.get("sum").number(), 8);
 
-// A watch, with what was there before, and from the past on.
+// Watches, with previous values and from an old revision.
 const seen = [];
 const watcher = await own.watch().prefix("w").withPreviousKV().create();
 const gone = once(watcher, "delete");
@@ -59,7 +59,7 @@ const [{ value: oldest }] = await once(old, "put");
 assert.equal(oldest.toString(), "1");
 await old.cancel();
 
-// Leases, and what hangs on them.
+// Leases and their keys.
 const lease = own.lease(60, { autoKeepAlive: false });
 await lease.put("leased").value("x");
 assert.equal((await lease.keepaliveOnce()).TTL, "60");
@@ -69,7 +69,7 @@ assert.deepEqual([left.grantedTTL, left.keys.map(String)], ["60", ["/js/leased"]
 await lease.revoke();
 assert.equal(await own.get("leased").string(), null);
 await assert.rejects(own.put("leased").value("x").lease(id).exec(), EtcdLeaseInvalidError);
-// Watched from before it is there: it may not live for longer than a watch takes to be made.
+// Watch before creating the key, because it may expire before a watch is established.
 const expired = await own.watch().key("short").create();
 const ended = once(expired, "delete");
 const short = own.lease(1, { autoKeepAlive: false });
@@ -98,13 +98,13 @@ assert.deepEqual(await changed, ["second"]);
 await campaign.resign();
 await observer.cancel();
 
-// The group, and keeping house.
+// Membership and maintenance.
 assert.equal((await client.cluster.memberList({})).members.length, hosts.length);
 assert.match((await client.maintenance.status()).version, /^3\.6\./);
 assert.equal((await client.maintenance.alarm({})).alarms.length, 0);
 await client.kv.compact({ revision: first.header.revision });
 
-// Users and their rights.
+// Users and permissions.
 await client.role("js").create();
 await client.role("js").grant({ permission: "Read", range: client.range({ prefix: "/js/" }) });
 await client.role("root").create();

@@ -1,4 +1,4 @@
-// What people do with the official JavaScript client; run by tests/e2e/clients.rs with KUBECONFIG set.
+// Exercises the official JavaScript client; run by tests/e2e/api/client_libraries.rs with KUBECONFIG set.
 
 import assert from "node:assert/strict";
 import { Writable } from "node:stream";
@@ -52,7 +52,7 @@ function kept() {
   return stream;
 }
 
-// An informer tells of what comes, changes and goes.
+// An informer reports adds, updates and deletes.
 const labels = { app: name };
 const selector = `app=${name}`;
 const told = [];
@@ -71,7 +71,7 @@ const read = await core.readNamespacedConfigMap({ name, namespace });
 assert.deepEqual([read.data, read.metadata.resourceVersion], [{ greeting: "hello" }, made.metadata.resourceVersion]);
 assert.deepEqual((await list()).items.map((item) => item.metadata.name), [name]);
 
-// Patches of each kind, and the update of something that has changed since it was read.
+// Patches of each kind, and an update conflict.
 const patch = (kind, change) =>
   core.patchNamespacedConfigMap({ name, namespace, body: change }, k8s.setHeaderOptions("Content-Type", kind));
 await patch(k8s.PatchStrategy.MergePatch, { data: { greeting: "again" } });
@@ -99,7 +99,7 @@ assert.equal(page.items.length, 1);
 const rest = await core.listNamespacedConfigMap({ namespace, _continue: page.metadata._continue });
 assert.ok(rest.items.length >= 1 && rest.items[0].metadata.name !== page.items[0].metadata.name);
 
-// Server-side apply of a manifest, through the client that knows no kinds.
+// Server-side apply of a manifest, through the generic client.
 const [manifest] = k8s.loadAllYaml(`
 apiVersion: apps/v1
 kind: Deployment
@@ -124,7 +124,7 @@ const contested = await refusal(apply(other, "two"));
 assert.equal(contested.code, 409);
 assert.match(contested.message, /conflict with "one": \.spec\.replicas/);
 
-// A watch tells of the rollout while it happens.
+// A watch follows the rollout.
 await new Promise((resolve, reject) => {
   const late = setTimeout(() => reject(new Error("the deployment was not available in time")), 60_000);
   const watch = new k8s.Watch(config).watch(
@@ -148,11 +148,11 @@ await apps.patchNamespacedDeploymentScale(
 assert.equal((await apps.readNamespacedDeploymentScale({ name, namespace })).spec.replicas, 2);
 await until("two replicas are ready", async () => (await apps.readNamespacedDeployment({ name, namespace })).status.readyReplicas === 2);
 
-// A pod's log, and a command in it that is given something to read.
+// Pod logs, and exec with stdin.
 const pods = (await core.listNamespacedPod({ namespace, labelSelector: selector })).items;
 assert.equal(pods.length, 2);
 const pod = pods[0].metadata.name;
-// A container runs before it has said anything.
+// A container is running before it has logged anything.
 await until("the pod writes its log", async () => (await core.readNamespacedPodLog({ name: pod, namespace }))?.trim() === "ready");
 const followed = kept().on("pipe", (log) => log.on("error", throwUnlessAborted));
 const following = await new k8s.Log(config).log(namespace, pod, "c", followed, { follow: true });
@@ -167,7 +167,7 @@ const status = await new Promise((resolve, reject) => {
 assert.deepEqual([out.text(), err.text(), status.status], ["out\n", "err\n", "Failure"]);
 assert.deepEqual(status.details.causes, [{ reason: "ExitCode", message: "3" }]);
 
-// Everything goes.
+// Clean up.
 await apps.deleteNamespacedDeployment({ name, namespace, propagationPolicy: "Foreground" });
 await until("the pods are gone", async () => (await core.listNamespacedPod({ namespace, labelSelector: selector })).items.length === 0);
 await core.deleteNamespacedConfigMap({ name, namespace });

@@ -1,70 +1,70 @@
-//! Who comes before whom, and the cycles in that.
+//! The dependency graph of transactions, and the search for cycles in it.
 
 use std::collections::{HashMap, VecDeque};
 
-/// Why one transaction comes before another one.
+/// Why one transaction must precede another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Why {
-    /// It wrote what the other one wrote after.
+pub(super) enum Dependency {
+    /// The other transaction overwrote this one's write.
     WriteWrite,
-    /// It wrote what the other one read.
+    /// The other transaction read this one's write.
     WriteRead,
-    /// It read what was before what the other one wrote.
+    /// This transaction read a version that the other one overwrote (anti-dependency).
     ReadWrite,
-    /// It was over before the other one began.
+    /// This transaction completed before the other one was invoked (real-time order).
     Time,
 }
 
-/// Transactions, and moments that stand between them in time, numbered from 0; moments come last.
+/// The nodes are the transactions, numbered from 0, followed by auxiliary nodes for points in time.
 #[derive(Debug, Default)]
 pub(super) struct Graph {
-    edges: Vec<Vec<(usize, Why)>>,
+    edges: Vec<Vec<(usize, Dependency)>>,
     transactions: usize,
 }
 
-/// A cycle: each transaction, and why it comes before the next one.
-pub(super) type Cycle = Vec<(usize, Why)>;
+/// Each transaction of a cycle, with its edge to the next one.
+pub(super) type Cycle = Vec<(usize, Dependency)>;
 
-/// So many transactions of one knot are begun from when a shortest cycle is looked for.
-const MAX_BEGINNINGS: usize = 200;
+/// The most transactions of one component from which a shortest cycle is searched.
+const MAX_START_NODES: usize = 200;
 
 impl Graph {
     pub(super) fn new(transactions: usize) -> Self {
         Self { edges: vec![Vec::new(); transactions], transactions }
     }
 
-    pub(super) fn add(&mut self, from: usize, to: usize, why: Why) {
+    pub(super) fn add(&mut self, from: usize, to: usize, dependency: Dependency) {
         if from != to {
-            self.edges[from].push((to, why));
+            self.edges[from].push((to, dependency));
         }
     }
 
-    /// Adds time. An end goes to a moment, moments follow one another, and the last moment before an invocation goes to what is invoked:
-    /// so a few edges say for all pairs what was over before what began. Each is (transaction, invoked, returned if it was).
+    /// Adds real-time edges from `(transaction, invoked, returned)` spans. Each completion points to a time node, time nodes form a chain,
+    /// and the last one before an invocation points to it. This orders all pairs with a linear number of edges.
     pub(super) fn add_time(&mut self, spans: &[(usize, usize, Option<usize>)]) {
         let mut ends: Vec<(usize, usize)> = spans.iter().filter_map(|(node, _, returned)| Some(((*returned)?, *node))).collect();
         ends.sort_unstable();
         let first = self.edges.len();
         self.edges.extend(std::iter::repeat_n(Vec::new(), ends.len()));
         for (moment, (_, node)) in (first..).zip(&ends) {
-            self.edges[*node].push((moment, Why::Time));
+            self.edges[*node].push((moment, Dependency::Time));
             if moment > first {
-                self.edges[moment - 1].push((moment, Why::Time));
+                self.edges[moment - 1].push((moment, Dependency::Time));
             }
         }
         for (node, invoked, _) in spans {
             if let Some(last) = ends.partition_point(|(returned, _)| returned < invoked).checked_sub(1) {
-                self.edges[first + last].push((*node, Why::Time));
+                self.edges[first + last].push((*node, Dependency::Time));
             }
         }
     }
 
-    /// The knots: sets of nodes each of which comes before all others. Tarjan's, without recursion.
-    pub(super) fn knots(&self) -> Vec<Vec<usize>> {
+    /// The strongly connected components with more than one node (Tarjan's algorithm, iterative).
+    pub(super) fn components(&self) -> Vec<Vec<usize>> {
         const NEW: usize = usize::MAX;
         let nodes = self.edges.len();
         let (mut number, mut low, mut on_stack) = (vec![NEW; nodes], vec![0; nodes], vec![false; nodes]);
-        let (mut stack, mut knots, mut count) = (Vec::new(), Vec::new(), 0);
+        let (mut stack, mut components, mut count) = (Vec::new(), Vec::new(), 0);
         for root in (0..nodes).filter(|root| !self.edges[*root].is_empty()) {
             if number[root] != NEW {
                 continue;
@@ -92,48 +92,48 @@ impl Graph {
                 }
                 if low[node] == number[node] {
                     let from = stack.iter().rposition(|other| *other == node).unwrap_or(0);
-                    let knot = stack.split_off(from);
-                    knot.iter().for_each(|node| on_stack[*node] = false);
-                    if knot.len() > 1 {
-                        knots.push(knot);
+                    let component = stack.split_off(from);
+                    component.iter().for_each(|node| on_stack[*node] = false);
+                    if component.len() > 1 {
+                        components.push(component);
                     }
                 }
             }
         }
-        knots
+        components
     }
 
-    /// The shortest cycle through a knot with edges of these kinds; with `single`, one that has exactly one edge of [`Why::ReadWrite`].
-    pub(super) fn cycle(&self, knot: &[usize], kinds: &[Why], single: bool) -> Option<Cycle> {
-        let inside: HashMap<usize, ()> = knot.iter().map(|node| (*node, ())).collect();
-        let begin = knot.iter().copied().filter(|node| *node < self.transactions).take(MAX_BEGINNINGS);
+    /// The shortest cycle in a component that uses only edges of `kinds`. With `single`, it has exactly one [`Dependency::ReadWrite`] edge.
+    pub(super) fn cycle(&self, component: &[usize], kinds: &[Dependency], single: bool) -> Option<Cycle> {
+        let inside: HashMap<usize, ()> = component.iter().map(|node| (*node, ())).collect();
+        let begin = component.iter().copied().filter(|node| *node < self.transactions).take(MAX_START_NODES);
         let cycles = begin.filter_map(|node| self.cycle_from(node, &inside, kinds, single));
-        cycles.min_by_key(Vec::len).map(|cycle| self.without_moments(cycle))
+        cycles.min_by_key(Vec::len).map(|cycle| self.without_time_nodes(cycle))
     }
 
-    /// A breadth-first walk back to `start`. With `single` it begins with the one edge that reads before a write.
-    fn cycle_from(&self, start: usize, inside: &HashMap<usize, ()>, kinds: &[Why], single: bool) -> Option<Cycle> {
-        let mut came: HashMap<usize, (usize, Why)> = HashMap::new();
+    /// Breadth-first search back to `start`. With `single`, the first edge is the read-write one.
+    fn cycle_from(&self, start: usize, inside: &HashMap<usize, ()>, kinds: &[Dependency], single: bool) -> Option<Cycle> {
+        let mut parents: HashMap<usize, (usize, Dependency)> = HashMap::new();
         let mut queue = VecDeque::from([start]);
         while let Some(node) = queue.pop_front() {
-            for (next, why) in &self.edges[node] {
-                let allowed = if single && node == start { *why == Why::ReadWrite } else { kinds.contains(why) };
+            for (next, dependency) in &self.edges[node] {
+                let allowed = if single && node == start { *dependency == Dependency::ReadWrite } else { kinds.contains(dependency) };
                 if !allowed || !inside.contains_key(next) {
                     continue;
                 }
                 if *next == start {
-                    let mut cycle = vec![(node, *why)];
+                    let mut cycle = vec![(node, *dependency)];
                     let mut at = node;
                     while at != start {
-                        let (before, why) = came.get(&at).copied()?;
-                        cycle.push((before, why));
+                        let (before, dependency) = parents.get(&at).copied()?;
+                        cycle.push((before, dependency));
                         at = before;
                     }
                     cycle.reverse();
                     return Some(cycle);
                 }
-                if !came.contains_key(next) {
-                    came.insert(*next, (node, *why));
+                if !parents.contains_key(next) {
+                    parents.insert(*next, (node, *dependency));
                     queue.push_back(*next);
                 }
             }
@@ -141,7 +141,7 @@ impl Graph {
         None
     }
 
-    fn without_moments(&self, cycle: Cycle) -> Cycle {
+    fn without_time_nodes(&self, cycle: Cycle) -> Cycle {
         cycle.into_iter().filter(|(node, _)| *node < self.transactions).collect()
     }
 }

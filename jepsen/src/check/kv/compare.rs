@@ -1,24 +1,24 @@
-//! Where an answer and the replay differ, and what kind of unseen change might be behind it.
+//! Compares a response with the model, and classifies the unobserved change that could explain a difference.
 
-use super::sightings::Shown;
+use super::observations::Observation;
 use super::store::{Store, branch, covers, is_past_the_limit};
-use crate::kv::{Compare, KeyValue, Op, OpResult, Range, Ranged, Txn};
+use crate::kv::{Compare, KeyValue, Op, OpResult, Range, RangeResult, Txn};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-/// What kind of change that nobody saw could explain a difference.
+/// The kind of unobserved change that could explain a difference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
-    /// None: who saw a key saw its last change.
+    /// None can: a read of a key shows its latest change.
     Nothing,
-    /// The keys went.
-    Gone,
-    /// The keys were put.
+    /// A deletion of the keys.
+    Delete,
+    /// A put of the keys.
     Put,
-    /// Any.
+    /// Any change.
     Any,
 }
 
-/// The keys that are not what they should be.
+/// The keys on which a response and the model disagree.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Difference {
     pub(super) keys: BTreeSet<String>,
@@ -45,15 +45,15 @@ impl Difference {
     }
 }
 
-/// How to look at answers: with what store, at which keys.
-pub(super) struct Lens<'a> {
+/// Compares responses with a model store, on the keys that the history writes.
+pub(super) struct Comparer<'a> {
     pub(super) store: &'a Store,
     pub(super) keys: &'a HashSet<&'a str>,
-    pub(super) alone: bool,
+    pub(super) exclusive: bool,
 }
 
-impl Lens<'_> {
-    /// The keys whose comparisons do not come out as they were answered.
+impl Comparer<'_> {
+    /// The keys whose comparisons contradict the transaction's `succeeded` flag.
     pub(super) fn compares(&self, txn: &Txn, succeeded: bool) -> Difference {
         let mut difference = Difference::default();
         match (self.store.compare(txn), succeeded) {
@@ -62,11 +62,11 @@ impl Lens<'_> {
             (false, true) => {
                 for compare in txn.compares.iter().filter(|compare| !self.store.holds(compare)) {
                     let need = match compare {
-                        Compare::ModRevision(_, 0) | Compare::CreateRevision(_, 0) | Compare::Version(_, 0) => Need::Gone,
-                        Compare::ModRevision(key, revision) => match self.store.past(key) {
-                            // It may have gone with its lease, from which a put would have taken it.
+                        Compare::ModRevision(_, 0) | Compare::CreateRevision(_, 0) | Compare::Version(_, 0) => Need::Delete,
+                        Compare::ModRevision(key, revision) => match self.store.key_history(key) {
+                            // The key may have expired with its lease, and an unobserved put would have detached it.
                             [.., (_, Some(kv)), (_, None)] if kv.lease != 0 => Need::Any,
-                            // It was changed after that.
+                            // The key has changed since that revision.
                             [.., (last, _)] if last > revision => Need::Nothing,
                             _ => Need::Any,
                         },
@@ -80,7 +80,7 @@ impl Lens<'_> {
         difference
     }
 
-    /// The keys for which a transaction's results are not what they should be.
+    /// The keys on which a transaction's results differ from the expected ones.
     pub(super) fn results(&self, txn: &Txn, succeeded: bool, expected: &[OpResult], got: &[OpResult]) -> Difference {
         let mut difference = Difference::default();
         if expected.len() != got.len() {
@@ -92,11 +92,11 @@ impl Lens<'_> {
                     self.range_into(&mut difference, range, expected, got);
                 }
                 (Op::Delete { key, end }, OpResult::Deleted(expected), OpResult::Deleted(got)) if expected != got => {
-                    let need = if got < expected { Need::Gone } else { Need::Put };
+                    let need = if got < expected { Need::Delete } else { Need::Put };
                     self.covered(key, end.as_deref()).for_each(|key| difference.add(key, need));
                 }
                 (_, OpResult::Put, OpResult::Put) | (_, OpResult::Deleted(_), OpResult::Deleted(_)) => {}
-                _ => difference.add("a result of another kind", Need::Nothing),
+                _ => difference.add("a result of the wrong kind", Need::Nothing),
             }
         }
         difference
@@ -106,40 +106,40 @@ impl Lens<'_> {
         self.keys.iter().copied().filter(move |other| covers(key, end, other))
     }
 
-    /// The keys that a read does not have as it should.
-    pub(super) fn range(&self, range: &Range, expected: &Ranged, got: &Ranged) -> Difference {
+    /// The keys on which a range response differs from the expected one.
+    pub(super) fn range(&self, range: &Range, expected: &RangeResult, got: &RangeResult) -> Difference {
         let mut difference = Difference::default();
         self.range_into(&mut difference, range, expected, got);
         difference
     }
 
-    fn range_into(&self, difference: &mut Difference, range: &Range, expected: &Ranged, got: &Ranged) {
+    fn range_into(&self, difference: &mut Difference, range: &Range, expected: &RangeResult, got: &RangeResult) {
         if expected == got {
             return;
         }
-        let ours = |ranged: &Ranged| -> BTreeMap<String, KeyValue> {
-            let ours = ranged.kvs.iter().filter(|kv| self.alone || self.keys.contains(kv.key.as_str()));
+        let ours = |ranged: &RangeResult| -> BTreeMap<String, KeyValue> {
+            let ours = ranged.kvs.iter().filter(|kv| self.exclusive || self.keys.contains(kv.key.as_str()));
             ours.map(|kv| (kv.key.clone(), kv.clone())).collect()
         };
         let (expected_kvs, got_kvs) = (ours(expected), ours(got));
-        let foreign = got_kvs.len() < got.kvs.len();
+        let has_other_keys = got_kvs.len() < got.kvs.len();
         let mut found = Difference::default();
         for (key, kv) in &got_kvs {
             if expected_kvs.get(key) != Some(kv) && (self.store.get(key) != Some(kv) || !expected_kvs.contains_key(key)) {
-                // Past a limit, a key is where it should not be because another one is not there.
+                // With a limit, an unexpected key can appear because an earlier key is missing.
                 let is = self.store.get(key) == Some(kv);
-                found.add(key, if is { Need::Gone } else { Need::Nothing });
+                found.add(key, if is { Need::Delete } else { Need::Nothing });
             }
         }
         for key in expected_kvs.keys().filter(|key| !got_kvs.contains_key(*key)) {
             let cut = is_past_the_limit(range, got, key);
-            // Of keys past the limit nothing was said; keys that are not ours may have taken their place.
-            if !cut || !foreign {
-                found.add(key, if cut { Need::Put } else { Need::Gone });
+            // Keys past the limit are not returned, and other clients' keys may have used up the limit.
+            if !cut || !has_other_keys {
+                found.add(key, if cut { Need::Put } else { Need::Delete });
             }
         }
-        if found.is_none() && !foreign && (expected.count != got.count || expected.kvs != got.kvs) {
-            let need = if got.count < expected.count { Need::Gone } else { Need::Put };
+        if found.is_none() && !has_other_keys && (expected.count != got.count || expected.kvs != got.kvs) {
+            let need = if got.count < expected.count { Need::Delete } else { Need::Put };
             self.covered(&range.key, range.end.as_deref()).for_each(|key| difference.add(key, need));
             if expected.count == got.count {
                 difference.add("the order of keys", Need::Nothing);
@@ -150,14 +150,14 @@ impl Lens<'_> {
     }
 }
 
-/// What could explain that a key was seen so at a revision where the replay has it otherwise, or did not change it.
-pub(super) fn need_of(shown: &Shown, is: Option<Option<&KeyValue>>) -> Need {
-    match (&shown.value, is) {
+/// What could explain an observation when the model has a different value, or no change, at that revision.
+pub(super) fn need_of(observed: &Observation, is: Option<Option<&KeyValue>>) -> Need {
+    match (&observed.value, is) {
         (Some(seen), Some(Some(is))) if seen.value == is.value && seen.lease == is.lease => {
             match (seen.create_revision == is.create_revision, seen.version) {
                 (true, version) if version > is.version => Need::Put,
                 (true, _) => Need::Nothing,
-                (false, 1) => Need::Gone,
+                (false, 1) => Need::Delete,
                 (false, _) => Need::Any,
             }
         }

@@ -1,47 +1,47 @@
-//! Whether a conflict is certain.
+//! Proves that a conflict has no explanation.
 //!
-//! The search tries what is likely, so that it finds nothing proves nothing. Here everything is tried: all that some keys can hold is
-//! carried from revision to revision, and of all other keys is assumed whatever suits. A store that works is always among what is carried.
-//! So if nothing is left, the store is wrong.
+//! The search tries only likely explanations, so its failure proves nothing. This module is exhaustive: it carries every possible state of
+//! some keys from revision to revision and leaves the other keys unconstrained. The state of a correct store is always in that set, so an
+//! empty set proves an anomaly.
 
 use super::compare::Need;
 use super::replay::{Cause, Conflict};
 use super::search::Search;
-use super::store::{Held, branch, covers, holds, is_past_the_limit, touches};
+use super::store::{KeyState, branch, covers, holds, is_past_the_limit, touches};
 use crate::history::Outcome;
-use crate::kv::{Answer, Compare, Op, OpResult, Range, Ranged, Request, Result, Txn};
+use crate::kv::{Compare, Op, OpResult, Range, RangeResult, Request, Response, Result, Txn};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-/// So many times a world is taken to its next revision before a proof is given up.
+/// The most state transitions before a proof is abandoned.
 const MAX_WORK: usize = 300_000;
-/// Stands for every revision that the history does not name: worlds that differ only in these are one.
+/// Replaces every revision that the history does not mention, so that states which differ only in those are merged.
 const UNNAMED: i64 = -1;
 
 impl Search<'_> {
-    /// The conflicts that were not explained, each with whether it is certain.
+    /// The unexplained conflicts, each with whether it is proven.
     pub(super) fn conflicts(&self) -> impl Iterator<Item = (&Conflict, bool)> {
-        // Most histories have none.
+        // Lazy, because most histories have no conflict.
         let (named, unknown) = (LazyCell::new(|| self.named()), LazyCell::new(|| self.unknown()));
         self.unexplained.iter().map(move |conflict| (conflict, self.is_certain(conflict, &named, &unknown)))
     }
 
-    /// Whether nothing that nobody acknowledged, at whatever revisions, gets the history past a conflict.
-    fn is_certain(&self, conflict: &Conflict, named: &HashSet<i64>, unknown: &[Alike]) -> bool {
+    /// Whether no placement of unacknowledged changes gets the history past a conflict.
+    fn is_certain(&self, conflict: &Conflict, named: &HashSet<i64>, unknown: &[EquivalentCalls]) -> bool {
         let ours = &self.replay.keys;
         if conflict.need == Need::Nothing && conflict.keys.iter().any(|key| !ours.contains(key.as_str())) {
-            // Nobody writes that key, or it is the answer's shape that is wrong.
+            // The key has no writer, or the response has the wrong shape.
             return true;
         }
         let mut last_seen = HashMap::new();
-        for (revision, shown) in self.replay.sightings.shown.range(..conflict.revision) {
-            last_seen.extend(shown.keys().map(|key| (key.as_str(), *revision)));
+        for (revision, observed) in self.replay.observations.observed.range(..conflict.revision) {
+            last_seen.extend(observed.keys().map(|key| (key.as_str(), *revision)));
         }
-        let lately = |key| (last_seen.get(key).copied().unwrap_or(0), key);
-        // The cheapest first: the fewer keys and the less of their past, the fewer worlds.
+        let last_observed = |key| (last_seen.get(key).copied().unwrap_or(0), key);
+        // Cheapest first: fewer keys and less of their history mean fewer states.
         let attempts: [BTreeSet<(i64, &str)>; 3] = [
-            conflict.keys.iter().map(String::as_str).map(lately).collect(),
-            ours.iter().copied().map(lately).collect(),
+            conflict.keys.iter().map(String::as_str).map(last_observed).collect(),
+            ours.iter().copied().map(last_observed).collect(),
             ours.iter().map(|key| (0, *key)).collect(),
         ];
         let proof = || Proof { search: self, named, unknown, keys: BTreeSet::new() };
@@ -52,19 +52,19 @@ impl Search<'_> {
         self.replay.calls.iter().flat_map(|call| if let Request::Txn(txn) = &call.request { txn.compares.as_slice() } else { &[] })
     }
 
-    /// The revisions that somebody saw in a key, or compared one with.
+    /// The revisions that appear in an observed key or in a comparison.
     fn named(&self) -> HashSet<i64> {
-        let seen = self.replay.sightings.shown.values().flat_map(BTreeMap::values).filter_map(|shown| shown.value.as_ref());
+        let seen = self.replay.observations.observed.values().flat_map(BTreeMap::values).filter_map(|observed| observed.value.as_ref());
         let compared = self.compares().filter_map(Compare::revision);
         seen.flat_map(|kv| [kv.create_revision, kv.mod_revision]).chain(compared).collect()
     }
 
-    /// The calls whose end is unknown.
-    fn unknown(&self) -> Vec<Alike> {
-        let mut values: HashSet<&str> = self.replay.sightings.puts().into_keys().map(|(_, value)| value).collect();
+    /// The indeterminate calls, grouped.
+    fn unknown(&self) -> Vec<EquivalentCalls> {
+        let mut values: HashSet<&str> = self.replay.observations.puts().into_keys().map(|(_, value)| value).collect();
         values.extend(self.compares().filter_map(|compare| if let Compare::Value(_, value) = compare { Some(&**value) } else { None }));
-        let mut all: Vec<Alike> = Vec::new();
-        for (place, call) in self.replay.calls.iter().enumerate().filter(|(_, call)| matches!(call.outcome, Outcome::Unknown(_))) {
+        let mut all: Vec<EquivalentCalls> = Vec::new();
+        for (position, call) in self.replay.calls.iter().enumerate().filter(|(_, call)| matches!(call.outcome, Outcome::Unknown(_))) {
             let mut request = call.request.clone();
             if let Request::Txn(txn) = &mut request {
                 for op in txn.then.iter_mut().chain(&mut txn.otherwise) {
@@ -75,35 +75,35 @@ impl Search<'_> {
                     }
                 }
             }
-            let floor = self.replay.sightings.seen_before(call.begun).0;
-            match all.iter_mut().find(|alike| alike.request == request) {
-                Some(alike) => alike.floors.push(floor),
-                None => all.push(Alike { request, place, floors: vec![floor] }),
+            let lower_bound = self.replay.observations.seen_before(call.started).0;
+            match all.iter_mut().find(|calls| calls.request == request) {
+                Some(calls) => calls.lower_bounds.push(lower_bound),
+                None => all.push(EquivalentCalls { request, position, lower_bounds: vec![lower_bound] }),
             }
         }
-        all.iter_mut().for_each(|alike| alike.floors.sort_unstable());
+        all.iter_mut().for_each(|calls| calls.lower_bounds.sort_unstable());
         all
     }
 }
 
-/// Calls whose end is unknown and that differ only in values which nobody saw: it is enough to count how many of them happened.
-struct Alike {
+/// Indeterminate calls that differ only in unobserved values. It is enough to count how many of them took effect.
+struct EquivalentCalls {
     request: Request,
-    /// One of them.
-    place: usize,
-    /// The revision that each must come after, lowest first.
-    floors: Vec<i64>,
+    /// The position of one of the calls.
+    position: usize,
+    /// The revision that each call must come after, ascending.
+    lower_bounds: Vec<i64>,
 }
 
-/// One way that things may have gone.
+/// One possible state of the tracked keys.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
-struct World<'a> {
-    held: BTreeMap<&'a str, Held<'a>>,
-    /// How many calls have happened, by the place of one that is like them.
+struct State<'a> {
+    held: BTreeMap<&'a str, KeyState<'a>>,
+    /// How many calls of each group have taken effect, by the group's position.
     used: BTreeMap<usize, usize>,
 }
 
-impl World<'_> {
+impl State<'_> {
     fn ended(mut self, lease: i64) -> Self {
         self.held.retain(|_, held| held.lease != lease);
         self
@@ -113,152 +113,155 @@ impl World<'_> {
 struct Proof<'a> {
     search: &'a Search<'a>,
     named: &'a HashSet<i64>,
-    unknown: &'a [Alike],
-    /// The keys that are followed by now.
+    unknown: &'a [EquivalentCalls],
+    /// The keys tracked so far.
     keys: BTreeSet<&'a str>,
 }
 
 impl<'a> Proof<'a> {
-    /// Whether no world lasts up to and with `until`. Each key is followed from a revision on: where it was seen, or 0.
+    /// Whether no state survives through `until`. Each key is tracked from the revision given with it: one where it was observed, or 0.
     fn refutes(mut self, joining: &BTreeSet<(i64, &'a str)>, until: i64) -> bool {
         let replay = &self.search.replay;
         let mut joining = joining.iter().copied().peekable();
-        let mut worlds = HashSet::from([World::default()]);
+        let mut states = HashSet::from([State::default()]);
         let mut work = 0;
         for revision in joining.peek().map_or(until, |(first, _)| *first)..=until {
-            let mut next = self.step(&worlds, revision);
+            let mut next = self.step(&states, revision);
             while let Some((_, key)) = joining.next_if(|(from, _)| *from == revision) {
                 self.keys.insert(key);
-                let seen = replay.sightings.shown.get(&revision).and_then(|shown| shown.get(key)?.value.as_ref());
-                next.iter_mut().for_each(|world| world.held.extend(seen.map(|kv| (key, kv.into()))));
+                let seen = replay.observations.observed.get(&revision).and_then(|observed| observed.get(key)?.value.as_ref());
+                next.iter_mut().for_each(|state| state.held.extend(seen.map(|kv| (key, kv.into()))));
             }
             work += next.len();
-            next.retain(|world| replay.reads(revision).iter().all(|place| self.answered(world.clone(), *place, revision).is_some()));
+            next.retain(|state| replay.reads(revision).iter().all(|position| self.answered(state.clone(), *position, revision).is_some()));
             if next.is_empty() || work > MAX_WORK {
                 return next.is_empty();
             }
-            worlds = next.into_iter().collect();
+            states = next.into_iter().collect();
         }
         false
     }
 
-    /// What the worlds can become at a revision, as far as that fits what was seen of it.
-    fn step(&self, worlds: &HashSet<World<'a>>, revision: i64) -> Vec<World<'a>> {
+    /// The successors of `states` at a revision that agree with its observations.
+    fn step(&self, states: &HashSet<State<'a>>, revision: i64) -> Vec<State<'a>> {
         let replay = &self.search.replay;
-        let shown: Vec<_> = replay.shown(revision).filter(|(key, _)| self.keys.contains(key.as_str())).collect();
-        let acknowledged = if let Some(Cause::Acknowledged(place)) = replay.steps.get(&revision) { Some(*place) } else { None };
-        let unknown: Vec<&Alike> = self.unknown.iter().filter(|alike| acknowledged.is_none() && self.may_write(alike, revision)).collect();
+        let observed: Vec<_> = replay.observed(revision).filter(|(key, _)| self.keys.contains(key.as_str())).collect();
+        let acknowledged = if let Some(Cause::Acknowledged(position)) = replay.steps.get(&revision) { Some(*position) } else { None };
+        let unknown: Vec<&EquivalentCalls> =
+            self.unknown.iter().filter(|calls| acknowledged.is_none() && self.may_write(calls, revision)).collect();
         let mut next = Vec::new();
-        for before in worlds {
+        for before in states {
             let after = match acknowledged {
-                Some(place) => Vec::from_iter(self.answered(before.clone(), place, revision)),
+                Some(position) => Vec::from_iter(self.answered(before.clone(), position, revision)),
                 None => self.unacknowledged(before, &unknown, revision),
             };
             next.extend(after.into_iter().filter(|after| {
-                shown.iter().all(|(key, shown)| {
+                observed.iter().all(|(key, observed)| {
                     let (was, is) = (before.held.get(key.as_str()), after.held.get(key.as_str()));
-                    was != is && is.copied() == shown.value.as_ref().map(Held::from)
+                    was != is && is.copied() == observed.value.as_ref().map(KeyState::from)
                 })
             }));
         }
         next
     }
 
-    fn may_write(&self, alike: &Alike, revision: i64) -> bool {
-        let matters = match &alike.request {
+    fn may_write(&self, calls: &EquivalentCalls, revision: i64) -> bool {
+        let matters = match &calls.request {
             Request::Txn(txn) => self.keys.iter().any(|key| touches(txn, key)),
             request => matches!(request, Request::Revoke { .. }),
         };
-        let seen_elsewhere = self.search.seen.contains(&alike.place) && self.search.replay.shown(revision).next().is_none();
-        matters && !seen_elsewhere && self.search.explains(alike.place, revision)
+        let seen_elsewhere = self.search.seen.contains(&calls.position) && self.search.replay.observed(revision).next().is_none();
+        matters && !seen_elsewhere && self.search.explains(calls.position, revision)
     }
 
-    /// All that can happen at a revision which no answer claims: nothing to these keys, the end of a lease, or a call whose end is unknown.
-    fn unacknowledged(&self, world: &World<'a>, unknown: &[&'a Alike], revision: i64) -> Vec<World<'a>> {
+    /// The successors at a revision that no response claims: no change to these keys, a lease expiry, or an indeterminate call.
+    fn unacknowledged(&self, state: &State<'a>, unknown: &[&'a EquivalentCalls], revision: i64) -> Vec<State<'a>> {
         let replay = &self.search.replay;
-        let mut after = vec![world.clone()];
+        let mut after = vec![state.clone()];
         if revision < 2 {
             return after;
         }
-        let mut leases: BTreeSet<i64> = world.held.values().map(|held| held.lease).filter(|id| self.search.granted.contains(id)).collect();
-        leases.extend(replay.reads(revision).iter().map(|place| &replay.calls[*place]).filter_map(|call| match call.request {
-            Request::Revoke { id } if replay.sightings.seen_before(call.begun).0 < revision => Some(id),
+        let mut leases: BTreeSet<i64> = state.held.values().map(|held| held.lease).filter(|id| self.search.granted.contains(id)).collect();
+        leases.extend(replay.reads(revision).iter().map(|position| &replay.calls[*position]).filter_map(|call| match call.request {
+            Request::Revoke { id } if replay.observations.seen_before(call.started).0 < revision => Some(id),
             _ => None,
         }));
-        after.extend(leases.into_iter().map(|lease| world.clone().ended(lease)));
-        for alike in unknown {
-            let used = world.used.get(&alike.place).copied().unwrap_or(0);
-            if alike.floors.get(used).is_none_or(|floor| *floor >= revision) {
+        after.extend(leases.into_iter().map(|lease| state.clone().ended(lease)));
+        for calls in unknown {
+            let used = state.used.get(&calls.position).copied().unwrap_or(0);
+            if calls.lower_bounds.get(used).is_none_or(|lower_bound| *lower_bound >= revision) {
                 continue;
             }
-            let changed: Vec<World<'a>> = match &alike.request {
-                Request::Txn(txn) => [true, false].into_iter().filter_map(|way| self.run(world.clone(), txn, way, &[], revision)).collect(),
-                Request::Revoke { id } => vec![world.clone().ended(*id)],
+            let changed: Vec<State<'a>> = match &calls.request {
+                Request::Txn(txn) => [true, false].into_iter().filter_map(|way| self.run(state.clone(), txn, way, &[], revision)).collect(),
+                Request::Revoke { id } => vec![state.clone().ended(*id)],
                 _ => Vec::new(),
             };
-            for mut changed in changed.into_iter().filter(|changed| changed != world) {
-                changed.used.insert(alike.place, used + 1);
+            for mut changed in changed.into_iter().filter(|changed| changed != state) {
+                changed.used.insert(calls.position, used + 1);
                 after.push(changed);
             }
         }
         after
     }
 
-    /// The world after a call, if its answer can have been given there.
-    fn answered(&self, world: World<'a>, place: usize, revision: i64) -> Option<World<'a>> {
-        let call = &self.search.replay.calls[place];
-        match (&call.request, call.answer().map(|Answer { result, .. }| result)) {
-            (Request::Txn(txn), Some(Result::Txn { succeeded, results })) => self.run(world, txn, *succeeded, results, revision),
-            (Request::Range(range), Some(Result::Range(got))) => self.shows(&world, range, got).then_some(world),
-            (Request::Revoke { id }, Some(Result::Done)) => world.held.values().all(|held| held.lease != *id).then_some(world),
-            _ => Some(world),
+    /// The state after a call, if its response is possible in `state`.
+    fn answered(&self, state: State<'a>, position: usize, revision: i64) -> Option<State<'a>> {
+        let call = &self.search.replay.calls[position];
+        match (&call.request, call.response().map(|Response { result, .. }| result)) {
+            (Request::Txn(txn), Some(Result::Txn { succeeded, results })) => self.run(state, txn, *succeeded, results, revision),
+            (Request::Range(range), Some(Result::Range(got))) => self.allows_read(&state, range, got).then_some(state),
+            (Request::Revoke { id }, Some(Result::Done)) => state.held.values().all(|held| held.lease != *id).then_some(state),
+            _ => Some(state),
         }
     }
 
-    /// The world after a transaction, if it can have gone that way and have had these results, as far as any are known.
-    fn run(&self, mut world: World<'a>, txn: &'a Txn, succeeded: bool, results: &[OpResult], revision: i64) -> Option<World<'a>> {
+    /// The state after a transaction, if it can have taken that branch and produced the known results.
+    fn run(&self, mut state: State<'a>, txn: &'a Txn, succeeded: bool, results: &[OpResult], revision: i64) -> Option<State<'a>> {
         let can_be = |compare: &Compare, outcome| {
-            !self.keys.contains(compare.key()) || holds(compare, world.held.get(compare.key()).copied()) == outcome
+            !self.keys.contains(compare.key()) || holds(compare, state.held.get(compare.key()).copied()) == outcome
         };
         let mut compares = txn.compares.iter();
         if !(if succeeded { compares.all(|compare| can_be(compare, true)) } else { compares.any(|compare| can_be(compare, false)) }) {
             return None;
         }
         let mod_revision = if self.named.contains(&revision) { revision } else { UNNAMED };
-        for (place, op) in branch(txn, succeeded).iter().enumerate() {
-            match (op, results.get(place)) {
+        for (position, op) in branch(txn, succeeded).iter().enumerate() {
+            match (op, results.get(position)) {
                 (Op::Put { key, value, lease }, _) if self.keys.contains(key.as_str()) => {
-                    let before = world.held.get(key.as_str());
+                    let before = state.held.get(key.as_str());
                     let (create_revision, version) = before.map_or((mod_revision, 1), |held| (held.create_revision, held.version + 1));
-                    world.held.insert(key, Held { value, create_revision, mod_revision, version, lease: *lease });
+                    state.held.insert(key, KeyState { value, create_revision, mod_revision, version, lease: *lease });
                 }
                 (Op::Delete { key, end }, result) => {
-                    if matches!(result, Some(OpResult::Deleted(count)) if !self.counts(&world, key, end.as_deref(), *count)) {
+                    if matches!(result, Some(OpResult::Deleted(count)) if !self.counts(&state, key, end.as_deref(), *count)) {
                         return None;
                     }
-                    world.held.retain(|other, _| !covers(key, end.as_deref(), other));
+                    state.held.retain(|other, _| !covers(key, end.as_deref(), other));
                 }
-                (Op::Range(range), Some(OpResult::Range(got))) if range.revision == 0 && !self.shows(&world, range, got) => return None,
+                (Op::Range(range), Some(OpResult::Range(got))) if range.revision == 0 && !self.allows_read(&state, range, got) => {
+                    return None;
+                }
                 _ => {}
             }
         }
-        Some(world)
+        Some(state)
     }
 
-    /// Whether a range can hold so many keys.
-    fn counts(&self, world: &World<'_>, key: &str, end: Option<&str>, count: i64) -> bool {
-        let least = world.held.keys().filter(|other| covers(key, end, other)).count();
+    /// Whether a range can contain `count` keys.
+    fn counts(&self, state: &State<'_>, key: &str, end: Option<&str>, count: i64) -> bool {
+        let least = state.held.keys().filter(|other| covers(key, end, other)).count();
         let others = self.search.replay.keys.iter().filter(|other| covers(key, end, other) && !self.keys.contains(*other)).count();
         usize::try_from(count).is_ok_and(|count| (least..=least + others).contains(&count))
     }
 
-    /// Whether a read can have had that answer.
-    fn shows(&self, world: &World<'_>, range: &Range, got: &Ranged) -> bool {
+    /// Whether a read can have returned `got`.
+    fn allows_read(&self, state: &State<'_>, range: &Range, got: &RangeResult) -> bool {
         let end = range.end.as_deref();
-        let mut told = self.keys.iter().filter(|key| covers(&range.key, end, key) && !is_past_the_limit(range, got, key));
+        let mut returned = self.keys.iter().filter(|key| covers(&range.key, end, key) && !is_past_the_limit(range, got, key));
         let found = |key: &str| got.kvs.get(got.kvs.binary_search_by(|kv| kv.key.as_str().cmp(key)).ok()?);
-        let foreign = got.kvs.iter().any(|kv| !self.search.replay.keys.contains(kv.key.as_str()));
-        told.all(|key| world.held.get(key).copied() == found(key).map(Held::from))
-            && (foreign || self.counts(world, &range.key, end, got.count))
+        let has_other_keys = got.kvs.iter().any(|kv| !self.search.replay.keys.contains(kv.key.as_str()));
+        returned.all(|key| state.held.get(key).copied() == found(key).map(KeyState::from))
+            && (has_other_keys || self.counts(state, &range.key, end, got.count))
     }
 }

@@ -1,13 +1,13 @@
-//! Time: what was over before something began comes before it.
+//! Real-time order: an operation that completed before another was invoked must precede it.
 
 use super::Options;
-use super::sightings::{Calls, KvCall, Sightings};
+use super::observations::{Calls, KvCall, Observations};
 use super::store::changed;
-use crate::check::Judge;
+use crate::check::Checker;
 use crate::history::Outcome;
-use crate::kv::{Answer, Pieces, Range, Request, Result};
+use crate::kv::{Range, Request, Response, Result, Transfer};
 
-/// Whether an answer may be from the past: the member said what it knew. A renewal is answered with the revision of whoever passes it on.
+/// Whether the response may come from a member's local state. A keep-alive carries the revision of the member that forwards it.
 pub(crate) fn may_be_stale(request: &Request) -> bool {
     match request {
         Request::Range(range) => range.serializable,
@@ -20,19 +20,19 @@ pub(crate) fn may_be_stale(request: &Request) -> bool {
     }
 }
 
-/// Revisions never go back: whoever asks after somebody has seen a revision is answered at that one or a later one, and a write is later.
-pub(super) fn check(judge: &mut Judge, calls: &Calls, sightings: &Sightings) {
+/// A response must be at or after every revision observed before its invocation, and a write strictly after.
+pub(super) fn check(checker: &mut Checker, calls: &Calls, observations: &Observations) {
     for call in &calls.kv {
-        let Some(Answer { revision, result }) = call.answer() else { continue };
+        let Some(Response { revision, result }) = call.response() else { continue };
         if may_be_stale(&call.request) || *revision == 0 || matches!(result, Result::Refused(_)) {
             continue;
         }
-        let (seen, by) = sightings.seen_before(call.begun);
+        let (seen, by) = observations.seen_before(call.started);
         let wrote = matches!(result, Result::Txn { results, .. } if changed(results));
-        let what = if wrote { "a write" } else { "an answer" };
+        let what = if wrote { "a write" } else { "a response" };
         if *revision < seen || (wrote && *revision == seen) {
-            judge.wrong(
-                format!("{what} has revision {revision}, though revision {seen} had been seen before it was asked for"),
+            checker.anomaly(
+                format!("{what} has revision {revision}, but revision {seen} was observed before its invocation"),
                 by.into_iter().chain([call.invoked]).chain(call.returned),
             );
         }
@@ -41,63 +41,66 @@ pub(super) fn check(judge: &mut Judge, calls: &Calls, sightings: &Sightings) {
 
 struct Compaction {
     revision: i64,
-    begun: u64,
+    started: u64,
     ended: Option<u64>,
 }
 
 fn compactions(calls: &[KvCall]) -> Vec<Compaction> {
     let of = |call: &KvCall| match (&call.request, &call.outcome) {
-        (_, Outcome::Failed(_)) | (_, Outcome::Ok(Answer { result: Result::Refused(_), .. })) => None,
+        (_, Outcome::Failed(_)) | (_, Outcome::Ok(Response { result: Result::Refused(_), .. })) => None,
         (Request::Compact { revision }, outcome) => {
             let ended = call.ended.filter(|_| matches!(outcome, Outcome::Ok(_)));
-            Some(Compaction { revision: *revision, begun: call.begun, ended })
+            Some(Compaction { revision: *revision, started: call.started, ended })
         }
         _ => None,
     };
     calls.iter().filter_map(of).collect()
 }
 
-/// What is before a compacted revision cannot be read any more, all else can; and so for what is still to come.
-pub(super) fn check_window(judge: &mut Judge, calls: &Calls, sightings: &Sightings, options: Options) {
+/// Reads of compacted and future revisions must fail, and reads of all others must succeed.
+pub(super) fn check_window(checker: &mut Checker, calls: &Calls, observations: &Observations, options: Options) {
     let compactions = compactions(&calls.kv);
     for call in &calls.kv {
-        let (Some(answer), Some(ended)) = (call.answer(), call.ended) else { continue };
+        let (Some(response), Some(ended)) = (call.response(), call.ended) else { continue };
         let at = match &call.request {
             Request::Range(range) if range.revision > 0 => range.revision,
             Request::Compact { revision } => *revision,
-            // What was newest when a read began may be forgotten before the last piece of it is read.
-            Request::Range(range) if range.pieces != Pieces::One && is_compacted(&answer.result) => sightings.seen_before(call.begun).0,
-            Request::Range(_) if is_compacted(&answer.result) => {
-                judge.wrong("a read of what is newest was refused as compacted", std::iter::once(call.invoked).chain(call.returned));
+            // The revision at which a paged or streamed read started may be compacted before it finishes.
+            Request::Range(range) if range.pieces != Transfer::One && is_compacted(&response.result) => {
+                observations.seen_before(call.started).0
+            }
+            Request::Range(_) if is_compacted(&response.result) => {
+                checker
+                    .anomaly("a read of the latest revision was rejected as compacted", std::iter::once(call.invoked).chain(call.returned));
                 continue;
             }
             _ => continue,
         };
-        let mut wrong = |what: String| judge.wrong(what, std::iter::once(call.invoked).chain(call.returned));
-        match &answer.result {
+        let mut wrong = |what: String| checker.anomaly(what, std::iter::once(call.invoked).chain(call.returned));
+        match &response.result {
             result if is_compacted(result) => {
                 let possible = |compaction: &Compaction| {
-                    compaction.begun < ended && (compaction.revision > at || (is_compact(&call.request) && compaction.revision >= at))
+                    compaction.started < ended && (compaction.revision > at || (is_compact(&call.request) && compaction.revision >= at))
                 };
-                if options.alone && !compactions.iter().any(possible) {
-                    wrong(format!("revision {at} was refused as compacted, though nobody compacted past it"));
+                if options.exclusive && !compactions.iter().any(possible) {
+                    wrong(format!("revision {at} was rejected as compacted, but no compaction passed it"));
                 }
             }
             Result::Refused(why) if why.contains("future revision") => {
-                let (seen, _) = sightings.seen_before(call.begun);
+                let (seen, _) = observations.seen_before(call.started);
                 if !may_be_stale(&call.request) && seen >= at {
-                    wrong(format!("revision {at} was refused as still to come, though revision {seen} had been seen before"));
+                    wrong(format!("revision {at} was rejected as a future revision, but revision {seen} had been observed"));
                 }
             }
             Result::Refused(_) => {}
-            _ if answer.revision > 0 && at > answer.revision => {
-                wrong(format!("revision {at} was answered at revision {}, before it was there", answer.revision));
+            _ if response.revision > 0 && at > response.revision => {
+                wrong(format!("future revision {at} was served at revision {}", response.revision));
             }
             _ => {
                 let before =
-                    |compaction: &&Compaction| compaction.ended.is_some_and(|ended| ended < call.begun) && compaction.revision > at;
+                    |compaction: &&Compaction| compaction.ended.is_some_and(|ended| ended < call.started) && compaction.revision > at;
                 if let Some(compaction) = compactions.iter().find(before).filter(|_| !may_be_stale(&call.request)) {
-                    wrong(format!("revision {at} was answered after all before {} had been compacted", compaction.revision));
+                    wrong(format!("revision {at} was served after a compaction at {}", compaction.revision));
                 }
             }
         }

@@ -1,8 +1,8 @@
-//! A place for what nobody acknowledged.
+//! Backtracking search that places unacknowledged changes.
 //!
-//! Where the replay and the history part, something may have happened in between that nobody was told of: a write whose end is unknown, or
-//! the end of a lease. Each that could explain it is tried at the revisions that nobody else wrote at; if none does, and no earlier choice
-//! for the same keys was open, the conflict stays. Whether the history is impossible there is for `proof.rs` to say.
+//! A conflict between the replay and the history may be due to an indeterminate write or a lease expiry. Each candidate is tried at the
+//! free revisions. If none fits and no earlier choice for the same keys has alternatives, the conflict is unexplained, and `proof.rs`
+//! decides whether it is an anomaly.
 
 use super::explain::Explanations;
 use super::replay::{Cause, Conflict, Replay};
@@ -11,35 +11,35 @@ use crate::history::Outcome;
 use crate::kv::{Op, Request};
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-/// Impossible places that are told of one history; then the search stops.
+/// The search stops after this many unexplained conflicts.
 const MAX_CONFLICTS: usize = 20;
-/// So many revisions are gone through, for each that the history has, before the search gives up.
+/// The search gives up after replaying this many revisions for each revision in the history.
 const MAX_WORK_PER_REVISION: usize = 40;
-/// And at least so many.
+/// The lower bound of that budget.
 const MIN_WORK: usize = 2_000_000;
 
-/// A conflict, what might explain it, and what is being tried.
+/// A choice point: a conflict, its candidate explanations, and the one being tried.
 pub(super) struct Choice {
     pub(super) conflict: Conflict,
     explanations: Vec<(i64, Cause)>,
     next: usize,
     tried: Option<(i64, Cause, Option<Cause>)>,
-    /// Revisions that might have served, but for what is tried there for another conflict.
+    /// Revisions that would be candidates if another choice did not occupy them.
     taken: BTreeSet<i64>,
 }
 
 /// The search over a replay.
 pub(super) struct Search<'a> {
     pub(super) replay: Replay<'a>,
-    /// Calls whose end is unknown, by a key that they put.
+    /// Indeterminate calls, by a key that they put.
     pub(super) by_key: HashMap<&'a str, Vec<usize>>,
-    /// Calls whose end is unknown, that delete.
+    /// Indeterminate calls that delete.
     pub(super) deleting: Vec<usize>,
-    /// Calls whose end is unknown, that end a lease.
+    /// Indeterminate revocations, by lease.
     pub(super) revoking: HashMap<i64, Vec<usize>>,
-    /// Leases that may have been granted, and so may run out.
+    /// Leases that may have been granted, and so may expire.
     pub(super) granted: HashSet<i64>,
-    /// Calls whose writes were seen, each at one revision only.
+    /// Calls whose writes were observed, which fixes their revision.
     pub(super) seen: HashSet<usize>,
     pub(super) used: HashSet<usize>,
     pub(super) choices: Vec<Choice>,
@@ -63,14 +63,14 @@ impl<'a> Search<'a> {
             unexplained: Vec::new(),
             gave_up: false,
         };
-        let seen_puts = search.replay.sightings.puts();
+        let seen_puts = search.replay.observations.puts();
         let mut writers: HashMap<(&str, &str), usize> = HashMap::new();
         for call in search.replay.calls {
             if let Request::Txn(txn) = &call.request {
                 puts(txn).for_each(|put| *writers.entry(put).or_insert(0) += 1);
             }
         }
-        for (place, call) in search.replay.calls.iter().enumerate() {
+        for (position, call) in search.replay.calls.iter().enumerate() {
             if let (Request::Grant { id, .. }, Outcome::Ok(_) | Outcome::Unknown(_)) = (&call.request, &call.outcome) {
                 search.granted.insert(*id);
             }
@@ -78,52 +78,52 @@ impl<'a> Search<'a> {
             match &call.request {
                 Request::Txn(txn) => {
                     for (key, _) in puts(txn) {
-                        search.by_key.entry(key).or_default().push(place);
+                        search.by_key.entry(key).or_default().push(position);
                     }
                     if txn.then.iter().chain(&txn.otherwise).any(|op| matches!(op, Op::Delete { .. })) {
-                        search.deleting.push(place);
+                        search.deleting.push(position);
                     }
-                    // A value that only this call writes tells where it was written.
+                    // Observing a value that only this call writes fixes the call's revision.
                     if puts(txn).any(|put| seen_puts.contains_key(&put) && writers.get(&put) == Some(&1)) {
-                        search.seen.insert(place);
+                        search.seen.insert(position);
                     }
                 }
-                Request::Revoke { id } => search.revoking.entry(*id).or_default().push(place),
+                Request::Revoke { id } => search.revoking.entry(*id).or_default().push(position),
                 _ => {}
             }
         }
         search
     }
 
-    /// How many calls whose end is unknown have a place.
+    /// The number of indeterminate calls that have been placed.
     pub(super) fn placed(&self) -> usize {
         self.used.len()
     }
 
-    /// Calls whose end is unknown, that could have written where nobody saw it.
+    /// Indeterminate calls that could have written at an unobserved revision.
     pub(super) fn movable(&self) -> impl Iterator<Item = usize> {
         let seen = |(revision, cause): (&i64, &Cause)| match cause {
-            Cause::Unknown(place) if !self.may_be_elsewhere(*revision) => Some(*place),
+            Cause::Unknown(position) if !self.may_be_elsewhere(*revision) => Some(*position),
             _ => None,
         };
         let seen: BTreeSet<usize> = self.replay.steps.iter().filter_map(seen).collect();
         let all: BTreeSet<usize> =
             self.by_key.values().flatten().chain(&self.deleting).chain(self.revoking.values().flatten()).copied().collect();
-        all.into_iter().filter(move |place| !seen.contains(place))
+        all.into_iter().filter(move |position| !seen.contains(position))
     }
 
-    /// Whether nobody is known to have written at a revision, but for what was placed there and might be elsewhere.
+    /// Whether a revision has no writer, or only one that the search could have placed elsewhere.
     pub(super) fn may_be_elsewhere(&self, revision: i64) -> bool {
         match self.replay.steps.get(&revision) {
             Some(Cause::Acknowledged(_) | Cause::Revoked(_)) => false,
-            Some(Cause::Unknown(_) | Cause::RanOut(_)) => self.replay.shown(revision).next().is_none(),
+            Some(Cause::Unknown(_) | Cause::Expired(_)) => self.replay.observed(revision).next().is_none(),
             None => true,
         }
     }
 
-    /// Goes through the whole history.
+    /// Replays the whole history.
     pub(super) fn run(&mut self) {
-        let revisions = self.replay.steps.len() + self.replay.sightings.shown.len();
+        let revisions = self.replay.steps.len() + self.replay.observations.observed.len();
         let max_work = MIN_WORK.max(revisions * MAX_WORK_PER_REVISION);
         while let Err(conflict) = self.replay.forward() {
             if self.replay.work > max_work {
@@ -142,9 +142,9 @@ impl<'a> Search<'a> {
                 continue;
             }
             let conflict = self.furthest.take().unwrap_or(conflict);
-            // What was tried for it last explains nothing.
-            if let Some(place) = self.choices.iter().position(|choice| choice.conflict.claim == conflict.claim) {
-                self.pop_to(place);
+            // Undo the last failed attempt to explain it.
+            if let Some(position) = self.choices.iter().position(|choice| choice.conflict.claim == conflict.claim) {
+                self.pop_to(position);
             }
             self.replay.waived.insert(conflict.claim.clone());
             self.unexplained.push(conflict);
@@ -154,12 +154,12 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Tries the next explanation of the last conflict that has to do with these keys. Without keys: of the last one.
+    /// Tries the next explanation of the latest conflict that involves `keys`, or of the latest conflict if `keys` is empty.
     fn advance(&mut self, mut keys: HashSet<String>) -> bool {
         if keys.is_empty() {
             keys.extend(self.choices.last().into_iter().flat_map(|choice| choice.conflict.keys.iter().cloned()));
         }
-        // First look whether there is one, so that nothing is undone in vain.
+        // Find an open choice first, to avoid undoing work needlessly.
         let mut taken: BTreeSet<i64> = BTreeSet::new();
         let open = self.choices.iter().rposition(|choice| {
             let in_the_way =
@@ -173,17 +173,17 @@ impl<'a> Search<'a> {
         });
         let keep = open.map_or_else(|| self.choices.len().saturating_sub(1), |open| open + 1);
         self.pop_to(keep);
-        let Some(place) = open else { return false };
-        let choice = &mut self.choices[place];
+        let Some(position) = open else { return false };
+        let choice = &mut self.choices[position];
         let (revision, cause) = choice.explanations[choice.next].clone();
         choice.next += 1;
         let before = choice.tried.take();
         self.withdraw(before);
         let replaced = self.replay.steps.insert(revision, cause.clone());
-        if let Cause::Unknown(place) = cause {
-            self.used.insert(place);
+        if let Cause::Unknown(position) = cause {
+            self.used.insert(position);
         }
-        self.choices[place].tried = Some((revision, cause, replaced));
+        self.choices[position].tried = Some((revision, cause, replaced));
         self.replay.back_to(revision);
         true
     }
@@ -198,8 +198,8 @@ impl<'a> Search<'a> {
 
     fn withdraw(&mut self, tried: Option<(i64, Cause, Option<Cause>)>) {
         let Some((revision, cause, replaced)) = tried else { return };
-        if let Cause::Unknown(place) = cause {
-            self.used.remove(&place);
+        if let Cause::Unknown(position) = cause {
+            self.used.remove(&position);
         }
         match replaced {
             Some(replaced) => self.replay.steps.insert(revision, replaced),

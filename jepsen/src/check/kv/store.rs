@@ -1,25 +1,25 @@
-//! What etcd would hold: keys, their past, and the leases they go with. One thing after another, and back again.
+//! A sequential model of etcd's store, with keys, their history, leases and rollback.
 
-use crate::kv::{Compare, KeyValue, Op, OpResult, Range, Ranged, Txn};
+use crate::kv::{Compare, KeyValue, Op, OpResult, Range, RangeResult, Txn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::rc::Rc;
 
-/// A key's changes: the revision, and what it became.
-pub(crate) type Past = Vec<(i64, Option<Rc<KeyValue>>)>;
+/// A key's changes: each revision and the new value.
+pub(crate) type KeyHistory = Vec<(i64, Option<Rc<KeyValue>>)>;
 
-/// Keys as they are, and as they were.
+/// The current and past values of all keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Store {
     live: BTreeMap<String, Rc<KeyValue>>,
     leased: BTreeMap<i64, BTreeSet<String>>,
-    past: BTreeMap<String, Past>,
+    key_history: BTreeMap<String, KeyHistory>,
     log: Vec<(i64, String)>,
 }
 
-/// What a key holds.
+/// A borrowed key-value without its key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Held<'a> {
+pub(super) struct KeyState<'a> {
     pub(super) value: &'a str,
     pub(super) create_revision: i64,
     pub(super) mod_revision: i64,
@@ -27,14 +27,14 @@ pub(super) struct Held<'a> {
     pub(super) lease: i64,
 }
 
-impl<'a> From<&'a KeyValue> for Held<'a> {
+impl<'a> From<&'a KeyValue> for KeyState<'a> {
     fn from(kv: &'a KeyValue) -> Self {
         Self { value: &kv.value, create_revision: kv.create_revision, mod_revision: kv.mod_revision, version: kv.version, lease: kv.lease }
     }
 }
 
-/// Whether a comparison holds of what its key holds, if that is there.
-pub(super) fn holds(compare: &Compare, held: Option<Held<'_>>) -> bool {
+/// Evaluates a comparison against a key's state; `None` is an absent key.
+pub(super) fn holds(compare: &Compare, held: Option<KeyState<'_>>) -> bool {
     match compare {
         Compare::ModRevision(_, expected) => held.map_or(0, |held| held.mod_revision) == *expected,
         Compare::CreateRevision(_, expected) => held.map_or(0, |held| held.create_revision) == *expected,
@@ -43,12 +43,12 @@ pub(super) fn holds(compare: &Compare, held: Option<Held<'_>>) -> bool {
     }
 }
 
-/// Whether a read's limit may have ended its answer before it came to a key.
-pub(super) fn is_past_the_limit(range: &Range, got: &Ranged, key: &str) -> bool {
+/// Whether a read's limit may have cut off its response before `key`.
+pub(super) fn is_past_the_limit(range: &Range, got: &RangeResult, key: &str) -> bool {
     range.limit > 0 && got.kvs.last().is_some_and(|last| last.key.as_str() < key)
 }
 
-/// Whether a range from `key` to `end` holds `other`.
+/// Whether the range from `key` to `end` contains `other`.
 pub(crate) fn covers(key: &str, end: Option<&str>, other: &str) -> bool {
     match end {
         None => key == other,
@@ -61,26 +61,26 @@ fn bounds<'a>(key: &'a str, end: Option<&'a str>) -> (Bound<&'a str>, Bound<&'a 
     match end {
         None => (Bound::Included(key), Bound::Included(key)),
         Some("\0") => (Bound::Included(key), Bound::Unbounded),
-        // A map refuses a range that ends before it begins; such a one holds nothing.
+        // `BTreeMap::range` panics on an inverted range, which in etcd is empty.
         Some(end) if end <= key => (Bound::Included(key), Bound::Excluded(key)),
         Some(end) => (Bound::Included(key), Bound::Excluded(end)),
     }
 }
 
 impl Store {
-    /// What a key is now.
+    /// A key's current value.
     pub fn get(&self, key: &str) -> Option<&KeyValue> {
         self.live.get(key).map(Rc::as_ref)
     }
 
-    /// The keys that go with a lease.
+    /// The keys attached to a lease.
     pub fn leased(&self, lease: i64) -> Vec<String> {
         self.leased.get(&lease).map(|keys| keys.iter().cloned().collect()).unwrap_or_default()
     }
 
     /// The changes of a key, with their revisions.
-    pub(crate) fn past(&self, key: &str) -> &[(i64, Option<Rc<KeyValue>>)] {
-        self.past.get(key).map_or(&[], Vec::as_slice)
+    pub(crate) fn key_history(&self, key: &str) -> &[(i64, Option<Rc<KeyValue>>)] {
+        self.key_history.get(key).map_or(&[], Vec::as_slice)
     }
 
     /// All changes in their order.
@@ -95,20 +95,20 @@ impl Store {
 
     /// What a key was right after `revision`.
     pub fn at(&self, key: &str, revision: i64) -> Option<&KeyValue> {
-        let past = self.past(key);
-        let place = past.partition_point(|(changed, _)| *changed <= revision);
-        past.get(place.checked_sub(1)?)?.1.as_deref()
+        let key_history = self.key_history(key);
+        let position = key_history.partition_point(|(changed, _)| *changed <= revision);
+        key_history.get(position.checked_sub(1)?)?.1.as_deref()
     }
 
     /// Sets or deletes a key at a revision.
     pub(crate) fn set(&mut self, revision: i64, key: &str, value: Option<KeyValue>) {
         let value = value.map(Rc::new);
-        self.past.entry(key.to_owned()).or_default().push((revision, value.clone()));
+        self.key_history.entry(key.to_owned()).or_default().push((revision, value.clone()));
         self.log.push((revision, key.to_owned()));
-        self.place(key, value);
+        self.set_live(key, value);
     }
 
-    fn place(&mut self, key: &str, value: Option<Rc<KeyValue>>) {
+    fn set_live(&mut self, key: &str, value: Option<Rc<KeyValue>>) {
         let lease = value.as_ref().map_or(0, |value| value.lease);
         let before = match value {
             Some(value) => self.live.insert(key.to_owned(), value),
@@ -126,25 +126,25 @@ impl Store {
         }
     }
 
-    /// Forgets what happened at `revision` and later.
+    /// Undoes the changes at `revision` and later.
     pub(crate) fn roll_back(&mut self, revision: i64) {
-        let kept = self.log.partition_point(|(changed, _)| *changed < revision);
-        self.truncate(kept);
+        let len = self.log.partition_point(|(changed, _)| *changed < revision);
+        self.truncate(len);
     }
 
-    /// Forgets all but the first changes.
-    pub(crate) fn truncate(&mut self, kept: usize) {
-        while self.log.len() > kept {
+    /// Undoes all but the first `len` changes.
+    pub(crate) fn truncate(&mut self, len: usize) {
+        while self.log.len() > len {
             let Some((_, key)) = self.log.pop() else { return };
-            let Some(past) = self.past.get_mut(&key) else { continue };
-            past.pop();
-            let before = past.last().and_then(|(_, value)| value.clone());
-            self.place(&key, before);
+            let Some(key_history) = self.key_history.get_mut(&key) else { continue };
+            key_history.pop();
+            let before = key_history.last().and_then(|(_, value)| value.clone());
+            self.set_live(&key, before);
         }
     }
 
-    /// Reads at a range's own revision, or now.
-    pub fn range(&self, range: &Range) -> Ranged {
+    /// Reads at the range's revision, or at the latest one.
+    pub fn range(&self, range: &Range) -> RangeResult {
         let bounds = bounds(&range.key, range.end.as_deref());
         let latest = self.log.last().map_or(0, |(revision, _)| *revision);
         let limit = if range.limit > 0 { usize::try_from(range.limit).unwrap_or(usize::MAX) } else { usize::MAX };
@@ -157,16 +157,16 @@ impl Store {
             }
         };
         if range.revision > 0 && range.revision < latest {
-            let keys = self.past.range::<str, _>(bounds).map(|(key, _)| key);
+            let keys = self.key_history.range::<str, _>(bounds).map(|(key, _)| key);
             keys.filter_map(|key| self.at(key, range.revision)).for_each(&mut found);
         } else {
             self.live.range::<str, _>(bounds).for_each(|(_, value)| found(value));
         }
-        Ranged { kvs, count }
+        RangeResult { kvs, count }
     }
 
     pub(crate) fn holds(&self, compare: &Compare) -> bool {
-        holds(compare, self.get(compare.key()).map(Held::from))
+        holds(compare, self.get(compare.key()).map(KeyState::from))
     }
 
     /// Whether all comparisons hold.
@@ -174,7 +174,7 @@ impl Store {
         txn.compares.iter().all(|compare| self.holds(compare))
     }
 
-    /// Does operations one after the other; what they change, they change at `revision`.
+    /// Applies operations in order, all at `revision`.
     pub fn run(&mut self, ops: &[Op], revision: i64) -> Vec<OpResult> {
         ops.iter().map(|op| self.run_one(op, revision)).collect()
     }
@@ -203,18 +203,18 @@ impl Store {
         }
     }
 
-    /// Ends a lease: its keys go, in order, at `revision`.
+    /// Revokes a lease: deletes its keys in order, at `revision`.
     pub fn end(&mut self, lease: i64, revision: i64) {
         self.leased(lease).iter().for_each(|key| self.set(revision, key, None));
     }
 }
 
-/// What a transaction does if its comparisons hold, or if they do not.
+/// The success or failure branch of a transaction.
 pub fn branch(txn: &Txn, succeeded: bool) -> &[Op] {
     if succeeded { &txn.then } else { &txn.otherwise }
 }
 
-/// Whether an answered transaction changed anything.
+/// Whether a transaction with these results changed anything.
 pub fn changed(results: &[OpResult]) -> bool {
     results.iter().any(|result| match result {
         OpResult::Put => true,

@@ -1,9 +1,9 @@
-//! Every change in its order, as the history tells it.
+//! The ordered list of changes that a history implies.
 
 use super::Options;
+use super::observations::{Calls, Observations};
 use super::replay::Replay;
 use super::search::Search;
-use super::sightings::{Calls, Sightings};
 use crate::history::{History, Malformed};
 use crate::kv::{KeyValue, Op, Txn};
 use std::collections::BTreeMap;
@@ -11,19 +11,19 @@ use std::collections::BTreeMap;
 /// What changed at each revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Timeline {
-    /// By revision: the keys that changed, in order, and what to. None is a deletion.
+    /// The changed keys and their new values, by revision. `None` is a deletion.
     pub changes: BTreeMap<i64, Vec<(String, Option<KeyValue>)>>,
-    /// Whether everything that was seen fits. If not, changes may be missing.
-    pub whole: bool,
+    /// Whether all observations were explained. If not, changes may be missing.
+    pub complete: bool,
 }
 
 impl Timeline {
-    /// The transactions that make another store the same, each at its own revision: for a store that is new, and has been granted the
-    /// leases. None if a revision has no known change, so that the other store's revisions would be others.
+    /// The transactions that reproduce the store, one per revision, on an empty store that has the same leases. `None` if a revision has no
+    /// known change, because the revisions would then differ.
     pub fn transactions(&self) -> Option<Vec<(i64, Txn)>> {
         let mut txns = Vec::new();
         for (expected, (revision, changes)) in (2..).zip(&self.changes) {
-            if *revision != expected || !self.whole {
+            if *revision != expected || !self.complete {
                 return None;
             }
             let op = |(key, value): &(String, Option<KeyValue>)| match value {
@@ -36,15 +36,15 @@ impl Timeline {
     }
 }
 
-/// Tells a history again.
+/// Replays a history and returns its changes.
 pub fn timeline(history: &History, options: Options) -> Result<Timeline, Malformed> {
     let calls = Calls::of(history)?;
-    let sightings = Sightings::of(&calls);
-    let (replay, collisions) = Replay::new(&calls, &sightings, options);
+    let observations = Observations::of(&calls);
+    let (replay, collisions) = Replay::new(&calls, &observations, options);
     let mut search = Search::new(replay);
     search.run();
     let mut timeline =
-        Timeline { changes: BTreeMap::new(), whole: collisions.is_empty() && search.unexplained.is_empty() && !search.gave_up };
+        Timeline { changes: BTreeMap::new(), complete: collisions.is_empty() && search.unexplained.is_empty() && !search.gave_up };
     let store = &search.replay.store;
     for (revision, key) in store.changes() {
         timeline.changes.entry(revision).or_default().push((key.to_owned(), store.at(key, revision).cloned()));

@@ -1,4 +1,4 @@
-use super::{Scene, invalid, valid};
+use super::{HistoryBuilder, invalid, valid};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use tricorn_jepsen::check::append::{Micro, TXN, Txn, check};
@@ -14,23 +14,23 @@ fn r(key: &str, values: &[i64]) -> Micro {
 }
 
 fn asked(txn: &[Micro]) -> Txn {
-    let ask = |micro: &Micro| if let Micro::Read(key, _) = micro { Micro::Read(key.clone(), None) } else { micro.clone() };
-    Txn(txn.iter().map(ask).collect())
+    let execute = |micro: &Micro| if let Micro::Read(key, _) = micro { Micro::Read(key.clone(), None) } else { micro.clone() };
+    Txn(txn.iter().map(execute).collect())
 }
 
-impl Scene {
+impl HistoryBuilder {
     fn txn(&mut self, process: u64, txn: &[Micro]) -> &mut Self {
         self.call(process, TXN, asked(txn), Txn(txn.to_vec()))
     }
 
-    /// Both begin before either ends.
-    fn together(&mut self, one: &[Micro], other: &[Micro]) -> &mut Self {
+    /// Adds two transactions that are both invoked before either completes.
+    fn concurrently(&mut self, one: &[Micro], other: &[Micro]) -> &mut Self {
         self.invoke(1, TXN, asked(one)).invoke(2, TXN, asked(other)).ok(1, TXN, Txn(one.to_vec())).ok(2, TXN, Txn(other.to_vec()))
     }
 }
 
 #[test]
-fn its_shape_is_elles() {
+fn transactions_use_elles_format() {
     let text = r#"[["append","x",1],["r","y",null],["r","x",[1,2]]]"#;
     let txn: Txn = serde_json::from_str(text).unwrap();
     assert_eq!(txn.0, [a("x", 1), Micro::Read("y".into(), None), r("x", &[1, 2])]);
@@ -38,87 +38,90 @@ fn its_shape_is_elles() {
 }
 
 #[test]
-fn one_after_the_other_is_good() {
-    let mut scene = Scene::new();
-    scene.txn(1, &[a("x", 1), r("y", &[])]).txn(2, &[r("x", &[1]), a("x", 2), r("x", &[1, 2])]).together(&[a("y", 1)], &[r("y", &[])]);
-    scene.invoke(3, TXN, asked(&[a("x", 3)])).info(3, TXN).txn(1, &[r("x", &[1, 2, 3]), r("y", &[1])]);
-    valid(&check(&scene.history()));
+fn serial_transactions_are_valid() {
+    let mut builder = HistoryBuilder::new();
+    builder
+        .txn(1, &[a("x", 1), r("y", &[])])
+        .txn(2, &[r("x", &[1]), a("x", 2), r("x", &[1, 2])])
+        .concurrently(&[a("y", 1)], &[r("y", &[])]);
+    builder.invoke(3, TXN, asked(&[a("x", 3)])).info(3, TXN).txn(1, &[r("x", &[1, 2, 3]), r("y", &[1])]);
+    valid(&check(&builder.history()));
 }
 
 #[test]
-fn writes_in_a_circle_are_g0() {
-    let mut scene = Scene::new();
-    scene.together(&[a("x", 1), a("y", 1)], &[a("x", 2), a("y", 2)]).txn(3, &[r("x", &[1, 2]), r("y", &[2, 1])]);
-    invalid(&check(&scene.history()), "G0:");
+fn write_cycle_is_g0() {
+    let mut builder = HistoryBuilder::new();
+    builder.concurrently(&[a("x", 1), a("y", 1)], &[a("x", 2), a("y", 2)]).txn(3, &[r("x", &[1, 2]), r("y", &[2, 1])]);
+    invalid(&check(&builder.history()), "G0:");
 }
 
 #[test]
-fn what_failed_and_what_was_half_done_must_not_be_read() {
-    let mut failed = Scene::new();
+fn aborted_and_intermediate_reads_are_g1a_and_g1b() {
+    let mut failed = HistoryBuilder::new();
     failed.invoke(1, TXN, asked(&[a("x", 1)])).fail(1, TXN).txn(2, &[r("x", &[1])]);
     invalid(&check(&failed.history()), "G1a:");
-    let mut half = Scene::new();
-    half.together(&[a("x", 1), a("x", 2)], &[r("x", &[1])]).txn(2, &[r("x", &[1, 2])]);
+    let mut half = HistoryBuilder::new();
+    half.concurrently(&[a("x", 1), a("x", 2)], &[r("x", &[1])]).txn(2, &[r("x", &[1, 2])]);
     invalid(&check(&half.history()), "G1b:");
 }
 
 #[test]
-fn two_who_read_each_other_are_g1c() {
-    let mut scene = Scene::new();
-    scene.together(&[a("x", 1), r("y", &[1])], &[a("y", 1), r("x", &[1])]);
-    invalid(&check(&scene.history()), "G1c:");
+fn circular_information_flow_is_g1c() {
+    let mut builder = HistoryBuilder::new();
+    builder.concurrently(&[a("x", 1), r("y", &[1])], &[a("y", 1), r("x", &[1])]);
+    invalid(&check(&builder.history()), "G1c:");
 }
 
 #[test]
 fn a_lost_update_is_g_single_and_a_write_skew_g2() {
-    let mut lost = Scene::new();
-    lost.together(&[r("x", &[]), a("x", 1)], &[r("x", &[]), a("x", 2)]).txn(3, &[r("x", &[1, 2])]);
+    let mut lost = HistoryBuilder::new();
+    lost.concurrently(&[r("x", &[]), a("x", 1)], &[r("x", &[]), a("x", 2)]).txn(3, &[r("x", &[1, 2])]);
     invalid(&check(&lost.history()), "G-single:");
-    let mut skew = Scene::new();
-    skew.together(&[r("x", &[]), a("y", 1)], &[r("y", &[]), a("x", 1)]).txn(3, &[r("x", &[1]), r("y", &[1])]);
+    let mut skew = HistoryBuilder::new();
+    skew.concurrently(&[r("x", &[]), a("y", 1)], &[r("y", &[]), a("x", 1)]).txn(3, &[r("x", &[1]), r("y", &[1])]);
     invalid(&check(&skew.history()), "G2:");
 }
 
 #[test]
-fn reads_of_the_past_are_found_by_time() {
-    let mut stale = Scene::new();
+fn stale_reads_violate_real_time_order() {
+    let mut stale = HistoryBuilder::new();
     stale.txn(1, &[a("x", 1)]).txn(2, &[r("x", &[])]).txn(3, &[r("x", &[1])]);
     invalid(&check(&stale.history()), "realtime");
-    let mut lost = Scene::new();
+    let mut lost = HistoryBuilder::new();
     lost.txn(1, &[a("x", 1)]).txn(2, &[r("x", &[])]);
     invalid(&check(&lost.history()), "realtime");
 }
 
 #[test]
-fn lists_go_one_way() {
-    let mut scene = Scene::new();
-    scene.together(&[a("x", 1)], &[a("x", 2)]).together(&[r("x", &[1, 2])], &[r("x", &[2])]);
-    invalid(&check(&scene.history()), "incompatible orders");
-    let mut twice = Scene::new();
+fn inconsistent_lists_are_invalid() {
+    let mut builder = HistoryBuilder::new();
+    builder.concurrently(&[a("x", 1)], &[a("x", 2)]).concurrently(&[r("x", &[1, 2])], &[r("x", &[2])]);
+    invalid(&check(&builder.history()), "incompatible orders");
+    let mut twice = HistoryBuilder::new();
     twice.txn(1, &[a("x", 1)]).txn(1, &[r("x", &[1, 1])]);
     invalid(&check(&twice.history()), "duplicate");
-    let mut strange = Scene::new();
-    strange.txn(1, &[r("x", &[7])]);
-    invalid(&check(&strange.history()), "unexpected");
-    let mut own = Scene::new();
+    let mut unexpected = HistoryBuilder::new();
+    unexpected.txn(1, &[r("x", &[7])]);
+    invalid(&check(&unexpected.history()), "unexpected");
+    let mut own = HistoryBuilder::new();
     own.txn(1, &[a("x", 1), r("x", &[])]);
     invalid(&check(&own.history()), "internal");
 }
 
 #[test]
-fn a_transaction_reads_again_what_it_has_appended_since() {
-    let mut scene = Scene::new();
-    scene.txn(1, &[a("x", 1), r("x", &[1]), a("x", 2), r("x", &[1, 2])]);
-    valid(&check(&scene.history()));
-    let mut lost = Scene::new();
+fn transaction_reads_its_own_appends() {
+    let mut builder = HistoryBuilder::new();
+    builder.txn(1, &[a("x", 1), r("x", &[1]), a("x", 2), r("x", &[1, 2])]);
+    valid(&check(&builder.history()));
+    let mut lost = HistoryBuilder::new();
     lost.txn(1, &[a("x", 1), r("x", &[1]), a("x", 2), r("x", &[2])]);
     invalid(&check(&lost.history()), "internal");
 }
 
-/// A transaction: whose, on which keys and whether it appends, how long it takes before and after it happens.
+/// A transaction: its client, its `(key, is_append)` steps, and its latency before and after it commits.
 type Spec = (u64, Vec<(u8, bool)>, u8, u8);
 
-/// Transactions that a store does one after the other, while they overlap.
+/// A history of concurrent transactions that commit serially.
 fn serial(spec: &[Spec]) -> History {
     let mut lists: BTreeMap<String, Vec<i64>> = BTreeMap::new();
     let mut events: Vec<(u64, u64, Phase, Txn)> = Vec::new();
@@ -126,8 +129,8 @@ fn serial(spec: &[Spec]) -> History {
     let mut value = 0;
     for (n, (client, steps, before, after)) in spec.iter().enumerate() {
         let at = 100 + n as u64 * 10;
-        let begun = (at - u64::from(*before) * 10).max(free.get(client).copied().unwrap_or(0) + 1);
-        if begun >= at {
+        let started = (at - u64::from(*before) * 10).max(free.get(client).copied().unwrap_or(0) + 1);
+        if started >= at {
             continue;
         }
         let mut done = Vec::new();
@@ -143,7 +146,7 @@ fn serial(spec: &[Spec]) -> History {
             }
         }
         let ended = at + 5 + u64::from(*after) * 10;
-        events.push((begun, *client, Phase::Invoke, asked(&done)));
+        events.push((started, *client, Phase::Invoke, asked(&done)));
         events.push((ended, *client, if n % 9 == 8 { Phase::Info } else { Phase::Ok }, Txn(done)));
         free.insert(*client, ended);
     }
@@ -161,14 +164,14 @@ fn specs(most: usize) -> impl Strategy<Value = Vec<Spec>> {
 
 proptest! {
     #[test]
-    fn what_is_done_one_after_the_other_is_good(spec in specs(60)) {
+    fn serializable_histories_are_valid(spec in specs(60)) {
         let verdict = check(&serial(&spec));
         prop_assert!(matches!(verdict.valid, Validity::Valid | Validity::NothingToCheck), "{}", verdict);
     }
 
-    /// Of one client, a read without something that was acknowledged before is always found.
+    /// With one client, a read that misses an acknowledged append is always detected.
     #[test]
-    fn a_list_with_a_hole_is_bad(spec in specs(60), which in 0usize..1000) {
+    fn list_with_a_missing_element_is_invalid(spec in specs(60), which in 0usize..1000) {
         let spec: Vec<_> = spec.into_iter().map(|(_, steps, ..)| (0, steps, 1, 0)).collect();
         let mut history = serial(&spec);
         let parsed = |entry: &Entry| (entry.phase == Phase::Ok).then(|| serde_json::from_value::<Txn>(entry.value.clone()).unwrap());
@@ -177,8 +180,8 @@ proptest! {
         if reads.is_empty() {
             return Ok(());
         }
-        let place = which % reads.len();
-        let (index, txn) = &mut reads[place];
+        let position = which % reads.len();
+        let (index, txn) = &mut reads[position];
         let first = |key: &String, values: &[i64]| values.first().is_some_and(|value| acknowledged.contains(&a(key, *value)));
         let Some(Micro::Read(_, Some(values))) = txn.0.iter_mut().find(|micro| matches!(micro, Micro::Read(key, Some(values)) if first(key, values))) else {
             return Ok(());
@@ -190,7 +193,7 @@ proptest! {
 }
 
 #[test]
-fn a_hundred_thousand_transactions_are_judged() {
+fn checks_a_hundred_thousand_transactions() {
     let spec: Vec<_> = (0..100_000u64)
         .map(|n| (n % 20, vec![((n % 251) as u8, n % 3 == 0), ((n * 7 % 251) as u8, n % 5 == 0)], (n % 3) as u8 + 1, (n % 4) as u8))
         .collect();

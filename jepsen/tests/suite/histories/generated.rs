@@ -1,17 +1,17 @@
-//! Histories of a store that works, and of one that does not.
+//! Property tests on generated histories of a correct store, with and without injected anomalies.
 
-use super::Scene;
+use super::HistoryBuilder;
 use super::kv::{all, delete, get, get_at, put, put_op, stale};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use tricorn_jepsen::check::kv::store::{Store, branch, changed};
 use tricorn_jepsen::check::kv::{Options, check_with};
 use tricorn_jepsen::check::wgl::{Model, Search, search};
-use tricorn_jepsen::check::{Validity, available, kv as checker, lease, revisions, watch};
+use tricorn_jepsen::check::{Validity, availability, kv as checker, lease, revisions, watch};
 use tricorn_jepsen::history::{Entry, History, Phase, Process};
-use tricorn_jepsen::kv::{Answer, Compare, Event, Op, Range, Request, Result, Txn, WatchMessage, Watched};
+use tricorn_jepsen::kv::{Compare, Event, Op, Range, Request, Response, Result, Txn, WatchMessage, WatchResult};
 
-/// etcd, one call after the other.
+/// A sequential model of etcd.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 struct Etcd {
     store: Store,
@@ -23,7 +23,7 @@ impl Etcd {
         Self { store: Store::default(), revision: 1 }
     }
 
-    fn ask(&mut self, request: &Request) -> Answer {
+    fn execute(&mut self, request: &Request) -> Response {
         let result = match request {
             Request::Range(range) => Result::Range(self.store.range(range)),
             Request::Txn(txn) => {
@@ -41,49 +41,49 @@ impl Etcd {
             Request::Grant { ttl, .. } => Result::Lease { ttl: *ttl },
             _ => Result::Done,
         };
-        Answer { revision: self.revision, result }
+        Response { revision: self.revision, result }
     }
 }
 
-/// The same as a model, for the search that knows nothing of revisions.
+/// The same model for the generic linearizability search, which does not use revisions.
 struct Slow;
 
 impl Model for Slow {
     type State = Etcd;
     type Request = Request;
-    type Answer = Answer;
+    type Response = Response;
 
-    fn step(&self, state: &Etcd, request: &Request, answer: Option<&Answer>) -> Option<Etcd> {
+    fn step(&self, state: &Etcd, request: &Request, response: Option<&Response>) -> Option<Etcd> {
         let mut next = state.clone();
-        let expected = next.ask(request);
-        answer.is_none_or(|answer| *answer == expected).then_some(next)
+        let expected = next.execute(request);
+        response.is_none_or(|response| *response == expected).then_some(next)
     }
 }
 
-/// What a client does: what, with which key, and for how long.
+/// A generated operation: its client, kind, key, outcome and latency.
 #[derive(Debug, Clone)]
-struct Doing {
+struct GeneratedOp {
     client: u64,
     what: u8,
     key: u8,
-    /// The end is unknown: 0 it did not happen, 1 it did.
+    /// 0 is indeterminate without effect, 1 is indeterminate with effect, and anything else is `ok`.
     end: u8,
     before: u8,
     after: u8,
 }
 
-fn doings(most: usize) -> impl Strategy<Value = Vec<Doing>> {
+fn ops(most: usize) -> impl Strategy<Value = Vec<GeneratedOp>> {
     let one = (0u64..4, 0u8..12, 0u8..3, 0u8..14, 0u8..6, 0u8..6);
-    let one = one.prop_map(|(client, what, key, end, before, after)| Doing { client, what, key, end, before, after });
+    let one = one.prop_map(|(client, what, key, end, before, after)| GeneratedOp { client, what, key, end, before, after });
     prop::collection::vec(one, 1..most)
 }
 
-/// The request: of a client that knows what it last saw of the key.
-fn request(doing: &Doing, n: usize, etcd: &Etcd) -> Request {
-    let key = ["a", "b", "c"][usize::from(doing.key)];
+/// The request for a generated operation. Comparisons use the key's current state.
+fn request(op: &GeneratedOp, n: usize, etcd: &Etcd) -> Request {
+    let key = ["a", "b", "c"][usize::from(op.key)];
     let value = n.to_string();
     let compare = |revision| vec![Compare::ModRevision(key.into(), revision)];
-    match doing.what {
+    match op.what {
         0..=2 => put(key, &value),
         3 => delete(key),
         4 => Request::Txn(Txn { then: vec![put_op("a", &value, 0), put_op("b", &value, 0)], ..Txn::default() }),
@@ -103,12 +103,12 @@ fn request(doing: &Doing, n: usize, etcd: &Etcd) -> Request {
     }
 }
 
-fn history(doings: &[Doing]) -> History {
-    run(doings).0
+fn history(ops: &[GeneratedOp]) -> History {
+    run(ops).0
 }
 
-/// Adds a watch that was told everything.
-fn testify(history: &mut History, etcd: &Etcd) {
+/// Adds a watch that received every event.
+fn add_complete_watch(history: &mut History, etcd: &Etcd) {
     let mut messages: BTreeMap<i64, Vec<Event>> = BTreeMap::new();
     for (revision, key) in etcd.store.changes() {
         let event = match etcd.store.at(key, revision) {
@@ -119,34 +119,34 @@ fn testify(history: &mut History, etcd: &Etcd) {
     }
     let time = history.entries.last().map_or(0, |entry| entry.time) + 1;
     let message = |(revision, events)| WatchMessage { time, revision, events, compact_revision: 0 };
-    let watched = Watched { created_at: 1, messages: messages.into_iter().map(message).collect(), error: None };
+    let watched = WatchResult { created_at: 1, messages: messages.into_iter().map(message).collect(), error: None };
     for (phase, value) in [(Phase::Invoke, serde_json::to_value(all(1))), (Phase::Ok, serde_json::to_value(watched))] {
         let (index, process, f, value) = (history.entries.len(), Process::Client(99), "watch".to_owned(), value.unwrap());
         history.entries.push(Entry { index, time, process, node: None, phase, f, value, error: None });
     }
 }
 
-/// Runs a store that works. Calls take effect in the order of `doings`, and overlap as these say.
-fn run(doings: &[Doing]) -> (History, Etcd) {
+/// Runs a correct store. Operations take effect in order and overlap by their latencies.
+fn run(ops: &[GeneratedOp]) -> (History, Etcd) {
     let mut etcd = Etcd::new();
     let mut entries: Vec<(u64, Process, Phase, serde_json::Value)> = Vec::new();
     let mut free: BTreeMap<u64, u64> = BTreeMap::new();
-    for (n, doing) in doings.iter().enumerate() {
+    for (n, op) in ops.iter().enumerate() {
         let at = 100 + n as u64 * 10;
-        let request = request(doing, n, &etcd);
-        let begun = (at - u64::from(doing.before) * 10).max(free.get(&doing.client).copied().unwrap_or(0) + 1);
-        if begun >= at {
+        let request = request(op, n, &etcd);
+        let started = (at - u64::from(op.before) * 10).max(free.get(&op.client).copied().unwrap_or(0) + 1);
+        if started >= at {
             continue;
         }
-        let ended = at + 5 + u64::from(doing.after) * 10;
-        let process = Process::Client(doing.client);
-        entries.push((begun, process, Phase::Invoke, serde_json::to_value(&request).unwrap()));
-        let answer = (doing.end != 0).then(|| etcd.ask(&request));
-        match answer.filter(|_| doing.end > 1) {
-            Some(answer) => entries.push((ended, process, Phase::Ok, serde_json::to_value(answer).unwrap())),
+        let ended = at + 5 + u64::from(op.after) * 10;
+        let process = Process::Client(op.client);
+        entries.push((started, process, Phase::Invoke, serde_json::to_value(&request).unwrap()));
+        let response = (op.end != 0).then(|| etcd.execute(&request));
+        match response.filter(|_| op.end > 1) {
+            Some(response) => entries.push((ended, process, Phase::Ok, serde_json::to_value(response).unwrap())),
             None => entries.push((ended, process, Phase::Info, serde_json::Value::Null)),
         }
-        free.insert(doing.client, ended);
+        free.insert(op.client, ended);
     }
     entries.sort_by_key(|(time, ..)| *time);
     let entry = |(index, (time, process, phase, value)): (usize, (u64, Process, Phase, serde_json::Value))| Entry {
@@ -162,9 +162,9 @@ fn run(doings: &[Doing]) -> (History, Etcd) {
     (History { entries: entries.into_iter().enumerate().map(entry).collect() }, etcd)
 }
 
-/// Whether there is an order, by trying.
+/// Whether the history is linearizable, by generic search.
 fn possible(history: &History) -> Option<bool> {
-    let calls = history.calls::<Request, Answer>("kv").unwrap();
+    let calls = history.calls::<Request, Response>("kv").unwrap();
     match search(&Slow, Etcd::new(), &calls.iter().collect::<Vec<_>>(), 300_000) {
         Search::Found(_) => Some(true),
         Search::Impossible { .. } => Some(false),
@@ -172,15 +172,15 @@ fn possible(history: &History) -> Option<bool> {
     }
 }
 
-/// Breaks one answer.
+/// Corrupts one response.
 fn corrupt(history: &mut History, which: usize, how: u8) -> bool {
     let answers: Vec<usize> = history.entries.iter().filter(|entry| entry.phase == Phase::Ok).map(|entry| entry.index).collect();
     let Some(index) = (!answers.is_empty()).then(|| answers[which % answers.len()]) else { return false };
     let entry = &mut history.entries[index];
-    let mut answer: Answer = serde_json::from_value(entry.value.clone()).unwrap();
-    match (&mut answer.result, how) {
-        (_, 0) => answer.revision -= 1,
-        (_, 1) => answer.revision += 1,
+    let mut response: Response = serde_json::from_value(entry.value.clone()).unwrap();
+    match (&mut response.result, how) {
+        (_, 0) => response.revision -= 1,
+        (_, 1) => response.revision += 1,
         (Result::Range(ranged), 2) => {
             ranged.kvs.pop();
             ranged.count = ranged.kvs.len() as i64;
@@ -190,50 +190,50 @@ fn corrupt(history: &mut History, which: usize, how: u8) -> bool {
         (Result::Txn { succeeded, .. }, 2..=4) => *succeeded = !*succeeded,
         _ => return false,
     }
-    entry.value = serde_json::to_value(&answer).unwrap();
-    answer.revision > 0
+    entry.value = serde_json::to_value(&response).unwrap();
+    response.revision > 0
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_a_store_that_works_does_is_good(doings in doings(60)) {
-        let history = history(&doings);
-        let verdict = check_with(&history, Options { alone: true });
+    fn correct_store_is_never_invalid(ops in ops(60)) {
+        let history = history(&ops);
+        let verdict = check_with(&history, Options { exclusive: true });
         prop_assert_ne!(verdict.valid, Validity::Invalid, "{}", verdict);
     }
 
-    /// With a watch of everything there is nothing to guess.
+    /// A complete watch leaves nothing to search for.
     #[test]
-    fn with_a_witness_there_is_no_doubt(doings in doings(60)) {
-        let (mut history, etcd) = run(&doings);
-        testify(&mut history, &etcd);
-        let verdict = check_with(&history, Options { alone: true });
+    fn history_with_a_complete_watch_is_decided(ops in ops(60)) {
+        let (mut history, etcd) = run(&ops);
+        add_complete_watch(&mut history, &etcd);
+        let verdict = check_with(&history, Options { exclusive: true });
         prop_assert!(matches!(verdict.valid, Validity::Valid | Validity::NothingToCheck), "{}", verdict);
-        let transactions = checker::timeline(&history, Options { alone: true }).unwrap().transactions().unwrap();
+        let transactions = checker::timeline(&history, Options { exclusive: true }).unwrap().transactions().unwrap();
         prop_assert_eq!(transactions.len() as i64, etcd.revision - 1);
     }
 
-    /// An event that is left out, told twice, told too late or told wrong is always found, if something comes after it.
+    /// A missing, duplicated, late or wrong event is always detected if another event follows it.
     #[test]
-    fn a_watch_that_is_wrong_is_found(doings in doings(60), which in 0usize..1000, how in 0u8..4) {
-        let (mut history, etcd) = run(&doings);
-        testify(&mut history, &etcd);
-        // A second watch, so that what the first one does not tell is known.
+    fn faulty_watch_is_detected(ops in ops(60), which in 0usize..1000, how in 0u8..4) {
+        let (mut history, etcd) = run(&ops);
+        add_complete_watch(&mut history, &etcd);
+        // Corrupt a copy of the watch, so that the original shows what is missing.
         let mut other: Vec<Entry> = history.entries.iter().filter(|entry| entry.f == "watch").cloned().collect();
-        let mut watched: Watched = serde_json::from_value(other[1].value.clone()).unwrap();
+        let mut watched: WatchResult = serde_json::from_value(other[1].value.clone()).unwrap();
         prop_assert_ne!(watch::check(&history).valid, Validity::Invalid);
         let messages = watched.messages.len();
         if messages < 2 {
             return Ok(());
         }
-        let place = which % (messages - 1);
+        let position = which % (messages - 1);
         match how {
-            0 => _ = watched.messages.remove(place),
-            1 => watched.messages.insert(place, watched.messages[place].clone()),
-            2 => watched.messages.swap(place, messages - 1),
-            _ => watched.messages[place].events[0].kv.mod_revision += 1,
+            0 => _ = watched.messages.remove(position),
+            1 => watched.messages.insert(position, watched.messages[position].clone()),
+            2 => watched.messages.swap(position, messages - 1),
+            _ => watched.messages[position].events[0].kv.mod_revision += 1,
         }
         other[1].value = serde_json::to_value(watched).unwrap();
         for mut entry in other {
@@ -243,93 +243,98 @@ proptest! {
         prop_assert_eq!(watch::check(&history).valid, Validity::Invalid);
     }
 
-    /// What revisions decide is what trying every order comes to.
+    /// The revision-based checker must agree with a search over all orders.
     #[test]
-    fn it_agrees_with_a_search_that_knows_no_revisions(doings in doings(14), which in 0usize..100, how in 0u8..5) {
-        let mut history = history(&doings);
+    fn kv_checker_agrees_with_the_generic_search(ops in ops(14), which in 0usize..100, how in 0u8..5) {
+        let mut history = history(&ops);
         if !corrupt(&mut history, which, how) {
             return Ok(());
         }
         let Some(possible) = possible(&history) else { return Ok(()) };
-        let verdict = check_with(&history, Options { alone: true });
+        let verdict = check_with(&history, Options { exclusive: true });
         prop_assert!(verdict.valid != Validity::Invalid || !possible, "{}", verdict);
-        // Where a revision has no known writer, only the number of those who may have written is looked at.
-        let highest = history.calls::<Request, Answer>("kv").unwrap().iter().filter_map(|call| Some(call.answer()?.revision)).max();
-        let timeline = checker::timeline(&history, Options { alone: true }).unwrap();
+        // For a revision without a known writer, the checker only counts the possible writers.
+        let highest = history.calls::<Request, Response>("kv").unwrap().iter().filter_map(|call| Some(call.response()?.revision)).max();
+        let timeline = checker::timeline(&history, Options { exclusive: true }).unwrap();
         let whole = timeline.transactions().is_some() && timeline.changes.keys().max().copied().unwrap_or(1) >= highest.unwrap_or(1);
         prop_assert!(verdict.valid != Validity::Valid || possible || !whole, "{:#?}", history.entries);
     }
 }
 
-/// Histories of a store that works, which the search does not explain, or did not once: what is done, with which key, how it ends.
+/// Correct histories that are hard for the search, as `(kind, key, outcome)`.
 #[test]
-fn what_is_hard_to_explain_is_not_called_bad() {
+fn hard_correct_histories_are_not_invalid() {
     let cases: [&[(u8, u8, u8)]; 4] = [
-        // A put that nobody knows of takes a key from its lease before that ends.
+        // An indeterminate put detaches a key from its lease before the revocation.
         &[(6, 2, 1), (6, 1, 2), (0, 1, 1), (7, 0, 2), (5, 1, 2)],
-        // A key goes with its lease, unknown to all, and is made again.
+        // An indeterminate revocation deletes a key, which is then created again.
         &[(6, 2, 2), (7, 0, 1), (0, 2, 2), (0, 2, 2), (0, 2, 2), (0, 2, 1), (9, 0, 2)],
-        // A deletion and puts that nobody knows of want the same free revisions.
+        // An indeterminate deletion and indeterminate puts compete for the same free revisions.
         &[(4, 0, 2), (3, 0, 1), (3, 1, 2), (0, 1, 1), (0, 1, 1), (0, 0, 1), (0, 1, 1), (9, 0, 2)],
-        // A revision is free only if the end of a lease found no keys.
+        // A revision is free only if a revocation found no keys.
         &[(0, 0, 2), (0, 0, 1), (6, 1, 2), (7, 0, 2), (6, 1, 2), (7, 0, 2), (0, 0, 1), (0, 0, 2), (6, 0, 2)],
     ];
     for case in cases {
-        let doings: Vec<Doing> = case.iter().map(|&(what, key, end)| Doing { client: 0, what, key, end, before: 1, after: 0 }).collect();
-        let verdict = check_with(&history(&doings), Options { alone: true });
+        let ops: Vec<GeneratedOp> =
+            case.iter().map(|&(what, key, end)| GeneratedOp { client: 0, what, key, end, before: 1, after: 0 }).collect();
+        let verdict = check_with(&history(&ops), Options { exclusive: true });
         assert_ne!(verdict.valid, Validity::Invalid, "{case:?}: {verdict}");
     }
 }
 
-/// A history of so many calls by clients that overlap, with a watch of everything.
+/// A history of `calls` concurrent operations, with a complete watch.
 fn long(calls: usize, keys: u64, one_in: u64) -> History {
     let mut etcd = Etcd::new();
-    let mut scene = Scene::new();
+    let mut builder = HistoryBuilder::new();
     let mut seed = 1u64;
-    let mut dice = |sides: u64| {
+    let mut random = |sides: u64| {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (seed >> 33) % sides
     };
-    let mut open: Vec<Option<(Request, Option<Answer>)>> = vec![None; 16];
+    let mut open: Vec<Option<(Request, Option<Response>)>> = vec![None; 16];
     for n in 0..calls {
-        let client = dice(16);
-        if let Some((_, answer)) = open[client as usize].take() {
-            match answer {
-                Some(answer) => scene.ok(client, "kv", answer),
-                None => scene.info(client, "kv"),
+        let client = random(16);
+        if let Some((_, response)) = open[client as usize].take() {
+            match response {
+                Some(response) => builder.ok(client, "kv", response),
+                None => builder.info(client, "kv"),
             };
         }
-        let key = format!("k{}", dice(keys));
-        let request = match dice(10) {
+        let key = format!("k{}", random(keys));
+        let request = match random(10) {
             0..=4 => put(&key, &n.to_string()),
             5 => delete(&key),
             6 => stale(&key),
             7 => Request::Range(Range { key: "k".into(), end: Some("l".into()), ..Range::default() }),
             _ => get(&key),
         };
-        scene.invoke(client, "kv", &request);
-        let happened = dice(one_in);
-        let answer = (happened > 0).then(|| etcd.ask(&request)).filter(|_| happened > 1);
-        open[client as usize] = Some((request, answer));
+        builder.invoke(client, "kv", &request);
+        let happened = random(one_in);
+        let response = (happened > 0).then(|| etcd.execute(&request)).filter(|_| happened > 1);
+        open[client as usize] = Some((request, response));
     }
-    let mut history = scene.history();
-    testify(&mut history, &etcd);
+    let mut history = builder.history();
+    add_complete_watch(&mut history, &etcd);
     history
 }
 
-/// What takes seconds would take hours if a checker looked at every pair.
+/// This would take hours if a checker were quadratic.
 #[test]
-fn a_hundred_thousand_calls_are_judged() {
+fn checks_a_hundred_thousand_calls() {
     let history = long(100_000, 50, 200);
-    for judge in
-        [|history: &History| check_with(history, Options { alone: true }), revisions::check, watch::check, lease::check, available::check]
-    {
-        let verdict = judge(&history);
+    for checker in [
+        |history: &History| check_with(history, Options { exclusive: true }),
+        revisions::check,
+        watch::check,
+        lease::check,
+        availability::check,
+    ] {
+        let verdict = checker(&history);
         assert!(matches!(verdict.valid, Validity::Valid | Validity::NothingToCheck), "{verdict}");
     }
 }
 
-/// Without a watch, and with many calls that nobody knows the end of, one lost write is still found for certain.
+/// One lost write is proven even without a watch and with many indeterminate calls.
 #[test]
 fn a_lost_write_among_many_unknown_ones_is_found() {
     let mut history = long(20_000, 50, 200);
@@ -338,18 +343,18 @@ fn a_lost_write_among_many_unknown_ones_is_found() {
     let old =
         |entry: &&mut Entry| entry.index > 15_000 && entry.phase == Phase::Ok && entry.value.pointer("/result/range/kvs/0/value").is_some();
     let entry = history.entries.iter_mut().find(old).unwrap();
-    let mut answer: Answer = serde_json::from_value(entry.value.clone()).unwrap();
-    if let Result::Range(ranged) = &mut answer.result {
+    let mut response: Response = serde_json::from_value(entry.value.clone()).unwrap();
+    if let Result::Range(ranged) = &mut response.result {
         ranged.kvs[0].value = "lost".into();
         ranged.kvs[0].mod_revision -= 1;
     }
-    entry.value = serde_json::to_value(answer).unwrap();
+    entry.value = serde_json::to_value(response).unwrap();
     assert_eq!(check_with(&history, Options::default()).valid, Validity::Invalid);
 }
 
-/// Five keys that everybody writes, and a fifth of the ends unknown: what takes moments would take for ever if all orders were tried.
+/// Five contended keys with a fifth of the operations indeterminate: trying all orders would never finish.
 #[test]
-fn many_unknown_ends_on_few_keys_are_judged() {
+fn checks_many_indeterminate_calls_on_few_keys() {
     for witness in [true, false] {
         let mut history = long(20_000, 5, 10);
         history.entries.retain(|entry| witness || entry.f == "kv");

@@ -1,0 +1,9 @@
+//! The API server: clients, auditing, encryption, and comparison with kube-apiserver.
+
+mod audit;
+mod client_libraries;
+mod encryption;
+mod follower;
+mod kube_apiserver_parity;
+mod large_objects;
+mod upstream_tools;

@@ -1,0 +1,6 @@
+//! Operating a cluster: startup and shutdown, logging, failover, backups and benchmarks.
+
+mod backup;
+mod bench;
+mod failover;
+mod up_and_down;

@@ -1,0 +1,13 @@
+//! Running workloads: pods, controllers, scheduling, networking and storage.
+
+mod controllers;
+mod cronjobs;
+mod disruption;
+mod dns;
+mod garbage_collection;
+mod guestbook;
+mod pods;
+mod registries;
+mod scheduling;
+mod volumes;
+mod web;
