@@ -247,8 +247,8 @@ storage.k8s.io/v1/csidrivers:
   object: {spec: {attachRequired: false}}
   change: {spec: {requiresRepublish: true}}
 storage.k8s.io/v1/csinodes:
-  object: {spec: {drivers: [{name: walk.example.com, nodeID: n}]}}
-  change: {spec: {drivers: [{name: other.example.com, nodeID: n}]}}
+  object: {spec: {drivers: [{name: walk.example.com, nodeID: "n"}]}}
+  change: {spec: {drivers: [{name: other.example.com, nodeID: "n"}]}}
 storage.k8s.io/v1/csistoragecapacities:
   object: {storageClassName: walk, capacity: 1Gi}
   change: {capacity: 2Gi}
