@@ -1,83 +1,83 @@
-//! What the etcd door needs to be told.
+//! Configuration of the etcd API server, and the etcd versions that it reports.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::listener::Address;
-use crate::tokens::TokenMode;
+use crate::authn::TokenMode;
+use crate::transport::listener::Address;
 
-/// The etcd version that clients are told: they switch features on by it. It is the first that wants a user for lists of members and for
-/// renewals, as this door does.
+/// The etcd version reported to clients, which enable features by it. It is the first release that, like this server, requires an
+/// authenticated user to list members and to renew leases.
 pub const ETCD_VERSION: &str = "3.6.9";
-/// The version all members speak, as etcd reports it.
+/// The cluster version reported to clients.
 pub const ETCD_CLUSTER_VERSION: &str = "3.6.0";
-/// The version of etcd whose database a snapshot is.
+/// The etcd storage version of the snapshots that clients download.
 pub(crate) const STORAGE_VERSION: &str = "3.6.0";
-/// Bytes beyond the largest request: what the message around it takes; etcd's number.
+/// Allowance for the gRPC message around the largest request. Same as etcd's.
 const OVERHEAD_BYTES: usize = 512 << 10;
 
-/// Settings of the door.
+/// Configuration of the etcd API server.
 #[derive(Clone, Debug)]
 pub struct EtcdApiConfig {
     /// Where to listen for clients; gRPC and HTTP/1.1 share each address.
     pub listen: Vec<Address>,
-    /// Where to listen for clients that do not speak gRPC. If there is such an address, those of `listen` are for gRPC alone.
+    /// Where to listen for HTTP clients. If set, the addresses in `listen` serve only gRPC.
     pub http_listen: Vec<Address>,
     /// Further addresses that serve health and metrics only.
     pub metrics_listen: Vec<Address>,
-    /// TLS of all addresses. Whether clients must show certificates is set in there; ALPN is set here.
+    /// TLS for all addresses, including whether client certificates are required. The server sets ALPN itself.
     pub tls: Option<Arc<rustls::ServerConfig>>,
-    /// Addresses where there is no TLS all the same.
+    /// Addresses that serve plaintext even though `tls` is set.
     pub without_tls: Vec<Address>,
-    /// A client that shows a certificate is the user that its common name says, unless it shows a token. Certificates are
-    /// checked by `tls`.
+    /// Authenticate a client without a token as the common name of its certificate, which `tls` has verified.
     pub client_cert_auth: bool,
-    /// What clients show after they have logged in.
+    /// The kind of token that `Authenticate` issues.
     pub tokens: TokenMode,
-    /// Whether the API is served as JSON, too.
+    /// Whether to serve the JSON gateway.
     pub gateway: bool,
-    /// The hosts under whose names HTTP requests without TLS are taken; none, or `*`, for all.
+    /// The `Host` values accepted on plaintext HTTP (`--host-whitelist`). Empty or `*` accepts all.
     pub hosts: Vec<String>,
-    /// The origins whose pages may read answers in a browser, or `*` for all.
+    /// The origins allowed by CORS. `*` allows all.
     pub origins: Vec<String>,
-    /// Members that may stay learners at once; those that vote by themselves once they have caught up do not count.
+    /// The most learners at once. Learners that are promoted automatically after catching up do not count.
     pub max_learners: usize,
-    /// Largest request, in bytes. Answers to watches that allow it are cut into pieces of this size.
+    /// The largest request. Also the fragment size for watches that accept fragments.
     pub max_request_bytes: usize,
-    /// Bytes that all requests together may have while they come in; further large ones are "too many requests".
-    pub max_arriving_bytes: usize,
-    /// The same for streams of watches and keep-alives, each of which counts with its largest message until it ends.
-    pub max_streaming_bytes: usize,
-    /// Bytes that answers to ranges may have together until they are taken, beside one of any size; and as many for those of single keys, and
-    /// of writes. Further large reads wait for their turn; further large answers to writes are not given.
-    pub max_leaving_bytes: usize,
-    /// Bytes that watches, and callers who wait for a lock or an election or observe one, may take together, beyond 16 KiB a stream or call; further ones
-    /// are "too many requests".
-    pub max_waiting_bytes: usize,
-    /// Requests and streams under way at once on one connection.
+    /// Memory for all request bodies being received. Beyond it, large requests fail with "too many requests".
+    pub request_budget_bytes: usize,
+    /// Memory for the messages of watch and keep-alive streams. A stream is charged for its largest message until it ends.
+    pub stream_budget_bytes: usize,
+    /// Memory for responses that clients have not read yet. Ranges, single-key reads and writes each get this much, plus one response of
+    /// any size. Beyond it, large reads wait, and large responses to writes are dropped.
+    pub response_budget_bytes: usize,
+    /// Memory for watches, lock and election waiters and election observers, beyond 16 KiB for each stream or call. Beyond it, new ones
+    /// fail with "too many requests".
+    pub watch_budget_bytes: usize,
+    /// The most concurrent requests and streams on one connection.
     pub max_concurrent_streams: u32,
-    /// How long a connection may be quiet before its client is asked whether it is there, if ever.
+    /// How long a connection may be idle before the server sends an HTTP/2 ping. `None` disables pings.
     pub ping_interval: Option<Duration>,
-    /// How long the client may take to answer that.
+    /// How long to wait for the ping's acknowledgement.
     pub ping_timeout: Duration,
-    /// How long a connection of HTTP/1 may be without a request. etcd has no end to that, and a request that meets the end fails: Patroni asks
-    /// every ten seconds. So long, too, it may take no byte of an answer; and one of HTTP/2, if there are no pings.
-    pub idle: Duration,
-    /// Connections of clients open at once; further ones wait to be accepted.
+    /// How long an HTTP/1 connection may go without a request. It is long because etcd has no such limit, and a request that races with the
+    /// close fails (Patroni polls every ten seconds). It also limits how long a client may read nothing of a response: on HTTP/1, and on
+    /// HTTP/2 without pings.
+    pub idle_timeout: Duration,
+    /// The most open client connections. Further ones wait in the listen backlog.
     pub max_connections: usize,
-    /// The same at the addresses for metrics.
+    /// The most open connections on the metrics addresses.
     pub max_metrics_connections: usize,
-    /// How often a watch that asked for it is told how far it has come.
+    /// The interval of progress notifications, for watches that ask for them.
     pub progress_interval: Duration,
-    /// How long a stream that requires a leader goes on without one.
+    /// How long a stream that requires a leader survives without one.
     pub no_leader_grace: Duration,
-    /// How long open requests may take to end after a shutdown has been asked for.
-    pub drain: Duration,
+    /// How long open requests may take to finish at shutdown.
+    pub drain_timeout: Duration,
 }
 
 impl EtcdApiConfig {
-    /// Bytes of the largest message that is taken.
-    pub(crate) fn largest_message(&self) -> usize {
+    /// The largest gRPC message that is accepted.
+    pub(crate) fn max_message_bytes(&self) -> usize {
         self.max_request_bytes + OVERHEAD_BYTES
     }
 }
@@ -97,19 +97,19 @@ impl Default for EtcdApiConfig {
             origins: Vec::new(),
             max_learners: 1,
             max_request_bytes: 1_572_864,
-            max_arriving_bytes: 512 << 20,
-            max_streaming_bytes: 128 << 20,
-            max_leaving_bytes: 256 << 20,
-            max_waiting_bytes: 1 << 30,
+            request_budget_bytes: 512 << 20,
+            stream_budget_bytes: 128 << 20,
+            response_budget_bytes: 256 << 20,
+            watch_budget_bytes: 1 << 30,
             max_concurrent_streams: 10_000,
             ping_interval: Some(Duration::from_secs(30)),
             ping_timeout: Duration::from_secs(20),
-            idle: Duration::from_mins(10),
+            idle_timeout: Duration::from_mins(10),
             max_connections: 20_000,
             max_metrics_connections: 20_000,
             progress_interval: Duration::from_mins(10),
             no_leader_grace: Duration::from_secs(3),
-            drain: Duration::from_secs(5),
+            drain_timeout: Duration::from_secs(5),
         }
     }
 }

@@ -1,31 +1,14 @@
-//! The store's errors in etcd's codes and texts: clients match on both.
+//! Maps the store's errors to etcd's gRPC codes and texts. Clients match on both.
 
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use tricorn_store::{Error, mvcc};
 
-use crate::listener::Address;
-
-/// The key in a refusal's metadata under which it says more than etcd's text, which clients compare.
+/// The metadata key for details of an error. They cannot go into the message, because clients compare it with etcd's.
+// RENAME: REASON_METADATA_KEY
 pub const REASON: &str = "tricorn-reason-bin";
 
-/// Why the door cannot be opened.
-#[derive(Debug, thiserror::Error)]
-pub enum ServeError {
-    /// An address cannot be listened on.
-    #[error("cannot listen on {address} for etcd clients: {source}")]
-    Listen {
-        /// The address.
-        address: Address,
-        /// What the system said.
-        source: std::io::Error,
-    },
-    /// The JSON gateway names a call that there is not: a fault of this program.
-    #[error("the JSON gateway does not fit the services: {0}")]
-    Gateway(String),
-}
-
-/// The gRPC status that etcd would answer with.
+/// The gRPC status that etcd returns for this error.
 pub fn status_of(error: &Error) -> Status {
     let code = match error {
         Error::Refused(refused) => refused_code(refused.code()),
@@ -34,10 +17,10 @@ pub fn status_of(error: &Error) -> Status {
         }
         Error::NotLearner | Error::LearnerNotReady | Error::TooManyLearners => Code::FailedPrecondition,
         Error::NoLeader | Error::Timeout | Error::Stopped => Code::Unavailable,
-        // etcd says "leader changed" only of what has had no effect, and some clients send a write again on it.
+        // etcd returns "leader changed" only for requests that had no effect, so some clients retry writes on it.
         Error::LeaderChanged => return Status::unavailable("etcdserver: request timed out, possibly due to previous leader failure"),
         Error::Unhealthy(detail) => {
-            tracing::warn!(%detail, "a change of membership was refused");
+            tracing::warn!(%detail, "refused a membership change");
             return with_reason(Status::unavailable("etcdserver: unhealthy cluster"), detail);
         }
         Error::InvalidUrl(detail) => return with_reason(Status::invalid_argument("etcdserver: given member URLs are invalid"), detail),
@@ -50,7 +33,7 @@ pub fn status_of(error: &Error) -> Status {
 }
 
 fn with_reason(mut status: Status, reason: &str) -> Status {
-    // It may quote the request, and clients end a connection whose headers are too large.
+    // The reason may quote the request, and clients close a connection whose headers are too large.
     let reason: String = reason.chars().take(500).collect();
     status.metadata_mut().insert_bin(REASON, MetadataValue::from_bytes(reason.as_bytes()));
     status

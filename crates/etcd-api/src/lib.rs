@@ -1,46 +1,26 @@
-//! etcd's door to the store: the v3 API over gRPC and as JSON, and etcd's HTTP endpoints, all on the same port, so that etcdctl, etcd's
-//! clients and an upstream kube-apiserver work unchanged. It turns requests into calls of the store and errors into
-//! etcd's codes and texts; it must never know how the store keeps its data, nor anything of Kubernetes.
+//! The etcd v3 API on top of the store: gRPC, the JSON gateway and etcd's HTTP endpoints on one port, so that etcdctl, etcd's client
+//! libraries and an upstream kube-apiserver work unchanged.
+//!
+//! It turns requests into store calls and errors into etcd's codes and texts. It must not depend on how the store keeps its data, or on
+//! anything from Kubernetes.
+//!
+//! Each module imports only from those before it: `error`, `authn`, `budget`, `transport`, `config`, `services`, `metrics`, `http`,
+//! `inspect`, `server`.
 
-mod arriving;
-mod auth;
-mod authority;
-mod bounded;
-mod caller;
-mod cluster;
-mod compressed;
-mod concurrency;
+mod authn;
+mod budget;
 mod config;
-mod counted;
-mod deadline;
-mod election;
 mod error;
-mod es512;
-mod gateway;
 mod http;
 mod inspect;
-mod jwt;
-mod kv;
-mod lease;
-mod leaving;
-mod listener;
-mod lock;
-mod maintenance;
 mod metrics;
-mod observe;
-mod quota;
-mod room;
 mod server;
-mod shared;
-mod streams;
-mod tokens;
-mod unary;
-mod watch;
+mod services;
+mod transport;
 
+pub use authn::{SignedTokens, TokenMode};
 pub use config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, EtcdApiConfig};
-pub use error::{REASON, ServeError, status_of};
+pub use error::{REASON, status_of};
 pub use inspect::{inspect_grpc, inspect_json};
-pub use jwt::SignedTokens;
-pub use listener::Address;
-pub use server::{EtcdApi, serve};
-pub use tokens::TokenMode;
+pub use server::{EtcdApi, ServeError, serve};
+pub use transport::listener::Address;

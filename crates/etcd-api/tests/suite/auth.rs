@@ -1,8 +1,8 @@
-//! Who asks: the name in a certificate, a signed token, another client library's token; and what ends the process of an older etcd.
+//! Authentication by certificate, by JWT and from another client library, and requests that crash older etcd releases.
 
-use crate::support::calls::{all_but, every_call};
-use crate::support::{Clients, Ours, Trust, within};
-use crate::watches::watching;
+use crate::support::calls::{every_call, methods_not_failing_with};
+use crate::support::{Clients, TestPki, TestServer, within};
+use crate::watches::watch_request;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,7 +16,8 @@ use tricorn_proto::v3lockpb::LockRequest;
 use tricorn_proto::v3lockpb::lock_client::LockClient;
 use tricorn_store::Store;
 
-pub async fn guard(store: &Store) {
+/// Adds the users `root` and `alice`, whose passwords are their names, and enables authentication.
+pub async fn enable_auth(store: &Store) {
     let user = |name: &str| AuthUserAddRequest { name: name.into(), password: name.into(), ..AuthUserAddRequest::default() };
     store.user_add(user("root")).await.unwrap();
     store.user_add(user("alice")).await.unwrap();
@@ -29,100 +30,104 @@ fn get(key: &'static str) -> RangeRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_names_a_user_and_a_token_counts_for_more() {
-    let trust = Trust::new();
+async fn a_certificate_identifies_a_user_and_a_token_takes_precedence() {
+    let pki = TestPki::new();
     for client_cert_auth in [true, false] {
-        let ours = Ours::start(|config| {
-            config.tls = Some(trust.required());
+        let ours = TestServer::start(|config| {
+            config.tls = Some(pki.required());
             config.client_cert_auth = client_cert_auth;
         })
         .await;
-        guard(&ours.store).await;
+        enable_auth(&ours.store).await;
         // The certificate is root's.
         let tls = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(trust.authority.certificate_pem()))
-            .identity(Identity::from_pem(&trust.client.certificate_pem, &trust.client.key_pem));
+            .ca_certificate(Certificate::from_pem(pki.authority.certificate_pem()))
+            .identity(Identity::from_pem(&pki.client.certificate_pem, &pki.client.key_pem));
         let endpoint = Channel::from_shared(format!("https://{}", ours.address)).unwrap().tls_config(tls).unwrap();
         let channel = within(endpoint.connect()).await.unwrap();
         let mut kv = KvClient::new(channel.clone());
-        let answer = within(kv.range(get("k"))).await.map_err(|status| status.code());
-        assert_eq!(answer.map(drop), if client_cert_auth { Ok(()) } else { Err(Code::InvalidArgument) });
-        // What comes through a gateway carries the gateway's certificate.
-        let mut passed_on = tonic::Request::new(get("k"));
-        passed_on.metadata_mut().insert("grpcgateway-accept", "*/*".parse().unwrap());
-        assert_eq!(within(kv.range(passed_on)).await.unwrap_err().code(), Code::InvalidArgument);
+        let response = within(kv.range(get("k"))).await.map_err(|status| status.code());
+        assert_eq!(response.map(drop), if client_cert_auth { Ok(()) } else { Err(Code::InvalidArgument) });
+        // A request forwarded by a gateway carries the gateway's certificate, which must be ignored.
+        let mut forwarded = tonic::Request::new(get("k"));
+        forwarded.metadata_mut().insert("grpcgateway-accept", "*/*".parse().unwrap());
+        assert_eq!(within(kv.range(forwarded)).await.unwrap_err().code(), Code::InvalidArgument);
         let log_in = AuthenticateRequest { name: "alice".into(), password: "alice".into() };
         let token = within(AuthClient::new(channel).authenticate(log_in)).await.unwrap().into_inner().token;
         for name in ["token", "authorization"] {
             let mut request = tonic::Request::new(get("k"));
             request.metadata_mut().insert(name, token.parse().unwrap());
-            assert_eq!(within(kv.range(request)).await.unwrap_err().code(), Code::PermissionDenied, "alice may nothing");
+            assert_eq!(within(kv.range(request)).await.unwrap_err().code(), Code::PermissionDenied, "alice has no permissions");
         }
         ours.stop().await;
     }
 }
 
-/// A watch is refused within its stream, which `auth_as_etcd` looks at.
+/// A watch is denied inside its stream, which `auth_parity` covers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn few_calls_are_for_those_who_have_been_given_nothing() {
-    let ours = Ours::start(|_| {}).await;
+async fn only_a_few_calls_need_no_permission() {
+    let ours = TestServer::start(|_| {}).await;
     let mut clients = ours.clients().await;
     ours.store.lease_grant(LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
     ours.store.put(PutRequest { key: "k".into(), lease: 1, ..PutRequest::default() }, None).await.unwrap();
-    guard(&ours.store).await;
-    let told = every_call(ours.address, None).await;
-    assert_eq!(all_but(&told, "etcdserver: user name is empty"), ["Authenticate", "Watch"], "{told:#?}");
+    enable_auth(&ours.store).await;
+    let actual = every_call(ours.address, None).await;
+    assert_eq!(methods_not_failing_with(&actual, "etcdserver: user name is empty"), ["Authenticate", "Watch"], "{actual:#?}");
     let token = log_in(&mut clients, "alice").await;
-    let told = every_call(ours.address, Some(&token)).await;
+    let actual = every_call(ours.address, Some(&token)).await;
     let open = ["Authenticate", "LeaseGrant", "MemberList", "Status", "Watch"];
-    assert_eq!(all_but(&told, "etcdserver: permission denied"), open, "{told:#?}");
+    assert_eq!(methods_not_failing_with(&actual, "etcdserver: permission denied"), open, "{actual:#?}");
     ours.stop().await;
 }
 
-/// A member whose tokens are signed.
-async fn signing() -> Ours {
+/// A server that issues JWTs.
+async fn start_with_jwt() -> TestServer {
     let dir = tempfile::tempdir().unwrap();
     let secret = dir.path().join("secret");
     std::fs::write(&secret, "a secret that all members share").unwrap();
     let mode = TokenMode::parse(&format!("jwt,sign-method=HS256,priv-key={},ttl=5m", secret.display())).unwrap();
-    Ours::start(|config| config.tokens = mode).await
+    TestServer::start(|config| config.tokens = mode).await
 }
 
-pub fn with<T>(token: &str, message: T) -> tonic::Request<T> {
+pub fn with_token<T>(token: &str, message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.metadata_mut().insert("token", token.parse().unwrap());
     request
 }
 
-/// Has users count, and gives a token of root's.
-async fn guarded(ours: &Ours) -> String {
+/// Enables authentication and returns a token for root.
+async fn enable_auth_as_root(ours: &TestServer) -> String {
     let mut clients = ours.clients().await;
-    guard(&ours.store).await;
+    enable_auth(&ours.store).await;
     log_in(&mut clients, "root").await
 }
 
-/// A token of one of the users that [`guard`] adds.
+/// Returns a token for one of the users that [`enable_auth`] adds.
 pub async fn log_in(clients: &mut Clients, name: &str) -> String {
     within(clients.auth.authenticate(AuthenticateRequest { name: name.into(), password: name.into() })).await.unwrap().into_inner().token
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_keeps_a_signed_token_that_was_shown_before_users_counted() {
-    let (further, behind) = (signing().await, signing().await);
-    let token = guarded(&further).await;
-    let (ask, asked) = tokio::sync::mpsc::channel(1);
-    let mut told = within(behind.clients().await.watch.watch(with(&token, ReceiverStream::new(asked)))).await.unwrap().into_inner();
-    guard(&behind.store).await;
-    ask.send(watching("k", 0)).await.unwrap();
-    assert_eq!(within(told.message()).await.unwrap().map(|answer| (answer.created, answer.cancel_reason)), Some((true, String::new())));
-    drop((ask, told));
-    tokio::join!(further.stop(), behind.stop());
+async fn a_stream_keeps_a_jwt_that_was_sent_before_auth_was_enabled() {
+    let (issuer, verifier) = (start_with_jwt().await, start_with_jwt().await);
+    let token = enable_auth_as_root(&issuer).await;
+    let (sender, receiver) = tokio::sync::mpsc::channel(1);
+    let mut actual =
+        within(verifier.clients().await.watch.watch(with_token(&token, ReceiverStream::new(receiver)))).await.unwrap().into_inner();
+    enable_auth(&verifier.store).await;
+    sender.send(watch_request("k", 0)).await.unwrap();
+    assert_eq!(
+        within(actual.message()).await.unwrap().map(|response| (response.created, response.cancel_reason)),
+        Some((true, String::new()))
+    );
+    drop((sender, actual));
+    tokio::join!(issuer.stop(), verifier.stop());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_gives_up_a_lock_leaves_its_queue_though_the_token_has_ended() {
-    let ours = signing().await;
-    let token = guarded(&ours).await;
+async fn a_cancelled_lock_waiter_leaves_the_queue_even_with_a_stale_token() {
+    let ours = start_with_jwt().await;
+    let token = enable_auth_as_root(&ours).await;
     let locks = LockClient::new(Channel::from_shared(format!("http://{}", ours.address)).unwrap().connect().await.unwrap());
     let in_queue = async |keys| {
         let all = RangeRequest { range_end: "l0".into(), ..get("l/") };
@@ -131,10 +136,10 @@ async fn who_gives_up_a_lock_leaves_its_queue_though_the_token_has_ended() {
         }
     };
     let mut calls = Vec::new();
-    // For the last a lease is made.
+    // The last call gets a lease granted by the server.
     for (lease, keys) in [(1, 1), (2, 2), (0, 3)] {
         ours.store.lease_grant(LeaseGrantRequest { id: lease, ttl: 600 }).await.unwrap();
-        let (mut locks, request) = (locks.clone(), with(&token, LockRequest { name: "l".into(), lease }));
+        let (mut locks, request) = (locks.clone(), with_token(&token, LockRequest { name: "l".into(), lease }));
         calls.push(tokio::spawn(async move { locks.lock(request).await }));
         within(in_queue(keys)).await;
     }
@@ -145,31 +150,32 @@ async fn who_gives_up_a_lock_leaves_its_queue_though_the_token_has_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn signed_tokens_are_checked_and_age() {
-    let ours = signing().await;
+async fn jwts_are_verified_and_go_stale_with_the_auth_revision() {
+    let ours = start_with_jwt().await;
     let mut clients = ours.clients().await;
-    guard(&ours.store).await;
+    enable_auth(&ours.store).await;
     let log_in = AuthenticateRequest { name: "root".into(), password: "root".into() };
     let token = within(clients.auth.authenticate(log_in.clone())).await.unwrap().into_inner().token;
     assert_eq!(token.split('.').count(), 3);
-    let ask = |token: &str| with(token, get("k"));
-    within(clients.kv.range(ask(&token))).await.unwrap();
-    let wrong = within(clients.kv.range(ask("a.b.c"))).await.unwrap_err();
+    let request = |token: &str| with_token(token, get("k"));
+    within(clients.kv.range(request(&token))).await.unwrap();
+    let wrong = within(clients.kv.range(request("a.b.c"))).await.unwrap_err();
     assert_eq!((wrong.code(), wrong.message()), (Code::Unauthenticated, "etcdserver: invalid auth token"));
-    let mut told = within(clients.watch.watch(with("a.b.c", futures::stream::iter([watching("k", 0)])))).await.unwrap().into_inner();
-    assert!(within(told.message()).await.unwrap().unwrap().cancel_reason.ends_with("invalid auth token"));
-    drop(told);
+    let mut actual =
+        within(clients.watch.watch(with_token("a.b.c", futures::stream::iter([watch_request("k", 0)])))).await.unwrap().into_inner();
+    assert!(within(actual.message()).await.unwrap().unwrap().cancel_reason.ends_with("invalid auth token"));
+    drop(actual);
     ours.store.role_add(AuthRoleAddRequest { name: "new".into() }).await.unwrap();
-    let old = within(clients.kv.range(ask(&token))).await.unwrap_err();
+    let old = within(clients.kv.range(request(&token))).await.unwrap_err();
     assert_eq!((old.code(), old.message()), (Code::InvalidArgument, "etcdserver: revision of auth store is old"));
     let token = within(clients.auth.authenticate(log_in)).await.unwrap().into_inner().token;
-    within(clients.kv.range(ask(&token))).await.unwrap();
+    within(clients.kv.range(request(&token))).await.unwrap();
     ours.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_client_library_logs_in() {
-    let ours = Ours::start(|_| {}).await;
+    let ours = TestServer::start(|_| {}).await;
     let endpoint = format!("http://{}", ours.address);
     let mut before = etcd_client::Client::connect([&endpoint], None).await.unwrap();
     before.user_add("root", "r", None).await.unwrap();
@@ -185,7 +191,7 @@ async fn another_client_library_logs_in() {
     ours.stop().await;
 }
 
-async fn post(ours: &Ours, path: &str, token: Option<&str>, body: &str) -> String {
+async fn post(ours: &TestServer, path: &str, token: Option<&str>, body: &str) -> String {
     let mut stream = TcpStream::connect(ours.address).await.unwrap();
     let token = token.map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
     let head = format!("POST {path} HTTP/1.1\r\nHost: t\r\nConnection: close\r\n{token}Content-Length: {}\r\n\r\n", body.len());
@@ -196,10 +202,10 @@ async fn post(ours: &Ours, path: &str, token: Option<&str>, body: &str) -> Strin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn locks_and_json_are_held_to_users_too() {
-    let ours = Ours::start(|_| {}).await;
+async fn locks_and_the_gateway_enforce_permissions() {
+    let ours = TestServer::start(|_| {}).await;
     let mut clients = ours.clients().await;
-    guard(&ours.store).await;
+    enable_auth(&ours.store).await;
     let mut locks = LockClient::new(Channel::from_shared(format!("http://{}", ours.address)).unwrap().connect().await.unwrap());
     let mut tokens = Vec::new();
     for name in ["root", "alice"] {
@@ -217,18 +223,18 @@ async fn locks_and_json_are_held_to_users_too() {
     assert_eq!(lock(Some(&tokens[1])).await, Err("etcdserver: permission denied".into()));
     assert_eq!(lock(Some(&tokens[0])).await, Ok(()));
 
-    let ask = r#"{"key":"aw=="}"#;
-    assert!(post(&ours, "/v3/kv/range", None, ask).await.contains("etcdserver: user name is empty"));
-    assert!(post(&ours, "/v3/kv/range", Some(&tokens[1]), ask).await.contains("etcdserver: permission denied"));
-    let answer = post(&ours, "/v3/auth/authenticate", None, r#"{"name":"root","password":"root"}"#).await;
-    let token = answer.split("\"token\":\"").nth(1).and_then(|rest| rest.split('"').next()).expect(&answer);
-    assert!(post(&ours, "/v3/kv/range", Some(token), ask).await.starts_with("HTTP/1.1 200"));
+    let body = r#"{"key":"aw=="}"#;
+    assert!(post(&ours, "/v3/kv/range", None, body).await.contains("etcdserver: user name is empty"));
+    assert!(post(&ours, "/v3/kv/range", Some(&tokens[1]), body).await.contains("etcdserver: permission denied"));
+    let response = post(&ours, "/v3/auth/authenticate", None, r#"{"name":"root","password":"root"}"#).await;
+    let token = response.split("\"token\":\"").nth(1).and_then(|rest| rest.split('"').next()).expect(&response);
+    assert!(post(&ours, "/v3/kv/range", Some(token), body).await.starts_with("HTTP/1.1 200"));
     ours.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn odd_requests_are_answered() {
-    let ours = Ours::start(|_| {}).await;
+async fn malformed_auth_requests_get_errors() {
+    let ours = TestServer::start(|_| {}).await;
     let mut clients = ours.clients().await;
     let none = within(clients.auth.role_grant_permission(AuthRoleGrantPermissionRequest::default())).await.unwrap_err();
     assert_eq!((none.code(), none.message()), (Code::InvalidArgument, "etcdserver: permission not given"));
@@ -237,8 +243,8 @@ async fn odd_requests_are_answered() {
     assert_eq!((long.code(), long.message()), (Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
     let status = within(clients.auth.auth_status(AuthStatusRequest {})).await.unwrap().into_inner();
     assert_eq!((status.enabled, status.auth_revision), (false, 1));
-    guard(&ours.store).await;
-    // The number asks to wait for an entry that will never be.
+    enable_auth(&ours.store).await;
+    // This token names a Raft index that will never be reached.
     let mut request = tonic::Request::new(get("k"));
     request.metadata_mut().insert("token", "18446744073709551615.18446744073709551615".parse().unwrap());
     assert_eq!(within(clients.kv.range(request)).await.unwrap_err().code(), Code::Unauthenticated);

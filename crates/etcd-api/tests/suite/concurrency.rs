@@ -1,9 +1,9 @@
-//! Locks and elections: the same answers as etcd's, and what happens when somebody or something goes away.
+//! Locks and elections: parity with etcd, and what happens when a client, lease or leader is lost.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use crate::support::{Clients, DEADLINE, Ours, Theirs, member, url, with_leader, within};
+use crate::support::{Clients, DEADLINE, Etcd, TestServer, member, url, with_leader, within};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -16,7 +16,7 @@ use tricorn_proto::v3lockpb::lock_client::LockClient;
 use tricorn_proto::v3lockpb::*;
 use tricorn_store::{Bootstrap, InitialMember, Store};
 
-/// One client of everything that is asked here, on a connection of its own.
+/// The clients that these tests need, on their own connection.
 #[derive(Clone)]
 struct Client {
     lock: LockClient<Channel>,
@@ -31,7 +31,7 @@ impl Client {
         Self { lock: LockClient::new(channel.clone()), election: ElectionClient::new(channel), all }
     }
 
-    async fn of(ours: &Ours) -> Self {
+    async fn of(ours: &TestServer) -> Self {
         Self::connect(&format!("http://{}", ours.address)).await
     }
 
@@ -43,7 +43,7 @@ impl Client {
         self.all.lease.lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
     }
 
-    /// Asks for a lock in the background.
+    /// Requests a lock in the background.
     fn locking(&self, name: &str, lease: i64) -> JoinHandle<Result<Response<LockResponse>, Status>> {
         let mut client = self.lock.clone();
         let request = LockRequest { name: b(name), lease };
@@ -56,7 +56,7 @@ impl Client {
         tokio::spawn(async move { client.campaign(request).await })
     }
 
-    /// Follows an election in the background. etcd answers with the first leader, not before.
+    /// Observes an election in the background. etcd sends the response headers only with the first leader.
     fn observing(&self, name: &str) -> Observed {
         let (mut client, name) = (self.election.clone(), b(name));
         let (found, seen) = mpsc::channel(16);
@@ -75,7 +75,7 @@ impl Client {
     }
 
     async fn unlock(&mut self, key: &str) {
-        // Where the leader changes meanwhile nobody knows what became of it, and as clients do one asks again: it may be done twice.
+        // During a leader change the outcome is unknown, so retry as clients do. Unlocking twice is harmless.
         let unlocked = async {
             while let Err(status) = self.lock.unlock(UnlockRequest { key: b(key) }).await {
                 assert_eq!(status.code(), Code::Unavailable, "{status}");
@@ -90,15 +90,15 @@ impl Client {
         found.kvs.iter().map(|kv| String::from_utf8(kv.key.to_vec()).unwrap()).collect()
     }
 
-    /// Returns when the keys of a queue are these.
+    /// Waits until the queue holds exactly these keys.
     async fn until_keys(&mut self, name: &str, wanted: &[&str]) {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let keys = self.keys(name).await;
             if keys == wanted {
                 return;
             }
-            assert!(begun.elapsed() < DEADLINE, "{keys:?} never became {wanted:?}");
+            assert!(started.elapsed() < DEADLINE, "{keys:?} never became {wanted:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -116,31 +116,36 @@ fn b(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// What one server said, line by line.
+/// The responses of one server, one on each line.
 struct Transcript(Vec<String>);
 
 impl Transcript {
-    /// Of headers, only the revision.
-    fn note<T>(&mut self, what: &str, answer: Result<Response<T>, Status>, tell: impl FnOnce(T) -> (Option<ResponseHeader>, String)) {
-        self.0.push(match answer {
-            Ok(answer) => {
-                let (header, rest) = tell(answer.into_inner());
+    /// Records a response. Only the revision of its header is kept.
+    fn record<T>(
+        &mut self,
+        what: &str,
+        response: Result<Response<T>, Status>,
+        describe: impl FnOnce(T) -> (Option<ResponseHeader>, String),
+    ) {
+        self.0.push(match response {
+            Ok(response) => {
+                let (header, rest) = describe(response.into_inner());
                 format!("{what}: at {} {rest}", header.unwrap().revision)
             }
             Err(status) => format!("{what}: {:?} {}", status.code(), status.message()),
         });
     }
 
-    fn locked(&mut self, what: &str, answer: Result<Response<LockResponse>, Status>) {
-        self.note(what, answer, |lock| (lock.header, format!("{:?}", lock.key)));
+    fn locked(&mut self, what: &str, response: Result<Response<LockResponse>, Status>) {
+        self.record(what, response, |lock| (lock.header, format!("{:?}", lock.key)));
     }
 
-    fn won(&mut self, what: &str, answer: Result<Response<CampaignResponse>, Status>) {
-        self.note(what, answer, |won| (won.header, format!("{:?}", won.leader)));
+    fn won(&mut self, what: &str, response: Result<Response<CampaignResponse>, Status>) {
+        self.record(what, response, |won| (won.header, format!("{:?}", won.leader)));
     }
 
-    fn leader(&mut self, what: &str, answer: Result<Response<LeaderResponse>, Status>) {
-        self.note(what, answer, |leader| (leader.header, format!("{:?}", leader.kv)));
+    fn leader(&mut self, what: &str, response: Result<Response<LeaderResponse>, Status>) {
+        self.record(what, response, |leader| (leader.header, format!("{:?}", leader.kv)));
     }
 }
 
@@ -157,17 +162,17 @@ async fn locks(c: &mut Client, t: &mut Transcript) {
     c.until_keys("l", &["l/7", "l/8"]).await;
     let third = c.locking("l", 9);
     c.until_keys("l", &["l/7", "l/8", "l/9"]).await;
-    t.note("unlock", c.lock.unlock(UnlockRequest { key: b("l/7") }).await, |done| (done.header, String::new()));
+    t.record("unlock", c.lock.unlock(UnlockRequest { key: b("l/7") }).await, |done| (done.header, String::new()));
     t.locked("second", within(second).await.unwrap());
     c.revoke(8).await;
     t.locked("third", within(third).await.unwrap());
-    t.note("unlock nothing", c.lock.unlock(UnlockRequest { key: b("l/7") }).await, |done| (done.header, String::new()));
-    t.note("unlock no key", c.lock.unlock(UnlockRequest::default()).await, |done| (done.header, String::new()));
-    // Another name that begins alike is another lock.
+    t.record("unlock nothing", c.lock.unlock(UnlockRequest { key: b("l/7") }).await, |done| (done.header, String::new()));
+    t.record("unlock no key", c.lock.unlock(UnlockRequest::default()).await, |done| (done.header, String::new()));
+    // A name that extends another is a different lock.
     t.locked("another", within(c.locking("l2", 7)).await.unwrap());
     t.locked("no name", within(c.locking("", 7)).await.unwrap());
 
-    // Where a lease ends while its lock is waited for, 3.4 gives the lock all the same; 3.6 and ours do not.
+    // If a waiter's lease expires, 3.4 still grants the lock; 3.6 and our server do not.
     c.unlock("l/9").await;
     c.revoke(7).await;
     c.grant(7, 100).await;
@@ -205,25 +210,25 @@ async fn elections(c: &mut Client, t: &mut Transcript) {
 
     let first = c.election.leader(named("e")).await.unwrap().into_inner().kv.unwrap();
     let leader = LeaderKey { name: b("e"), key: first.key, rev: first.create_revision, lease: 17 };
-    let told = |done: ProclaimResponse| (done.header, String::new());
-    t.note("proclaim", c.election.proclaim(proclaim(Some(leader.clone()), "third")).await, told);
+    let actual = |done: ProclaimResponse| (done.header, String::new());
+    t.record("proclaim", c.election.proclaim(proclaim(Some(leader.clone()), "third")).await, actual);
     t.leader("seen: third", seen.next().await.map(Response::new));
     let stale = LeaderKey { rev: leader.rev - 1, ..leader.clone() };
-    t.note("proclaim of another", c.election.proclaim(proclaim(Some(stale.clone()), "x")).await, told);
+    t.record("proclaim of another", c.election.proclaim(proclaim(Some(stale.clone()), "x")).await, actual);
     let unleased = LeaderKey { lease: 99, ..leader.clone() };
-    t.note("proclaim without a lease", c.election.proclaim(proclaim(Some(unleased), "x")).await, told);
-    t.note("proclaim nothing", c.election.proclaim(proclaim(None, "x")).await, told);
-    t.note("proclaim an empty one", c.election.proclaim(proclaim(Some(LeaderKey::default()), "x")).await, told);
+    t.record("proclaim without a lease", c.election.proclaim(proclaim(Some(unleased), "x")).await, actual);
+    t.record("proclaim nothing", c.election.proclaim(proclaim(None, "x")).await, actual);
+    t.record("proclaim an empty one", c.election.proclaim(proclaim(Some(LeaderKey::default()), "x")).await, actual);
 
-    let told = |done: ResignResponse| (done.header, String::new());
+    let actual = |done: ResignResponse| (done.header, String::new());
     let resign = |leader: Option<LeaderKey>| ResignRequest { leader };
-    t.note("resign nothing", c.election.resign(resign(None)).await, told);
-    t.note("resign an empty one", c.election.resign(resign(Some(LeaderKey::default()))).await, told);
-    t.note("resign another", c.election.resign(resign(Some(stale))).await, told);
-    t.note("resign", c.election.resign(resign(Some(leader.clone()))).await, told);
+    t.record("resign nothing", c.election.resign(resign(None)).await, actual);
+    t.record("resign an empty one", c.election.resign(resign(Some(LeaderKey::default()))).await, actual);
+    t.record("resign another", c.election.resign(resign(Some(stale))).await, actual);
+    t.record("resign", c.election.resign(resign(Some(leader.clone()))).await, actual);
     t.won("second", within(second).await.unwrap());
-    t.note("resign again", c.election.resign(resign(Some(leader.clone()))).await, told);
-    t.note("proclaim afterwards", c.election.proclaim(proclaim(Some(leader), "x")).await, |done| (done.header, String::new()));
+    t.record("resign again", c.election.resign(resign(Some(leader.clone()))).await, actual);
+    t.record("proclaim afterwards", c.election.proclaim(proclaim(Some(leader), "x")).await, |done| (done.header, String::new()));
 
     t.leader("seen: other", seen.next().await.map(Response::new));
     let waiting = c.campaigning("e", 17, "gone");
@@ -234,7 +239,7 @@ async fn elections(c: &mut Client, t: &mut Transcript) {
     t.leader("nobody again", c.election.leader(named("e")).await);
 }
 
-async fn told_by(endpoint: &str) -> Vec<String> {
+async fn transcript_of(endpoint: &str) -> Vec<String> {
     let (mut client, mut transcript) = (Client::connect(endpoint).await, Transcript(Vec::new()));
     locks(&mut client, &mut transcript).await;
     elections(&mut client, &mut transcript).await;
@@ -242,21 +247,21 @@ async fn told_by(endpoint: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn locks_and_elections_answer_as_etcd_does() {
-    let Some(theirs) = Theirs::start().await else { return };
-    let ours = Ours::start(|_| {}).await;
-    let expected = told_by(&theirs.endpoint).await;
-    let told = told_by(&format!("http://{}", ours.address)).await;
-    for (told, expected) in told.iter().zip(&expected) {
-        assert_eq!(told, expected);
+async fn locks_and_elections_match_etcd() {
+    let Some(etcd) = Etcd::start().await else { return };
+    let ours = TestServer::start(|_| {}).await;
+    let expected = transcript_of(&etcd.endpoint).await;
+    let actual = transcript_of(&format!("http://{}", ours.address)).await;
+    for (actual, expected) in actual.iter().zip(&expected) {
+        assert_eq!(actual, expected);
     }
-    assert_eq!(told.len(), expected.len());
+    assert_eq!(actual.len(), expected.len());
     ours.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_has_one_holder_at_a_time() {
-    let ours = Ours::start(|_| {}).await;
+    let ours = TestServer::start(|_| {}).await;
     let mut contenders = tokio::task::JoinSet::new();
     for contender in 1..=2 {
         let mut client = Client::of(&ours).await;
@@ -264,7 +269,7 @@ async fn a_lock_has_one_holder_at_a_time() {
             client.grant(contender, 100).await;
             for _ in 0..20 {
                 let key = within(client.locking("counter", contender)).await.unwrap().unwrap().into_inner().key;
-                // Lost updates would show that both were inside.
+                // A lost update would show that both held the lock.
                 let read = RangeRequest { key: b("n"), ..RangeRequest::default() };
                 let found = client.all.kv.range(read).await.unwrap().into_inner().kvs;
                 let n: u32 = found.first().map_or(0, |kv| std::str::from_utf8(&kv.value).unwrap().parse().unwrap());
@@ -283,8 +288,8 @@ async fn a_lock_has_one_holder_at_a_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_turn_ends_with_its_lease() {
-    let ours = Ours::start(|_| {}).await;
+async fn a_lock_or_leadership_ends_with_its_lease() {
+    let ours = TestServer::start(|_| {}).await;
     let mut client = Client::of(&ours).await;
     client.grant(2, 100).await;
     client.grant(1, 4).await;
@@ -297,8 +302,8 @@ async fn a_turn_ends_with_its_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_has_lost_the_key_does_not_wait_on() {
-    let ours = Ours::start(|_| {}).await;
+async fn a_waiter_whose_key_is_deleted_gets_an_error() {
+    let ours = TestServer::start(|_| {}).await;
     let mut client = Client::of(&ours).await;
     for lease in [1, 2] {
         client.grant(lease, 100).await;
@@ -316,10 +321,10 @@ async fn who_has_lost_the_key_does_not_wait_on() {
     ours.stop().await;
 }
 
-/// As a client does whose connection has broken.
+/// Clients retry like this after a broken connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_asks_again_keeps_its_place() {
-    let ours = Ours::start(|_| {}).await;
+async fn a_repeated_campaign_keeps_its_position() {
+    let ours = TestServer::start(|_| {}).await;
     let mut client = Client::of(&ours).await;
     for lease in [1, 2] {
         client.grant(lease, 100).await;
@@ -332,28 +337,28 @@ async fn who_asks_again_keeps_its_place() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_goes_away_leaves_nothing_behind() {
-    let ours = Ours::start(|_| {}).await;
+async fn a_disconnected_waiter_leaves_no_key_or_lease() {
+    let ours = TestServer::start(|_| {}).await;
     let mut client = Client::of(&ours).await;
     client.grant(1, 100).await;
     within(client.locking("l", 1)).await.unwrap().unwrap();
     let other = Client::of(&ours).await;
     let waiting = other.locking("l", 0);
     while client.keys("l").await.len() < 2 {}
-    // The whole connection, not only the call.
+    // Close the whole connection, not only the call.
     waiting.abort();
     drop(other);
     client.until_keys("l", &["l/1"]).await;
-    let begun = Instant::now();
+    let started = Instant::now();
     while client.all.lease.lease_leases(LeaseLeasesRequest {}).await.unwrap().into_inner().leases != [LeaseStatus { id: 1 }] {
-        assert!(begun.elapsed() < DEADLINE, "the lease made for the one who has gone is still there");
+        assert!(started.elapsed() < DEADLINE, "the disconnected waiter's lease still exists");
     }
     ours.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_stops_ends_every_wait() {
-    let ours = Ours::start(|_| {}).await;
+    let ours = TestServer::start(|_| {}).await;
     let mut client = Client::of(&ours).await;
     for lease in [1, 2] {
         client.grant(lease, 100).await;
@@ -371,10 +376,10 @@ async fn a_server_that_stops_ends_every_wait() {
     ours.stop().await;
 }
 
-/// Three members, each with its door.
-struct Three(Vec<Ours>);
+/// A cluster of three members, each serving the API.
+struct ThreeMembers(Vec<TestServer>);
 
-impl Three {
+impl ThreeMembers {
     async fn start() -> Self {
         let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let names = ["s0", "s1", "s2"];
@@ -385,12 +390,12 @@ impl Three {
             let bootstrap = Bootstrap::Group { members: members.clone(), token: "t".into() };
             starting.spawn(Store::start(member(name, listener, bootstrap)));
         }
-        let mut three = Vec::new();
+        let mut cluster = Vec::new();
         while let Some(store) = within(starting.join_next()).await {
-            let door = Ours::before(store.unwrap().unwrap(), |config| config.no_leader_grace = Duration::from_millis(500));
-            three.push(door.await);
+            let server = TestServer::with_store(store.unwrap().unwrap(), |config| config.no_leader_grace = Duration::from_millis(500));
+            cluster.push(server.await);
         }
-        Self(three)
+        Self(cluster)
     }
 
     /// The leader comes first.
@@ -407,31 +412,31 @@ impl Three {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waits_outlast_their_leader_and_end_without_any() {
-    let mut three = Three::start().await;
-    let mut clients = three.clients().await;
+async fn waits_survive_a_leader_change_and_fail_without_a_leader() {
+    let mut cluster = ThreeMembers::start().await;
+    let mut clients = cluster.clients().await;
     for lease in [1, 2, 3] {
         clients[0].grant(lease, 600).await;
     }
     within(clients[1].locking("l", 1)).await.unwrap().unwrap();
     let waiting = clients[2].locking("l", 2);
     clients[1].until_keys("l", &["l/1", "l/2"]).await;
-    let next = three.0[1].store.member_id();
-    within(three.0[0].store.move_leader(next)).await.unwrap();
+    let next = cluster.0[1].store.member_id();
+    within(cluster.0[0].store.move_leader(next)).await.unwrap();
     assert!(!waiting.is_finished());
-    // A change that was asked for, and then one that was not.
-    let mut clients = three.clients().await;
-    three.0.remove(0).stop().await;
+    // First a requested leader change, then a forced one.
+    let mut clients = cluster.clients().await;
+    cluster.0.remove(0).stop().await;
     clients.remove(0);
     clients[0].unlock("l/1").await;
     assert_eq!(within(waiting).await.unwrap().unwrap().into_inner().key, "l/2");
 
-    let mut clients = three.clients().await;
+    let mut clients = cluster.clients().await;
     let request = with_leader(LockRequest { name: b("l"), lease: 3 });
     let mut lock = clients[1].lock.clone();
     let waiting = tokio::spawn(async move { lock.lock(request).await });
     clients[1].until_keys("l", &["l/2", "l/3"]).await;
-    three.0.remove(0).stop().await;
+    cluster.0.remove(0).stop().await;
     let refused = within(waiting).await.unwrap().unwrap_err();
     assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: no leader"));
 }

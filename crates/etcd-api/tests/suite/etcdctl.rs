@@ -1,4 +1,4 @@
-//! etcd's own command line tool against our server: every command that it has, over mutual TLS where it can be.
+//! Runs every command of etcdctl against our server, over mutual TLS where possible.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -9,26 +9,26 @@ use std::process::{Command, Stdio};
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::{AlarmRequest, AlarmType};
 
-use crate::support::{Ours, Trust, within};
+use crate::support::{TestPki, TestServer, within};
 
-/// Commands of the tool that ask no server: they are about the tool itself, or about files of etcd 2.
-const ALONE: [&str; 4] = ["completion", "help", "migrate", "version"];
+/// Commands that contact no server: they concern etcdctl itself or etcd v2 files.
+const OFFLINE_COMMANDS: [&str; 4] = ["completion", "help", "migrate", "version"];
 
 struct Etcdctl {
     arguments: Vec<String>,
     dir: tempfile::TempDir,
-    /// What it has been told to do, without the options.
-    told: RefCell<BTreeSet<String>>,
+    /// The commands that were run, without their options.
+    commands_run: RefCell<BTreeSet<String>>,
 }
 
 impl Etcdctl {
-    /// For a server that lets everybody in.
-    fn plain(ours: &Ours) -> Self {
+    /// For a server without TLS.
+    fn plain(ours: &TestServer) -> Self {
         let arguments = vec![format!("--endpoints=http://{}", ours.address), "--command-timeout=10s".to_owned()];
-        Self { arguments, dir: tempfile::tempdir().unwrap(), told: RefCell::default() }
+        Self { arguments, dir: tempfile::tempdir().unwrap(), commands_run: RefCell::default() }
     }
 
-    fn new(ours: &Ours, trust: &Trust) -> Self {
+    fn new(ours: &TestServer, pki: &TestPki) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| -> String {
             let path: PathBuf = dir.path().join(name);
@@ -37,30 +37,30 @@ impl Etcdctl {
         };
         let arguments = vec![
             format!("--endpoints=https://{}", ours.address),
-            format!("--cacert={}", file("ca.crt", trust.authority.certificate_pem())),
-            format!("--cert={}", file("client.crt", &trust.client.certificate_pem)),
-            format!("--key={}", file("client.key", &trust.client.key_pem)),
+            format!("--cacert={}", file("ca.crt", pki.authority.certificate_pem())),
+            format!("--cert={}", file("client.crt", &pki.client.certificate_pem)),
+            format!("--key={}", file("client.key", &pki.client.key_pem)),
             "--command-timeout=10s".to_owned(),
         ];
-        Self { arguments, dir, told: RefCell::default() }
+        Self { arguments, dir, commands_run: RefCell::default() }
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
         let words: Vec<&str> = arguments.iter().copied().filter(|word| !word.starts_with('-')).collect();
-        self.told.borrow_mut().insert(words.join(" "));
+        self.commands_run.borrow_mut().insert(words.join(" "));
         let mut command = Command::new("etcdctl");
         command.env("ETCDCTL_API", "3").args(&self.arguments).args(arguments).stdin(Stdio::null());
         command
     }
 
-    /// What it says when it must not work.
+    /// Runs a command that must fail, and returns its standard error.
     fn refused(&self, arguments: &[&str]) -> String {
         let output = self.command(arguments).output().unwrap();
         assert!(!output.status.success(), "etcdctl {arguments:?} worked");
         String::from_utf8(output.stderr).unwrap()
     }
 
-    /// Standard output and, when it fails, standard error behind it.
+    /// Runs a command that must succeed, and returns its standard output followed by its standard error.
     fn run(&self, arguments: &[&str], input: &str) -> String {
         let mut command = self.command(arguments);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -80,13 +80,13 @@ fn installed() -> bool {
     found
 }
 
-/// etcdctl 3.4 sends the URL as an authority when it asks one member.
+/// etcdctl 3.4 sends the URL as the `:authority` when it addresses a single member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn urls_are_taken_without_tls_too() {
+async fn a_url_as_authority_is_accepted_without_tls() {
     if !installed() {
         return;
     }
-    let ours = Ours::start(|_| {}).await;
+    let ours = TestServer::start(|_| {}).await;
     within(ours.store.leadership().wait_for(|now| now.is_leader)).await.unwrap();
     let etcdctl = Etcdctl::plain(&ours);
     tokio::task::spawn_blocking(move || {
@@ -102,30 +102,30 @@ async fn urls_are_taken_without_tls_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_command_of_the_tool_works_unchanged() {
+async fn every_etcdctl_command_works() {
     if !installed() {
         return;
     }
-    let trust = Trust::new();
-    let (secure, open) = (Ours::start(|config| config.tls = Some(trust.required())).await, Ours::start(|_| {}).await);
-    // As if it had been full.
+    let pki = TestPki::new();
+    let (secure, open) = (TestServer::start(|config| config.tls = Some(pki.required())).await, TestServer::start(|_| {}).await);
+    // Start with the alarm of a full database.
     let alarm =
         AlarmRequest { action: AlarmAction::Activate.into(), member_id: secure.store.member_id(), alarm: AlarmType::Nospace.into() };
     within(secure.store.alarm(alarm)).await.unwrap();
-    let (etcdctl, other) = (Etcdctl::new(&secure, &trust), Etcdctl::plain(&open));
+    let (etcdctl, other) = (Etcdctl::new(&secure, &pki), Etcdctl::plain(&open));
     tokio::task::spawn_blocking(move || {
         alarms(&etcdctl);
         keys(&etcdctl);
         leases(&etcdctl);
         watch(&etcdctl);
-        turns(&etcdctl);
+        locks_and_elections(&etcdctl);
         operations(&etcdctl);
         members(&etcdctl);
         mirror(&etcdctl, &other);
-        // These speak no TLS when they ask for metrics, and a certificate would be a user's.
+        // These need the plaintext server: `check` fetches metrics without TLS, and a certificate would count as a user.
         checks(&other);
         users(&other);
-        nothing_is_left(&[&etcdctl, &other]);
+        assert_all_commands_ran(&[&etcdctl, &other]);
     })
     .await
     .unwrap();
@@ -133,18 +133,18 @@ async fn every_command_of_the_tool_works_unchanged() {
     open.stop().await;
 }
 
-/// The tool itself says what commands it has.
-fn nothing_is_left(tools: &[&Etcdctl]) {
+/// Checks that every command in etcdctl's help was run.
+fn assert_all_commands_ran(tools: &[&Etcdctl]) {
     let help = String::from_utf8(Command::new("etcdctl").env("ETCDCTL_API", "3").arg("--help").output().unwrap().stdout).unwrap();
     let (_, list) = help.split_once("COMMANDS:").unwrap();
     let (list, _) = list.split_once("OPTIONS:").unwrap();
     let commands: Vec<&str> = list.lines().filter_map(|line| line.trim().split('\t').next()).filter(|name| !name.is_empty()).collect();
     assert!(commands.contains(&"put") && commands.len() > 40, "{help}");
     let begins = |words: &str, name: &str| format!("{words} ").starts_with(&format!("{name} "));
-    let is_told = |name: &str| tools.iter().any(|tool| tool.told.borrow().iter().any(|words| begins(words, name)));
-    let asks_nobody = |name: &str| ALONE.iter().any(|alone| begins(name, alone));
-    let left: Vec<&str> = commands.into_iter().filter(|name| !asks_nobody(name) && !is_told(name)).collect();
-    assert!(left.is_empty(), "nobody has tried {left:?}");
+    let was_run = |name: &str| tools.iter().any(|tool| tool.commands_run.borrow().iter().any(|words| begins(words, name)));
+    let is_offline = |name: &str| OFFLINE_COMMANDS.iter().any(|offline| begins(name, offline));
+    let left: Vec<&str> = commands.into_iter().filter(|name| !is_offline(name) && !was_run(name)).collect();
+    assert!(left.is_empty(), "no test runs {left:?}");
 }
 
 fn alarms(etcdctl: &Etcdctl) {
@@ -193,14 +193,14 @@ fn watch(etcdctl: &Etcdctl) {
     assert_eq!(lines, ["PUT", "v/1", "seen", "DELETE", "v/1", ""]);
 }
 
-fn turns(etcdctl: &Etcdctl) {
+fn locks_and_elections(etcdctl: &Etcdctl) {
     let held = etcdctl.run(&["lock", "mutex", "etcdctl", "version"], "");
     assert!(held.contains("etcdctl version"), "{held}");
     let mut holder = etcdctl.command(&["lock", "mutex"]).stdout(Stdio::piped()).spawn().unwrap();
     let key = BufReader::new(holder.stdout.take().unwrap()).lines().next().unwrap().unwrap();
     assert!(key.starts_with("mutex/"), "{key}");
     let waiting = etcdctl.command(&["lock", "mutex", "etcdctl", "version"]).stdout(Stdio::piped()).spawn().unwrap();
-    // The tool lets go when it is interrupted.
+    // etcdctl releases the lock on SIGINT.
     interrupt(&mut holder);
     let output = waiting.wait_with_output().unwrap();
     assert!(output.status.success());
@@ -210,9 +210,9 @@ fn turns(etcdctl: &Etcdctl) {
     assert!(lines.next().unwrap().unwrap().starts_with("office/"));
     assert_eq!(lines.next().unwrap().unwrap(), "proposal");
     let mut listener = etcdctl.command(&["elect", "--listen", "office"]).stdout(Stdio::piped()).spawn().unwrap();
-    let mut heard = BufReader::new(listener.stdout.take().unwrap()).lines();
-    assert!(heard.next().unwrap().unwrap().starts_with("office/"));
-    assert_eq!(heard.next().unwrap().unwrap(), "proposal");
+    let mut observed = BufReader::new(listener.stdout.take().unwrap()).lines();
+    assert!(observed.next().unwrap().unwrap().starts_with("office/"));
+    assert_eq!(observed.next().unwrap().unwrap(), "proposal");
     listener.kill().unwrap();
     listener.wait().unwrap();
     interrupt(&mut leader);
@@ -248,7 +248,7 @@ fn operations(etcdctl: &Etcdctl) {
     assert!(restored.join("member/snap/db").is_file());
 }
 
-/// One that is added and never comes; `tests/e2e/etcd/members.rs` has some that do.
+/// Uses a member that is added but never started. `tests/e2e/etcd/members.rs` covers real ones.
 fn members(etcdctl: &Etcdctl) {
     let listed = etcdctl.run(&["member", "list"], "");
     let own = listed.split(',').next().unwrap();
@@ -265,7 +265,7 @@ fn members(etcdctl: &Etcdctl) {
     assert_eq!(etcdctl.run(&["member", "list"], ""), listed);
 }
 
-/// What is under a prefix of the one server is copied to the other, and so is what comes later.
+/// `make-mirror` copies the existing keys under a prefix, and later ones.
 fn mirror(from: &Etcdctl, to: &Etcdctl) {
     let mut copies = to.command(&["watch", "--prefix", "copied/", "--rev=1"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(copies.stdout.take().unwrap()).lines();
@@ -282,10 +282,10 @@ fn mirror(from: &Etcdctl, to: &Etcdctl) {
     }
 }
 
-/// Each writes much. One is done soon; the other takes a minute, the beginning of which is enough.
+/// `check datascale` finishes quickly. `check perf` takes a minute, so only its start is tested.
 fn checks(etcdctl: &Etcdctl) {
-    let said = etcdctl.run(&["check", "datascale"], "");
-    assert!(said.contains("PASS: Approximate system memory used"), "{said}");
+    let output = etcdctl.run(&["check", "datascale"], "");
+    assert!(output.contains("PASS: Approximate system memory used"), "{output}");
     let mut written = etcdctl.command(&["watch", "--prefix", "/etcdctl-check-perf/", "--rev=1"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut check = etcdctl.command(&["check", "perf"]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     assert_eq!(BufReader::new(written.stdout.take().unwrap()).lines().next().unwrap().unwrap(), "PUT");
@@ -303,7 +303,7 @@ fn users(etcdctl: &Etcdctl) {
     etcdctl.run(&["role", "grant-permission", "app", "read", "motd"], "");
     etcdctl.run(&["user", "grant-role", "alice", "app"], "");
     etcdctl.run(&["put", "secret", "s"], "");
-    // The tool gives root its role by itself, once it has been told that it is missing.
+    // etcdctl grants root its role by itself, after the server has reported it missing.
     assert!(etcdctl.run(&["auth", "enable"], "").starts_with("Authentication Enabled\n"));
     assert!(etcdctl.refused(&["get", "secret"]).contains("etcdserver: user name is empty"));
     assert!(etcdctl.refused(&["--user=alice:wrong", "get", "motd"]).contains("invalid user ID or password"));
@@ -318,8 +318,8 @@ fn users(etcdctl: &Etcdctl) {
         &["role", "get", "root"],
         &["auth", "disable"],
     ] {
-        let said = etcdctl.refused(&[&["--user=alice:a"], denied].concat());
-        assert!(said.contains("etcdserver: permission denied"), "{denied:?}: {said}");
+        let output = etcdctl.refused(&[&["--user=alice:a"], denied].concat());
+        assert!(output.contains("etcdserver: permission denied"), "{denied:?}: {output}");
     }
     assert!(etcdctl.run(&["--user=alice:a", "user", "get", "alice"], "").contains("Roles: app"));
     assert!(etcdctl.run(&["--user=alice:a", "role", "get", "app"], "").contains("[app/, app0) (prefix app/)"));
@@ -341,13 +341,13 @@ fn users(etcdctl: &Etcdctl) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_enters_without_a_certificate() {
+async fn a_client_without_a_certificate_is_rejected() {
     if !installed() {
         return;
     }
-    let trust = Trust::new();
-    let ours = Ours::start(|config| config.tls = Some(trust.required())).await;
-    let mut etcdctl = Etcdctl::new(&ours, &trust);
+    let pki = TestPki::new();
+    let ours = TestServer::start(|config| config.tls = Some(pki.required())).await;
+    let mut etcdctl = Etcdctl::new(&ours, &pki);
     etcdctl.arguments.retain(|argument| !argument.starts_with("--cert=") && !argument.starts_with("--key="));
     etcdctl.arguments.push("--command-timeout=2s".into());
     let output = tokio::task::spawn_blocking(move || etcdctl.command(&["get", "k"]).output().unwrap()).await.unwrap();

@@ -1,4 +1,4 @@
-//! A member that passes writes on to its leader knows of them when its client asks the next thing, as etcd's does.
+//! Requests at a follower. As in etcd, a client's next request there sees the writes that the follower forwarded for it.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
 use tricorn_proto::etcdserverpb::*;
 use tricorn_store::{Bootstrap, InitialMember, Store, StoreConfig, Timing};
 
-use crate::support::{Clients, Ours, get, member, url, with_leader, within};
+use crate::support::{Clients, TestServer, get, member, url, with_leader, within};
 
-/// Each is a race, which a follower that does not wait loses nearly always.
+/// Each try is a race that a follower loses almost always unless it waits for its own writes.
 const TRIES: u64 = 20;
 
 /// A leader, and a member that has just joined it.
-async fn two() -> [Ours; 2] {
+pub async fn leader_and_follower() -> [TestServer; 2] {
     let [first, second] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let (old, new) = (url(&first), url(&second));
-    // A follower's patience goes by this, and other tests use the machine too.
+    // Long election timeouts, because other tests share the machine. A follower's wait is derived from them.
     let timing = Timing { election: (Duration::from_secs(3), Duration::from_secs(5)), ..Timing::default() };
     let leader = within(Store::start(StoreConfig { timing, ..member("a", first, Bootstrap::Alone) })).await.unwrap();
     within(leader.member_add(String::new(), vec![new], Vec::new(), false)).await.unwrap();
@@ -28,10 +28,10 @@ async fn two() -> [Ours; 2] {
     let config = StoreConfig { timing, client_urls: vec!["http://b:2379".into()], ..joining };
     let follower = within(Store::start(config)).await.unwrap();
     within(follower.settled()).await;
-    [Ours::before(leader, |_| {}).await, Ours::before(follower, |_| {}).await]
+    [TestServer::with_store(leader, |_| {}).await, TestServer::with_store(follower, |_| {}).await]
 }
 
-/// Writes so closely that the leader holds the last commit back for more, and tells the revision.
+/// Writes concurrently, so that the leader delays announcing the last commit. Returns the last revision.
 async fn write(clients: &Clients) -> i64 {
     let put = async || {
         let request = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
@@ -45,8 +45,8 @@ async fn write(clients: &Clients) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_comes_next_has_seen_the_write() {
-    let [leader, follower] = two().await;
+async fn the_next_request_sees_a_forwarded_write() {
+    let [leader, follower] = leader_and_follower().await;
     let mut clients = follower.clients().await;
     for number in 0..TRIES {
         let revision = write(&clients).await;
@@ -73,8 +73,8 @@ async fn what_comes_next_has_seen_the_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_quota_that_was_raised_at_another_member_counts_at_once() {
-    let [leader, follower] = two().await;
+async fn a_quota_raised_on_another_member_applies_at_once() {
+    let [leader, follower] = leader_and_follower().await;
     let put = async || within(follower.store.put(PutRequest { key: "k".into(), ..PutRequest::default() }, None)).await;
     for _ in 0..TRIES {
         within(follower.store.set_quota(1)).await.unwrap();
@@ -87,8 +87,8 @@ async fn a_quota_that_was_raised_at_another_member_counts_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_that_has_settled_is_listed_and_can_lead() {
-    let members = two().await;
+async fn a_joined_member_is_listed_and_can_lead() {
+    let members = leader_and_follower().await;
     let [one, other] = members.each_ref().map(|member| member.store.header());
     assert!(one.cluster_id != 0 && one.cluster_id == other.cluster_id, "{one:?} {other:?}");
     let listed = within(members[0].store.members(true)).await.unwrap();
@@ -104,10 +104,10 @@ async fn one_that_has_settled_is_listed_and_can_lead() {
     }
 }
 
-/// kube-apiserver goes to another member when its watch ends so, and load balancers ask for health.
+/// kube-apiserver fails over when its watch ends with this error, and load balancers rely on the health checks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_that_has_lost_its_leader_tells_all_who_want_to_know() {
-    let [leader, follower] = two().await;
+async fn losing_the_leader_ends_streams_and_fails_health_checks() {
+    let [leader, follower] = leader_and_follower().await;
     let mut clients = follower.clients().await;
     let mut watch = clients.watch.watch(with_leader(futures::stream::pending())).await.unwrap().into_inner();
     let mut renewals = clients.lease.lease_keep_alive(with_leader(futures::stream::pending())).await.unwrap().into_inner();
@@ -131,14 +131,14 @@ async fn one_that_has_lost_its_leader_tells_all_who_want_to_know() {
     follower.stop().await;
 }
 
-/// For all that it knows, the others have added members and turned authentication on.
+/// Such a member cannot know whether the others have added members or enabled authentication.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_that_has_never_heard_a_leader_begins_no_watch_and_vouches_for_no_list() {
+async fn a_member_that_never_had_a_leader_serves_no_watch_or_linearizable_member_list() {
     let [mine, absent] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let members = [("a", &mine), ("b", &absent)].map(|(name, at)| InitialMember { name: name.into(), peer_urls: vec![url(at)] });
     let config = member("a", mine, Bootstrap::Group { members: members.into(), token: "test".into() });
     let timing = Timing { request: Duration::from_millis(300), ..Timing::default() };
-    let alone = Ours::before(within(Store::start(StoreConfig { timing, ..config })).await.unwrap(), |_| {}).await;
+    let alone = TestServer::with_store(within(Store::start(StoreConfig { timing, ..config })).await.unwrap(), |_| {}).await;
     let mut clients = Clients::at(&format!("http://{}", alone.address)).await;
 
     let create = RequestUnion::CreateRequest(WatchCreateRequest { key: "k".into(), start_revision: 1, ..WatchCreateRequest::default() });

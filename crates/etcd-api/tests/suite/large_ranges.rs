@@ -1,6 +1,6 @@
-//! Ranges that nobody should have to hold at once.
+//! Large responses: streamed ranges, and the response budget when clients do not read.
 
-use crate::support::{Clients, Ours, Theirs, get, within};
+use crate::support::{Clients, Etcd, TestServer, get, within};
 use bytes::Bytes;
 use futures::StreamExt;
 use http_body_util::Full;
@@ -21,16 +21,16 @@ use tricorn_proto::v3electionpb::{CampaignRequest, LeaderRequest};
 use tricorn_proto::v3lockpb::LockRequest;
 use tricorn_proto::v3lockpb::lock_client::LockClient;
 
-/// A chunk may have so much beyond the mebibyte at which it ends: its last value, and what the message adds.
-const CHUNK: usize = (1 << 20) + 600_000;
+/// The page size of one MiB, plus the last value and the message's overhead.
+const MAX_PAGE_BYTES: usize = (1 << 20) + 600_000;
 
-/// The second goes the long way through the server.
-const KINDS: [&str; 2] = ["application/grpc", "application/grpc+proto"];
+/// The first content type takes the fast path, the second the router.
+const CONTENT_TYPES: [&str; 2] = ["application/grpc", "application/grpc+proto"];
 
-/// Sizes of values that follow each other: what has come so far says nothing of what will.
+/// The value sizes change abruptly, so earlier pages do not predict later ones.
 #[tokio::test]
-async fn a_stream_is_cut_by_bytes_whatever_was_there_before() {
-    let ours = Ours::start(|_| {}).await;
+async fn a_streamed_range_is_paged_by_bytes() {
+    let ours = TestServer::start(|_| {}).await;
     let sizes = [(200, 10), (20, 500_000), (500, 100), (20, 500_000)];
     let values = sizes.iter().flat_map(|(count, size)| vec![*size; *count]);
     for (n, size) in values.enumerate() {
@@ -42,19 +42,19 @@ async fn a_stream_is_cut_by_bytes_whatever_was_there_before() {
     let whole = ours.store.range(request.clone()).await.unwrap();
     let mut stream = client.range_stream(request).await.unwrap().into_inner();
     let first = within(stream.next()).await.unwrap();
-    // All of it is of one revision. Most has not been read yet: it would not fit into the stream's window.
+    // This write must not appear. Most pages are still unread, because they do not fit in the stream's window.
     ours.store.put(PutRequest { key: "s/late".into(), ..PutRequest::default() }, None).await.unwrap();
     let chunks = std::iter::once(first).chain(within(stream.collect::<Vec<_>>()).await);
     let chunks: Vec<RangeResponse> = chunks.map(|chunk| chunk.unwrap().range_response.unwrap()).collect();
     let largest = chunks.iter().map(Message::encoded_len).max().unwrap();
-    assert!(largest < CHUNK, "a chunk has {largest} bytes");
+    assert!(largest < MAX_PAGE_BYTES, "a chunk has {largest} bytes");
     assert!(chunks.len() < 30, "{} chunks", chunks.len());
     assert_eq!(chunks.into_iter().flat_map(|chunk| chunk.kvs).collect::<Vec<_>>(), whole.kvs);
     ours.stop().await;
 }
 
-/// Asks on a connection of its own, and takes nothing of the answer but its head.
-async fn untaken(ours: &Ours, call: &str, kind: &str, message: &[u8]) -> impl Sized + use<> {
+/// Makes a call on a new connection and reads only the response headers.
+async fn unread_call(ours: &TestServer, call: &str, kind: &str, message: &[u8]) -> impl Sized + use<> {
     let socket = TokioIo::new(TcpStream::connect(ours.address).await.unwrap());
     let (mut sender, connection) =
         http2::Builder::new(TokioExecutor::new()).initial_stream_window_size(1000).handshake(socket).await.unwrap();
@@ -67,17 +67,18 @@ async fn untaken(ours: &Ours, call: &str, kind: &str, message: &[u8]) -> impl Si
     (response, sender, connection)
 }
 
-/// tonic would serve these too, with the same answers: only its words for this refusal tell whether it does.
+/// tonic would serve these calls with the same responses. Only the text of this error shows which encoder is in use.
 #[tokio::test]
-async fn calls_that_last_do_not_have_tonics_buffers() {
-    let ours = Ours::start(|_| {}).await;
+async fn streaming_calls_bypass_tonics_encoder() {
+    let ours = TestServer::start(|_| {}).await;
     let socket = TokioIo::new(TcpStream::connect(ours.address).await.unwrap());
     let (mut sender, connection) = http2::handshake(TokioExecutor::new(), socket).await.unwrap();
     let connection = AbortOnDropHandle::new(tokio::spawn(connection));
     for call in
         ["etcdserverpb.Watch/Watch", "etcdserverpb.KV/RangeStream", "etcdserverpb.Lease/LeaseKeepAlive", "v3electionpb.Election/Observe"]
     {
-        let request = http::Request::post(format!("http://t/{call}")).header("content-type", KINDS[0]).header("grpc-encoding", "snappy");
+        let request =
+            http::Request::post(format!("http://t/{call}")).header("content-type", CONTENT_TYPES[0]).header("grpc-encoding", "snappy");
         let response = within(sender.send_request(request.body(Full::new(Bytes::new())).unwrap())).await.unwrap();
         let refusal = Status::from_header_map(response.headers()).unwrap();
         assert_eq!(refusal.message(), r#"grpc: Decompressor is not installed for grpc-encoding "snappy""#, "{call}");
@@ -86,41 +87,41 @@ async fn calls_that_last_do_not_have_tonics_buffers() {
     ours.stop().await;
 }
 
-async fn metric(ours: &Ours, name: &str) -> u64 {
+async fn metric(ours: &TestServer, name: &str) -> u64 {
     let (_, metrics) = get(ours.address, "/metrics").await;
     metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()
 }
 
-async fn read_waits(ours: &Ours) -> u64 {
+async fn read_waits(ours: &TestServer) -> u64 {
     metric(ours, "tricorn_store_read_waits_total").await
 }
 
-/// A member with one large key, and room for one and a half answers with it.
-async fn cramped() -> (Ours, PutRequest) {
-    let ours = Ours::start(|config| config.max_leaving_bytes = 450_000).await;
+/// A server with one large key, and a response budget for one and a half copies of it.
+async fn start_with_small_budget() -> (TestServer, PutRequest) {
+    let ours = TestServer::start(|config| config.response_budget_bytes = 450_000).await;
     let put = PutRequest { key: "k".into(), value: vec![b'x'; 300_000].into(), ..PutRequest::default() };
     ours.store.put(put.clone(), None).await.unwrap();
     (ours, put)
 }
 
 #[tokio::test]
-async fn keys_and_pages_that_are_not_taken_make_their_like_wait() {
-    for (call, kind) in [("Range", KINDS[0]), ("Range", KINDS[1]), ("RangeStream", KINDS[0])] {
-        let (ours, put) = cramped().await;
+async fn unread_keys_and_pages_delay_only_reads_of_their_kind() {
+    for (call, kind) in [("Range", CONTENT_TYPES[0]), ("Range", CONTENT_TYPES[1]), ("RangeStream", CONTENT_TYPES[0])] {
+        let (ours, put) = start_with_small_budget().await;
         let key = RangeRequest { key: put.key, ..RangeRequest::default() };
         let all = RangeRequest { range_end: "l".into(), ..key.clone() };
-        let (like, unlike) = if call == "Range" { (key, all) } else { (all, key) };
+        let (same_kind, other_kind) = if call == "Range" { (key, all) } else { (all, key) };
         let mut held = Vec::new();
         for _ in 0..2 {
-            held.push(untaken(&ours, call, kind, &like.encode_to_vec()).await);
+            held.push(unread_call(&ours, call, kind, &same_kind.encode_to_vec()).await);
         }
         let mut kv = ours.clients().await.kv;
-        // The head of a stream comes before its first page is read.
+        // A stream's headers arrive before its first page is read.
         within(async { while read_waits(&ours).await < 1 {} }).await;
         let mut client = kv.clone();
-        let third = tokio::spawn(async move { client.range(like).await });
+        let third = tokio::spawn(async move { client.range(same_kind).await });
         within(async { while read_waits(&ours).await < 2 {} }).await;
-        within(kv.range(unlike)).await.unwrap();
+        within(kv.range(other_kind)).await.unwrap();
         assert!(!third.is_finished(), "{call}, {kind}");
         drop(held);
         assert_eq!(within(third).await.unwrap().unwrap().into_inner().kvs.len(), 1);
@@ -129,7 +130,7 @@ async fn keys_and_pages_that_are_not_taken_make_their_like_wait() {
 }
 
 #[tokio::test]
-async fn answers_about_leases_users_and_elections_that_are_not_taken_make_their_like_wait() {
+async fn unread_lease_auth_and_election_responses_count_against_the_budget() {
     let name = "n".repeat(300_000);
     let of_lease = LeaseTimeToLiveRequest { id: 7, keys: true }.encode_to_vec();
     let of_election = LeaderRequest { name: "e".into() }.encode_to_vec();
@@ -139,14 +140,14 @@ async fn answers_about_leases_users_and_elections_that_are_not_taken_make_their_
         ("v3electionpb.Election/Leader", of_election.clone()),
         ("v3electionpb.Election/Observe", of_election),
     ] {
-        let (ours, put) = cramped().await;
+        let (ours, put) = start_with_small_budget().await;
         ours.store.lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
         ours.store.put(PutRequest { key: format!("e/{name}").into(), value: Bytes::new(), lease: 7, ..put }, None).await.unwrap();
         for tenth in 0..10 {
             ours.store.role_add(AuthRoleAddRequest { name: format!("{tenth}{}", &name[..name.len() / 10]) }).await.unwrap();
         }
-        let held = [untaken(&ours, call, KINDS[0], &request).await, untaken(&ours, call, KINDS[0], &request).await];
-        let third = untaken(&ours, call, KINDS[0], &request);
+        let held = [unread_call(&ours, call, CONTENT_TYPES[0], &request).await, unread_call(&ours, call, CONTENT_TYPES[0], &request).await];
+        let third = unread_call(&ours, call, CONTENT_TYPES[0], &request);
         let frees = async {
             while read_waits(&ours).await < 2 {}
             drop(held);
@@ -157,10 +158,10 @@ async fn answers_about_leases_users_and_elections_that_are_not_taken_make_their_
 }
 
 #[tokio::test]
-async fn announcements_that_are_not_taken_make_their_like_wait() {
-    let (ours, put) = cramped().await;
+async fn unread_observer_messages_count_against_the_budget() {
+    let (ours, put) = start_with_small_budget().await;
     let request = LeaderRequest { name: "e".into() }.encode_to_vec();
-    let observe = async || untaken(&ours, "v3electionpb.Election/Observe", KINDS[0], &request).await;
+    let observe = async || unread_call(&ours, "v3electionpb.Election/Observe", CONTENT_TYPES[0], &request).await;
     let held = [observe().await, observe().await, observe().await];
     within(async {
         while ours.store.status().watchers < held.len() {
@@ -175,14 +176,14 @@ async fn announcements_that_are_not_taken_make_their_like_wait() {
 }
 
 #[tokio::test]
-async fn who_has_not_taken_a_turn_under_a_long_name_keeps_its_like_out_of_the_queue() {
-    let ours = Ours::start(|config| config.max_waiting_bytes = 1_000_000).await;
+async fn an_unread_lock_response_keeps_its_waiter_reservation() {
+    let ours = TestServer::start(|config| config.watch_budget_bytes = 1_000_000).await;
     let name = |letter: &str| Bytes::from(letter.repeat(100_000));
     let lock = LockRequest { name: name("a"), lease: 0 }.encode_to_vec();
     let campaign = CampaignRequest { name: name("b"), ..CampaignRequest::default() }.encode_to_vec();
     let mut client = LockClient::connect(format!("http://{}", ours.address)).await.unwrap();
     for (call, request, next) in [("v3lockpb.Lock/Lock", lock, "c"), ("v3electionpb.Election/Campaign", campaign, "d")] {
-        let held = untaken(&ours, call, KINDS[0], &request).await;
+        let held = unread_call(&ours, call, CONTENT_TYPES[0], &request).await;
         let revision = ours.store.revision();
         let refusal = client.lock(LockRequest { name: name(next), lease: 0 }).await.unwrap_err();
         assert_eq!((refusal.message(), ours.store.revision()), ("etcdserver: too many requests", revision), "{call}");
@@ -194,11 +195,12 @@ async fn who_has_not_taken_a_turn_under_a_long_name_keeps_its_like_out_of_the_qu
 }
 
 #[tokio::test]
-async fn a_write_stands_though_its_answer_finds_no_room_among_those_that_are_not_taken() {
-    for kind in KINDS {
-        let (ours, put) = cramped().await;
+async fn a_write_is_applied_even_if_its_response_is_dropped() {
+    for kind in CONTENT_TYPES {
+        let (ours, put) = start_with_small_budget().await;
         let swap = PutRequest { prev_kv: true, ..put.clone() };
-        let held = [untaken(&ours, "Put", kind, &swap.encode_to_vec()).await, untaken(&ours, "Put", kind, &swap.encode_to_vec()).await];
+        let held =
+            [unread_call(&ours, "Put", kind, &swap.encode_to_vec()).await, unread_call(&ours, "Put", kind, &swap.encode_to_vec()).await];
         let mut kv = ours.clients().await.kv;
         let refused = kv.put(swap.clone()).await.unwrap_err();
         assert!(refused.code() == Code::ResourceExhausted && refused.message().contains("was applied"), "{refused}");
@@ -212,8 +214,8 @@ async fn a_write_stands_though_its_answer_finds_no_room_among_those_that_are_not
 }
 
 #[tokio::test]
-async fn a_stream_that_is_taken_gets_by_with_room_for_less_than_a_page() {
-    let (ours, put) = cramped().await;
+async fn a_streamed_range_works_with_a_budget_smaller_than_a_page() {
+    let (ours, put) = start_with_small_budget().await;
     for n in 0..20 {
         ours.store.put(PutRequest { key: format!("k{n}").into(), ..put.clone() }, None).await.unwrap();
     }
@@ -225,26 +227,26 @@ async fn a_stream_that_is_taken_gets_by_with_room_for_less_than_a_page() {
 }
 
 #[tokio::test]
-async fn answers_that_are_not_taken_make_large_reads_wait_and_nothing_else() {
+async fn unread_responses_delay_only_large_reads() {
     let put = |n: usize| PutRequest { key: format!("s/{n:02}").into(), value: vec![b'x'; 30_000].into(), ..PutRequest::default() };
     let all = RangeRequest { key: "s/".into(), range_end: "s0".into(), ..RangeRequest::default() };
     let sorted = RangeRequest { sort_order: SortOrder::Descend.into(), ..all.clone() };
     let txn = TxnRequest { success: vec![RequestOp { request: Some(Request::RequestRange(all.clone())) }], ..TxnRequest::default() };
-    for (kind, form) in KINDS.into_iter().flat_map(|kind| [0, 1, 2].map(|form| (kind, form))) {
-        // Room for one answer and a half.
-        let ours = Ours::start(|config| config.max_leaving_bytes = 1_800_000).await;
+    for (kind, form) in CONTENT_TYPES.into_iter().flat_map(|kind| [0, 1, 2].map(|form| (kind, form))) {
+        // A budget for one and a half responses.
+        let ours = TestServer::start(|config| config.response_budget_bytes = 1_800_000).await;
         for n in 0..40 {
             ours.store.put(put(n), None).await.unwrap();
         }
         let mut held = Vec::new();
         for _ in 0..2 {
             held.push(match form {
-                0 => untaken(&ours, "Range", kind, &all.encode_to_vec()).await,
-                1 => untaken(&ours, "Range", kind, &sorted.encode_to_vec()).await,
-                _ => untaken(&ours, "Txn", kind, &txn.encode_to_vec()).await,
+                0 => unread_call(&ours, "Range", kind, &all.encode_to_vec()).await,
+                1 => unread_call(&ours, "Range", kind, &sorted.encode_to_vec()).await,
+                _ => unread_call(&ours, "Txn", kind, &txn.encode_to_vec()).await,
             });
         }
-        assert_eq!(read_waits(&ours).await, 1, "{kind}, {form}: the second has the place outside of the room");
+        assert_eq!(read_waits(&ours).await, 1, "{kind}, {form}: the second response takes the overflow slot");
         let mut kv = ours.clients().await.kv;
         let (mut client, request) = (kv.clone(), all.clone());
         let third = tokio::spawn(async move { client.range(request).await });
@@ -255,32 +257,32 @@ async fn answers_that_are_not_taken_make_large_reads_wait_and_nothing_else() {
         }
         assert!(!third.is_finished(), "{kind}, {form}");
         held.remove(form % 2);
-        assert_eq!(within(third).await.unwrap().unwrap().into_inner().kvs.len(), 41, "it is read when its turn has come");
+        assert_eq!(within(third).await.unwrap().unwrap().into_inner().kvs.len(), 41, "the delayed range sees the later write");
         drop(held);
         ours.stop().await;
     }
 }
 
-/// Earlier answers are used again, and must not show through any kind of change.
+/// Repeats one large range after every kind of change.
 #[tokio::test]
-async fn a_long_range_that_is_asked_for_again_and_again_is_what_etcd_has() {
-    let Some(theirs) = Theirs::start().await else { return };
-    let ours = Ours::start(|_| {}).await;
-    let told = within(changes_and_ranges(ours.clients().await)).await.unwrap();
-    let expected = within(changes_and_ranges(theirs.clients().await)).await.unwrap();
-    assert_eq!(told.iter().zip(&expected).position(|(told, expected)| told != expected), None);
-    assert_eq!(told.iter().map(|(count, _)| *count).collect::<Vec<_>>(), [100, 100, 100, 100, 101, 102, 92, 89, 89, 89]);
+async fn a_repeated_large_range_matches_etcd() {
+    let Some(etcd) = Etcd::start().await else { return };
+    let ours = TestServer::start(|_| {}).await;
+    let actual = within(changes_and_ranges(ours.clients().await)).await.unwrap();
+    let expected = within(changes_and_ranges(etcd.clients().await)).await.unwrap();
+    assert_eq!(actual.iter().zip(&expected).position(|(actual, expected)| actual != expected), None);
+    assert_eq!(actual.iter().map(|(count, _)| *count).collect::<Vec<_>>(), [100, 100, 100, 100, 101, 102, 92, 89, 89, 89]);
     ours.stop().await;
 }
 
-/// What one range has after each step.
+/// Returns the range's count and keys after each step.
 async fn changes_and_ranges(Clients { mut kv, mut lease, .. }: Clients) -> Result<Vec<(i64, Vec<KeyValue>)>, Status> {
     let put = |key: &str, lease| PutRequest { key: key.to_owned().into(), value: vec![b'x'; 8000].into(), lease, ..PutRequest::default() };
     lease.lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await?;
     for n in 100..200 {
         kv.put(put(&format!("s/{n}"), if n % 40 == 30 { 7 } else { 0 })).await?;
     }
-    let mut told = Vec::new();
+    let mut actual = Vec::new();
     for step in 0..10 {
         match step {
             3 => drop(kv.put(put("s/123", 0)).await?),
@@ -296,7 +298,7 @@ async fn changes_and_ranges(Clients { mut kv, mut lease, .. }: Clients) -> Resul
             _ => {}
         }
         let found = kv.range(RangeRequest { key: "s/".into(), range_end: "s0".into(), ..RangeRequest::default() }).await?.into_inner();
-        told.push((found.count, found.kvs));
+        actual.push((found.count, found.kvs));
     }
-    Ok(told)
+    Ok(actual)
 }

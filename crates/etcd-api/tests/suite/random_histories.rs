@@ -1,12 +1,11 @@
-//! Histories that nobody thought of: the same random requests to our server and to the machine's etcd get the same answers, and leave
-//! the same checksum behind. A history that fails is made smaller before it is shown. With `TRICORN_RANDOM` set, the histories are new
-//! ones.
+//! Differential fuzzing: our server and the installed etcd must give the same responses and final hash for the same random requests. A
+//! failing history is shrunk. The seed is fixed unless `TRICORN_RANDOM` is set.
 
 use std::fmt::Debug;
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::support::{Clients, Ours, Theirs};
+use crate::support::{Clients, Etcd, TestServer};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use proptest::prelude::*;
@@ -19,16 +18,16 @@ use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
 use tricorn_proto::etcdserverpb::*;
 use tricorn_proto::mvccpb::Event;
 
-/// How many histories, how many requests each has, and how far its revisions go, about. Most differences show soon; some need a long past.
+/// The number of histories, their length, and roughly their highest revision. Most differences show early; some need a long history.
 const HISTORIES: [(u32, Range<usize>, i64); 2] = [(8, 200..400, 60), (1, 2000..3000, 2000)];
-/// Attempts to make a failing history smaller; each starts two servers.
+/// The most shrink attempts. Each starts two servers.
 const SHRINKS: u32 = 120;
-/// For the servers to start, and for each request.
+/// The time allowed for starting the servers, and for each request.
 const DEADLINE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_millis(150));
 
-/// One request. Revisions are relative: so far back from the newest.
+/// One request. Revisions count back from the newest.
 #[derive(Clone, Debug)]
-enum Step {
+enum Operation {
     Put(PutRequest),
     Delete(DeleteRangeRequest),
     Range(RangeRequest, i64),
@@ -36,15 +35,15 @@ enum Step {
     Compact(i64),
     Grant(i64),
     Revoke(i64),
-    Leased(i64),
+    TimeToLive(i64),
     Hash(i64),
-    /// All events since, or since the last compaction.
+    /// Reads all events since a revision, or since the last compaction.
     Watch(i64),
 }
 
 fn key() -> impl Strategy<Value = Bytes> {
-    // Few keys, so that they meet; some of them prefixes of others, some with a zero byte. No more than twelve in all: beyond that Go's
-    // sort does not keep equal ones in their order.
+    // Few keys, so that requests collide. Some are prefixes of others or contain a zero byte. At most twelve in all, because beyond that
+    // Go's sort is not stable.
     let usual = (4..12_u8).prop_map(|n| Bytes::from(format!("k{n}")));
     prop_oneof![8 => usual, 1 => Just(Bytes::from_static(b"k1\0")), 1 => Just(Bytes::from_static(b"k1\0\xff")), 1 => Just(Bytes::from_static(b"a"))]
 }
@@ -66,7 +65,7 @@ fn lease() -> impl Strategy<Value = i64> {
 fn put() -> impl Strategy<Value = PutRequest> {
     (key(), "[a-c]{0,3}", lease(), any::<bool>(), 0..10_u8).prop_map(|(key, value, lease, prev_kv, odd)| {
         let (ignore_value, ignore_lease) = (odd == 0, odd == 1);
-        // On both sides of the size from which a value lies apart from its record.
+        // Cover both sides of the size from which a value is stored apart from its record.
         let value = if odd == 2 { value.repeat(2048) } else { value };
         PutRequest {
             key,
@@ -79,8 +78,8 @@ fn put() -> impl Strategy<Value = PutRequest> {
     })
 }
 
-/// Never of the last key: etcd lets a transaction delete everything from a key on and put one of those keys, and some such transactions
-/// end it (`semantics.rs` in mvcc's tests).
+/// Never deletes to the end of the key space. etcd accepts a transaction that does so and also puts one of those keys, and some of those
+/// crash it (see `semantics.rs` in mvcc's tests).
 fn delete() -> impl Strategy<Value = DeleteRangeRequest> {
     (span(), any::<bool>()).prop_map(|((key, range_end), prev_kv)| {
         let range_end = if range_end == "\0" { Bytes::from_static(b"l") } else { range_end };
@@ -88,9 +87,9 @@ fn delete() -> impl Strategy<Value = DeleteRangeRequest> {
     })
 }
 
-/// The key that always stays.
-fn last() -> Step {
-    Step::Put(PutRequest { key: "z".into(), ..PutRequest::default() })
+/// Puts a key that is never deleted.
+fn last() -> Operation {
+    Operation::Put(PutRequest { key: "z".into(), ..PutRequest::default() })
 }
 
 fn range(newest: i64) -> impl Strategy<Value = RangeRequest> {
@@ -154,33 +153,33 @@ fn txn(newest: i64) -> impl Strategy<Value = TxnRequest> {
         .prop_map(|(compare, success, failure)| TxnRequest { compare, success, failure })
 }
 
-fn step(newest: i64) -> impl Strategy<Value = Step> {
+fn operation(newest: i64) -> impl Strategy<Value = Operation> {
     prop_oneof![
-        30 => put().prop_map(Step::Put),
-        10 => delete().prop_map(Step::Delete),
-        20 => (range(newest), prop_oneof![3 => Just(0), 2 => 0..30_i64]).prop_map(|(request, back)| Step::Range(request, back)),
-        25 => txn(newest).prop_map(Step::Txn),
-        2 => (0..20_i64).prop_map(Step::Compact),
-        3 => (1..4_i64).prop_map(Step::Grant),
-        2 => (1..4_i64).prop_map(Step::Revoke),
-        2 => (1..4_i64).prop_map(Step::Leased),
-        4 => (0..12_i64).prop_map(Step::Hash),
-        1 => (0..60_i64).prop_map(Step::Watch),
+        30 => put().prop_map(Operation::Put),
+        10 => delete().prop_map(Operation::Delete),
+        20 => (range(newest), prop_oneof![3 => Just(0), 2 => 0..30_i64]).prop_map(|(request, back)| Operation::Range(request, back)),
+        25 => txn(newest).prop_map(Operation::Txn),
+        2 => (0..20_i64).prop_map(Operation::Compact),
+        3 => (1..4_i64).prop_map(Operation::Grant),
+        2 => (1..4_i64).prop_map(Operation::Revoke),
+        2 => (1..4_i64).prop_map(Operation::TimeToLive),
+        4 => (0..12_i64).prop_map(Operation::Hash),
+        1 => (0..60_i64).prop_map(Operation::Watch),
     ]
 }
 
-/// An answer as text: without what differs between servers, and what nobody compares.
-fn said<T: Debug>(answer: Result<Response<T>, Status>) -> String {
-    match answer {
-        Ok(answer) => {
-            let text = format!("{:?}", answer.into_inner());
+/// Formats a response without the fields that differ between servers.
+fn describe<T: Debug>(response: Result<Response<T>, Status>) -> String {
+    match response {
+        Ok(response) => {
+            let text = format!("{:?}", response.into_inner());
             ["cluster_id: ", "member_id: ", "raft_term: "].iter().fold(text, |text, field| without(&text, field))
         }
         Err(status) => format!("{:?} {}", status.code(), status.message()),
     }
 }
 
-/// `text` with the number behind each `field` taken out.
+/// Removes the number after each occurrence of `field`.
 fn without(text: &str, field: &str) -> String {
     let mut parts = text.split(field);
     let mut out = parts.next().unwrap_or_default().to_owned();
@@ -199,45 +198,45 @@ fn compacted() -> Status {
     Status::out_of_range("etcdserver: mvcc: required revision has been compacted")
 }
 
-async fn perform(c: &mut Clients, step: Step) -> String {
-    match step {
-        Step::Put(request) => said(c.kv.put(request).await),
-        Step::Delete(request) => said(c.kv.delete_range(request).await),
-        Step::Range(request, 0) => said(c.kv.range(request).await),
-        Step::Range(request, back) => {
+async fn perform(c: &mut Clients, operation: Operation) -> String {
+    match operation {
+        Operation::Put(request) => describe(c.kv.put(request).await),
+        Operation::Delete(request) => describe(c.kv.delete_range(request).await),
+        Operation::Range(request, 0) => describe(c.kv.range(request).await),
+        Operation::Range(request, back) => {
             let revision = (newest(c).await - back).max(1);
-            said(c.kv.range(RangeRequest { revision, ..request }).await)
+            describe(c.kv.range(RangeRequest { revision, ..request }).await)
         }
-        Step::Txn(request) => said(c.kv.txn(request).await),
-        Step::Compact(back) => {
+        Operation::Txn(request) => describe(c.kv.txn(request).await),
+        Operation::Compact(back) => {
             let revision = newest(c).await - back;
-            said(c.kv.compact(CompactionRequest { revision, physical: true }).await)
+            describe(c.kv.compact(CompactionRequest { revision, physical: true }).await)
         }
-        Step::Grant(id) => said(c.lease.lease_grant(LeaseGrantRequest { ttl: 1000, id }).await),
-        Step::Revoke(id) => said(c.lease.lease_revoke(LeaseRevokeRequest { id }).await),
-        Step::Leased(id) => {
-            let answer = c.lease.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true }).await;
-            // Seconds go by while a history runs, and etcd keeps the keys in no order.
-            let answer = answer.map(|answer| answer.into_inner()).map(|mut answer| {
-                answer.keys.sort();
-                Response::new((answer.granted_ttl, answer.keys))
+        Operation::Grant(id) => describe(c.lease.lease_grant(LeaseGrantRequest { ttl: 1000, id }).await),
+        Operation::Revoke(id) => describe(c.lease.lease_revoke(LeaseRevokeRequest { id }).await),
+        Operation::TimeToLive(id) => {
+            let response = c.lease.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true }).await;
+            // The remaining TTL depends on timing, and etcd returns the keys in no fixed order.
+            let response = response.map(|response| response.into_inner()).map(|mut response| {
+                response.keys.sort();
+                Response::new((response.granted_ttl, response.keys))
             });
-            said(answer)
+            describe(response)
         }
-        Step::Hash(back) => {
+        Operation::Hash(back) => {
             let revision = if back == 0 { 0 } else { (newest(c).await - back).max(1) };
-            let answer = c.maintenance.hash_kv(HashKvRequest { revision }).await.map(Response::into_inner);
-            match answer {
-                // 3.4 refuses the very revision of the compaction, later versions answer.
-                Ok(answer) if revision > 0 && answer.compact_revision == revision => said::<()>(Err(compacted())),
-                answer => said(answer.map(|answer| Response::new((answer.hash, answer.compact_revision)))),
+            let response = c.maintenance.hash_kv(HashKvRequest { revision }).await.map(Response::into_inner);
+            match response {
+                // 3.4 rejects the compaction revision itself; later versions accept it.
+                Ok(response) if revision > 0 && response.compact_revision == revision => describe::<()>(Err(compacted())),
+                response => describe(response.map(|response| Response::new((response.hash, response.compact_revision)))),
             }
         }
-        Step::Watch(back) => format!("{:?}", events(c, back).await),
+        Operation::Watch(back) => format!("{:?}", events(c, back).await),
     }
 }
 
-/// What a watch of all keys is told, with what they were before. Of the revision of a compaction itself, releases of etcd tell different things.
+/// The events of a watch on all keys, with previous values. It starts after the compaction revision, on which etcd's releases disagree.
 async fn events(c: &mut Clients, back: i64) -> Vec<Event> {
     let now = c.maintenance.hash_kv(HashKvRequest::default()).await.unwrap().into_inner();
     let newest = now.header.unwrap().revision;
@@ -247,49 +246,49 @@ async fn events(c: &mut Clients, back: i64) -> Vec<Event> {
     }
     let all = WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), start_revision, prev_kv: true, ..Default::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(all)) };
-    let mut told = c.watch.watch(stream::iter([create]).chain(stream::pending())).await.unwrap().into_inner();
+    let mut stream = c.watch.watch(stream::iter([create]).chain(stream::pending())).await.unwrap().into_inner();
     while events.last().and_then(|event| event.kv.as_ref()).is_none_or(|kv| kv.mod_revision < newest) {
-        events.extend(told.message().await.unwrap().unwrap().events);
+        events.extend(stream.message().await.unwrap().unwrap().events);
     }
     events
 }
 
-async fn both(steps: Vec<Step>) -> Result<(), String> {
-    let deadline = DEADLINE.0 + DEADLINE.1 * u32::try_from(steps.len()).unwrap();
-    let theirs = Theirs::start().await.ok_or("etcd has gone")?;
-    let ours = Ours::start(|_| {}).await;
-    let (mut their_clients, mut our_clients) = (theirs.clients().await, ours.clients().await);
+async fn compare_servers(operations: Vec<Operation>) -> Result<(), String> {
+    let deadline = DEADLINE.0 + DEADLINE.1 * u32::try_from(operations.len()).unwrap();
+    let etcd = Etcd::start().await.ok_or("etcd is not installed")?;
+    let ours = TestServer::start(|_| {}).await;
+    let (mut their_clients, mut our_clients) = (etcd.clients().await, ours.clients().await);
     let compared = async {
-        for step in [last()].into_iter().chain(steps).chain([Step::Hash(0), Step::Watch(1000)]) {
-            let expected = perform(&mut their_clients, step.clone()).await;
-            let found = perform(&mut our_clients, step.clone()).await;
+        for operation in [last()].into_iter().chain(operations).chain([Operation::Hash(0), Operation::Watch(1000)]) {
+            let expected = perform(&mut their_clients, operation.clone()).await;
+            let found = perform(&mut our_clients, operation.clone()).await;
             if expected != found {
-                return Err(format!("{step:?}\n  etcd: {expected}\n  ours: {found}"));
+                return Err(format!("{operation:?}\n  etcd: {expected}\n  ours: {found}"));
             }
         }
         Ok(())
     };
-    let compared = tokio::time::timeout(deadline, compared).await.map_err(|_| "it took too long".to_owned());
+    let compared = tokio::time::timeout(deadline, compared).await.map_err(|_| "the history timed out".to_owned());
     ours.stop().await;
     compared?
 }
 
 #[test]
 #[ignore = "long: make test-long"]
-fn random_histories_come_out_the_same() {
-    if !Theirs::is_there() {
+fn random_histories_match_etcd() {
+    if !Etcd::is_installed() {
         return;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let run = |steps: Vec<Step>| runtime.block_on(both(steps)).map_err(TestCaseError::fail);
+    let run = |operations: Vec<Operation>| runtime.block_on(compare_servers(operations)).map_err(TestCaseError::fail);
     for (cases, requests, newest) in HISTORIES {
         let config = Config { cases, max_shrink_iters: SHRINKS, failure_persistence: None, ..Config::default() };
-        // The same histories every time, so that a failure is the change's; others when they are asked for.
+        // A fixed seed, so that a new failure points at a code change.
         let mut runner = match std::env::var_os("TRICORN_RANDOM") {
             None => TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha)),
             Some(_) => TestRunner::new(config),
         };
-        if let Err(failure) = runner.run(&proptest::collection::vec(step(newest), requests), run) {
+        if let Err(failure) = runner.run(&proptest::collection::vec(operation(newest), requests), run) {
             panic!("{failure}");
         }
     }

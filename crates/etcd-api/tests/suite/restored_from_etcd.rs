@@ -1,12 +1,12 @@
-//! A snapshot of the machine's etcd becomes a group of ours, and ours one of etcd's: history, leases and checksum included.
+//! Snapshots restore in both directions between the installed etcd and our server, with their history, leases and hash.
 
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::auth::{guard, log_in, with};
-use crate::support::{Clients, Ours, Theirs, within};
+use crate::auth::{enable_auth, log_in, with_token};
+use crate::support::{Clients, Etcd, TestServer, within};
 use bytes::Bytes;
 use futures::StreamExt;
 use tonic::Request;
@@ -15,7 +15,7 @@ use tricorn_proto::etcdserverpb::*;
 use tricorn_store::{Error, InitialMember, RestoreConfig, Store, StoreConfig, inspect_etcd, is_etcd, restore_etcd};
 use tricorn_store_rocksdb::RocksDisk;
 
-/// Enough for several levels of pages.
+/// Enough for a bbolt tree of several levels.
 const WRITES: usize = 3000;
 const KEYS: usize = 400;
 
@@ -23,7 +23,7 @@ fn key(n: usize) -> Bytes {
     format!("/registry/things/{:03}", n % KEYS).into()
 }
 
-/// A history with everything in it. The same numbers always make the same one.
+/// Writes a deterministic history with puts, deletes, transactions, leases and a compaction.
 pub async fn write(c: &mut Clients) {
     c.lease.lease_grant(LeaseGrantRequest { ttl: 3600, id: 77 }).await.unwrap();
     c.lease.lease_grant(LeaseGrantRequest { ttl: 7200, id: 78 }).await.unwrap();
@@ -52,7 +52,7 @@ pub async fn write(c: &mut Clients) {
     }
 }
 
-/// Users and a role; authentication stays off, so that the comparison needs no password.
+/// Adds users and a role. Authentication stays off, so that the comparison needs no password.
 pub async fn users(c: &mut Clients) {
     c.auth.role_add(AuthRoleAddRequest { name: "reader".into() }).await.unwrap();
     for (name, password) in [("ann", "secret"), ("bob", "secret too")] {
@@ -75,7 +75,7 @@ async fn save_by(c: &mut Clients, request: Request<SnapshotRequest>, path: &Path
     file
 }
 
-fn plan(dir: &Path) -> RestoreConfig {
+fn restore_config(dir: &Path) -> RestoreConfig {
     RestoreConfig {
         name: "a".into(),
         disk: std::sync::Arc::new(RocksDisk::at(dir)),
@@ -86,8 +86,8 @@ fn plan(dir: &Path) -> RestoreConfig {
     }
 }
 
-/// Both answer the same about everything that [`write`] and [`users`] made.
-pub async fn the_same(c: &mut Clients, store: &Store) {
+/// Checks that etcd and the store agree on everything that [`write`] and [`users`] created.
+pub async fn assert_same_data(c: &mut Clients, store: &Store) {
     let newest = store.revision();
     let everything = |revision| RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..RangeRequest::default() };
     for revision in [0, 1000, 1001, 1500, 2000, newest] {
@@ -104,9 +104,9 @@ pub async fn the_same(c: &mut Clients, store: &Store) {
     assert_eq!(gone.to_string(), "etcdserver: mvcc: required revision has been compacted");
     assert_eq!(c.kv.range(everything(999)).await.unwrap_err().message(), gone.to_string());
     for id in [77, 78] {
-        let ask = LeaseTimeToLiveRequest { id, keys: true };
-        let mut expected = c.lease.lease_time_to_live(ask).await.unwrap().into_inner();
-        let mut found = within(store.lease_time_to_live(ask)).await.unwrap();
+        let request = LeaseTimeToLiveRequest { id, keys: true };
+        let mut expected = c.lease.lease_time_to_live(request).await.unwrap().into_inner();
+        let mut found = within(store.lease_time_to_live(request)).await.unwrap();
         expected.keys.sort();
         found.keys.sort();
         assert_eq!((found.granted_ttl, found.keys), (expected.granted_ttl, expected.keys));
@@ -119,11 +119,11 @@ pub async fn the_same(c: &mut Clients, store: &Store) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_of_ours_becomes_an_etcd() {
-    if !Theirs::is_there() {
+async fn etcd_restores_our_snapshot() {
+    if !Etcd::is_installed() {
         return;
     }
-    let ours = Ours::start(|_| {}).await;
+    let ours = TestServer::start(|_| {}).await;
     let mut c = ours.clients().await;
     write(&mut c).await;
     users(&mut c).await;
@@ -131,10 +131,10 @@ async fn a_snapshot_of_ours_becomes_an_etcd() {
     let path = dir.path().join("snapshot");
     let file = save(&mut c, &path).await;
     assert_eq!(inspect_etcd(&file, false).unwrap().revision, ours.store.revision());
-    let Some(theirs) = Theirs::restored(&path).await else { return };
-    let mut c = theirs.clients().await;
-    the_same(&mut c, &ours.store).await;
-    // It goes on from there.
+    let Some(etcd) = Etcd::restored(&path).await else { return };
+    let mut c = etcd.clients().await;
+    assert_same_data(&mut c, &ours.store).await;
+    // The next write gets the next revision.
     let put = PutRequest { key: "/new".into(), value: "x".into(), ..PutRequest::default() };
     let put = c.kv.put(put).await.unwrap().into_inner();
     assert_eq!(put.header.unwrap().revision, ours.store.revision() + 1);
@@ -142,9 +142,9 @@ async fn a_snapshot_of_ours_becomes_an_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_of_etcd_becomes_ours() {
-    let Some(theirs) = Theirs::start().await else { return };
-    let mut c = theirs.clients().await;
+async fn we_restore_a_snapshot_of_etcd() {
+    let Some(etcd) = Etcd::start().await else { return };
+    let mut c = etcd.clients().await;
     write(&mut c).await;
     users(&mut c).await;
     let dir = tempfile::tempdir().unwrap();
@@ -154,61 +154,61 @@ async fn a_snapshot_of_etcd_becomes_ours() {
     assert_eq!(seen.members, ["t"]);
 
     let data = dir.path().join("data");
-    let told = restore_etcd(&file, false, plan(&data)).unwrap();
-    assert_eq!((told.revision, told.rows), (seen.revision, seen.rows));
+    let restored = restore_etcd(&file, false, restore_config(&data)).unwrap();
+    assert_eq!((restored.revision, restored.rows), (seen.revision, seen.rows));
     let store = within(Store::start(StoreConfig::new("a", RocksDisk::at(&data)))).await.unwrap();
     assert_eq!(store.revision(), seen.revision);
-    the_same(&mut c, &store).await;
+    assert_same_data(&mut c, &store).await;
     let status = c.auth.auth_status(AuthStatusRequest {}).await.map(|status| status.into_inner().auth_revision);
-    // etcd 3.4 has no such question; what it counts is told by the versions after it.
+    // `AuthStatus` exists only from etcd 3.5.
     assert!(status.is_err() || status.ok() == Some(within(store.auth_status()).await.unwrap().auth_revision));
-    // It goes on from there.
+    // The next write gets the next revision.
     let put = PutRequest { key: "/new".into(), value: "x".into(), ..PutRequest::default() };
     let put = within(store.put(put, None)).await.unwrap();
     assert_eq!(put.header.unwrap().revision, seen.revision + 1);
     within(store.shutdown()).await.unwrap();
 
-    // A damaged one is refused, and leaves no member behind.
+    // A corrupt snapshot is rejected.
     let mut byte = [0];
     file.read_exact_at(&mut byte, 20_000).unwrap();
     file.write_all_at(&[byte[0] ^ 1], 20_000).unwrap();
-    let refused = restore_etcd(&file, false, plan(&dir.path().join("other"))).unwrap_err();
+    let refused = restore_etcd(&file, false, restore_config(&dir.path().join("other"))).unwrap_err();
     assert!(matches!(&refused, Error::Snapshot(reason) if reason.contains("checksum does not match")), "{refused}");
 }
 
-/// Else whoever reaches the restored member would have all that users and roles were to keep from them.
+/// Otherwise a restore would expose all keys to anyone who can reach the member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn authentication_stays_on_there_and_back() {
-    let ours = Ours::start(|_| {}).await;
+async fn authentication_stays_enabled_in_both_directions() {
+    let ours = TestServer::start(|_| {}).await;
     let mut c = ours.clients().await;
-    guard(&ours.store).await;
-    let may = Permission { key: "k".into(), ..Permission::default() };
+    enable_auth(&ours.store).await;
+    let permission = Permission { key: "k".into(), ..Permission::default() };
     ours.store.role_add(AuthRoleAddRequest { name: "reader".into() }).await.unwrap();
-    ours.store.role_grant_permission(AuthRoleGrantPermissionRequest { name: "reader".into(), perm: Some(may) }).await.unwrap();
+    ours.store.role_grant_permission(AuthRoleGrantPermissionRequest { name: "reader".into(), perm: Some(permission) }).await.unwrap();
     ours.store.user_grant_role(AuthUserGrantRoleRequest { user: "alice".into(), role: "reader".into() }).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
     let (path, data) = (dir.path().join("snapshot"), dir.path().join("data"));
-    let is_guarded = async |c: &mut Clients| {
+    let assert_auth_enforced = async |c: &mut Clients| {
         let get = |key: &'static str| RangeRequest { key: key.into(), ..RangeRequest::default() };
         assert_eq!(c.kv.range(get("k")).await.unwrap_err().message(), "etcdserver: user name is empty");
         let alice = log_in(c, "alice").await;
-        c.kv.range(with(&alice, get("k"))).await.unwrap();
-        assert_eq!(c.kv.range(with(&alice, get("l"))).await.unwrap_err().message(), "etcdserver: permission denied");
+        c.kv.range(with_token(&alice, get("k"))).await.unwrap();
+        assert_eq!(c.kv.range(with_token(&alice, get("l"))).await.unwrap_err().message(), "etcdserver: permission denied");
     };
     let save_as_root = async |c: &mut Clients| {
-        let request = with(&log_in(c, "root").await, SnapshotRequest {});
+        let request = with_token(&log_in(c, "root").await, SnapshotRequest {});
         save_by(c, request, &path).await
     };
     save_as_root(&mut c).await;
     ours.stop().await;
 
-    let Some(theirs) = Theirs::restored(&path).await else { return };
-    let mut c = theirs.clients().await;
-    is_guarded(&mut c).await;
-    restore_etcd(&save_as_root(&mut c).await, false, plan(&data)).unwrap();
+    let Some(etcd) = Etcd::restored(&path).await else { return };
+    let mut c = etcd.clients().await;
+    assert_auth_enforced(&mut c).await;
+    restore_etcd(&save_as_root(&mut c).await, false, restore_config(&data)).unwrap();
     let store = within(Store::start(StoreConfig::new("a", RocksDisk::at(&data)))).await.unwrap();
     within(store.settled()).await;
-    let back = Ours::before(store, |_| {}).await;
-    is_guarded(&mut Clients::at(&format!("http://{}", back.address)).await).await;
+    let back = TestServer::with_store(store, |_| {}).await;
+    assert_auth_enforced(&mut Clients::at(&format!("http://{}", back.address)).await).await;
     back.stop().await;
 }
