@@ -1,4 +1,4 @@
-//! Where a load goes, and the connections that carry it.
+//! The etcd endpoints that a workload connects to, and their TLS flags.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,16 +6,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-/// etcd v3 servers and what is needed to talk to them.
+/// etcd v3 servers, and how to connect to them.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Target {
     /// Client URLs of the members, for example http://127.0.0.1:2379; the load is spread over them
     #[arg(long, value_delimiter = ',', env = "TRICORN_ENDPOINTS", default_value = "http://127.0.0.1:2379")]
     pub endpoints: Vec<String>,
-    /// For those with https.
+    /// Used for https endpoints.
     #[command(flatten)]
     pub tls: ClientTls,
-    /// Process ids of the servers, to report their processor time and memory
+    /// Process IDs of the servers, to report their CPU time and memory
     #[arg(long, value_delimiter = ',')]
     pub pids: Vec<u32>,
 }
@@ -40,27 +40,29 @@ impl Target {
     }
 }
 
-/// Whom a client of the etcd v3 API trusts and what it shows, in etcdctl's flags.
+/// The TLS options of an etcd client, as etcdctl's flags.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ClientTls {
-    /// Trust endpoints whose certificates come from these authorities (PEM)
+    /// CA certificates to verify the endpoints with (PEM)
     #[arg(long, global = true)]
     cacert: Option<PathBuf>,
-    /// Show them this certificate (PEM)
+    /// Client certificate (PEM)
     #[arg(long, global = true, requires = "key")]
     cert: Option<PathBuf>,
-    /// Key of the certificate (PEM)
+    /// Key of the client certificate (PEM)
     #[arg(long, global = true, requires = "cert")]
     key: Option<PathBuf>,
 }
 
 impl ClientTls {
-    /// Whether any file is given.
+    /// Whether any TLS file is given.
+    // RENAME: is_configured
     pub fn is_named(&self) -> bool {
         self.cacert.is_some() || self.cert.is_some()
     }
 
-    /// The way to `url`. As with etcdctl, one without a scheme has TLS if any file is given. Fails where a file cannot be read.
+    /// Builds the endpoint for `url`. As with etcdctl, a URL without a scheme uses TLS if any file is given. Fails if a file cannot be
+    /// read.
     pub fn endpoint(&self, url: &str) -> Result<Endpoint> {
         let scheme = if self.is_named() { "https" } else { "http" };
         let url = if url.contains("://") { url.to_owned() } else { format!("{scheme}://{url}") };
@@ -68,14 +70,14 @@ impl ClientTls {
         match endpoint.uri().scheme_str() {
             Some("http") => return Ok(endpoint),
             Some("https") => {}
-            _ => bail!("want http://HOST:PORT or https://HOST:PORT"),
+            _ => bail!("expected http://HOST:PORT or https://HOST:PORT"),
         }
-        let cacert = self.cacert.as_deref().context("https needs --cacert: the machine's authorities do not count")?;
+        let cacert = self.cacert.as_deref().context("https needs --cacert: the system's trusted CAs are not used")?;
         let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(cacert)?));
         if let (Some(cert), Some(key)) = (&self.cert, &self.key) {
             tls = tls.identity(Identity::from_pem(read(cert)?, read(key)?));
         }
-        // The name in a certificate has no brackets.
+        // Certificates name IPv6 addresses without brackets.
         let host = endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         Ok(endpoint.tls_config(tls.domain_name(host))?)
     }

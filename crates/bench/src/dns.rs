@@ -1,4 +1,4 @@
-//! `tricorn bench dns`: cluster DNS beside CoreDNS. Both follow the same API server, listen on loopback and forward nothing.
+//! `tricorn bench dns`: compares the cluster DNS with CoreDNS. Both watch the same API server, listen on loopback and forward nothing.
 
 mod load;
 
@@ -18,7 +18,7 @@ use kube::api::{Api, PostParams};
 use serde_json::{from_value, json};
 use tokio::process::{Child, Command};
 
-use crate::compare::{Pair, in_turns};
+use crate::compare::{Pair, alternate};
 use crate::measure::{Measurement, Run};
 use crate::{Port, Steps};
 use load::Question;
@@ -109,15 +109,17 @@ fn service_name(number: usize) -> String {
     format!("service-{number}")
 }
 
-/// The figures for one number of Services.
+/// The results for one number of Services.
 pub enum Figures {
-    /// There was no CoreDNS.
+    /// Tricorn's results, when no CoreDNS was given.
     Alone(Vec<Measurement>),
-    /// Of both servers.
+    /// The results of both servers.
+    // RENAME: Compared
     Beside(Vec<Pair>),
 }
 
-/// Runs two loads in turns: the names of the Services that have `addresses`, and names that do not exist, as search paths make them.
+/// Runs two workloads in alternating rounds: the names of the Services that have `addresses`, and the nonexistent names that search paths
+/// produce.
 pub async fn measure(
     mut servers: (DnsServer, Option<DnsServer>),
     addresses: &[IpAddr],
@@ -141,5 +143,5 @@ pub async fn measure(
     progress(&format!("DNS queries with {count} Services"));
     let (ours, rounds) = (&servers.0, rounds.max(1));
     let Some(peer) = &servers.1 else { return ours.measure(&loads, duration).await.map(Figures::Alone) };
-    in_turns([&[ours], &[peer]], rounds, async |server| server.measure(&loads, duration).await).await.map(Figures::Beside)
+    alternate([&[ours], &[peer]], rounds, async |server| server.measure(&loads, duration).await).await.map(Figures::Beside)
 }

@@ -1,4 +1,4 @@
-//! A cluster on loopback of anything that takes etcd's flags.
+//! A cluster on loopback of any program that takes etcd's flags.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -13,31 +13,32 @@ use tricorn_proto::etcdserverpb::StatusRequest;
 use tricorn_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use crate::connect::Target;
-use crate::detour::Detour;
+use crate::link_proxy::Detour;
 use crate::port::Port;
 
-/// How long the members may take to agree on a leader.
-const READY: Duration = Duration::from_secs(30);
+/// How long the members may take to elect a leader, or to catch up.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What makes members slower than loopback and the machine's disk would.
+/// A way to make the members' network or disk slower.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
+// RENAME: Impairment
 pub enum Handicap {
-    /// They take so many milliseconds to reach each other and back. Clients are near to all.
+    /// The round-trip time between members, in milliseconds. Clients are not delayed.
     RoundTripMs(u64),
-    /// Each of their syncs takes so many milliseconds more. It needs `strace`: etcd does not call the kernel through a library.
+    /// Milliseconds added to every fsync. This needs `strace`, because etcd makes system calls without libc.
     SyncMs(u64),
-    /// So many of a hundred packets that they send each other are lost. None of the clients' is.
+    /// The percentage of packets between members that are dropped. Clients lose none.
     LossPercent(u8),
 }
 
-/// Members of a cluster, ended when dropped. Their data stays in the directory they were given.
+/// A running cluster. Dropping it kills the members and leaves their data.
 pub struct EtcdCluster {
     program: PathBuf,
     members: Vec<Member>,
-    /// They stay theirs while a member is off.
+    /// Kept reserved while a member is down.
     _ports: Vec<Port>,
-    _detours: Vec<Detour>,
+    _proxies: Vec<Detour>,
 }
 
 struct Member {
@@ -47,35 +48,35 @@ struct Member {
 }
 
 impl EtcdCluster {
-    /// Starts `count` members that keep their data under `dir`, and waits until they have a leader. `verb` comes before etcd's flags:
-    /// nothing for etcd itself.
-    pub async fn start(program: &Path, verb: &[&str], dir: &Path, count: usize) -> Result<Self> {
-        Self::start_with(program, verb, dir, count, None).await
+    /// Starts `count` members with their data under `dir`, and waits for a leader. `subcommand` goes before the flags; etcd itself has
+    /// none.
+    pub async fn start(program: &Path, subcommand: &[&str], dir: &Path, count: usize) -> Result<Self> {
+        Self::start_with(program, subcommand, dir, count, None).await
     }
 
-    /// The same with members that have a handicap.
-    pub async fn start_with(program: &Path, verb: &[&str], dir: &Path, count: usize, handicap: Option<Handicap>) -> Result<Self> {
-        let (program, before_verb) = match handicap {
-            Some(Handicap::SyncMs(ms)) => (Path::new("strace"), delaying_syncs(program, ms)),
+    /// Like [`Self::start`], with an impairment.
+    pub async fn start_with(program: &Path, subcommand: &[&str], dir: &Path, count: usize, impairment: Option<Handicap>) -> Result<Self> {
+        let (program, strace_args) = match impairment {
+            Some(Handicap::SyncMs(ms)) => (Path::new("strace"), slow_fsync_args(program, ms)),
             _ => (program, Vec::new()),
         };
         let ports = (0..count * 2).map(|_| Port::reserve().context("find a free port")).collect::<Result<Vec<_>>>()?;
         let urls: Vec<String> = ports.iter().map(Port::url).collect();
         let (clients, peers) = urls.split_at(count);
-        let detours = ports[count..].iter().filter_map(|port| match handicap? {
+        let proxies = ports[count..].iter().filter_map(|port| match impairment? {
             Handicap::RoundTripMs(ms) => Some(Detour::to(port.address(), Duration::from_millis(ms))),
             Handicap::LossPercent(percent) => Some(Detour::lossy(port.address(), percent)),
             Handicap::SyncMs(_) => None,
         });
-        let detours = detours.collect::<Result<Vec<_>, _>>().context("make the ways between members")?;
-        let advertised = |n: usize| detours.get(n).map_or_else(|| peers[n].clone(), |detour| format!("http://{}", detour.address()));
+        let proxies = proxies.collect::<Result<Vec<_>, _>>().context("start the proxies between members")?;
+        let advertised = |n: usize| proxies.get(n).map_or_else(|| peers[n].clone(), |proxy| format!("http://{}", proxy.address()));
         let advertised: Vec<String> = (0..count).map(advertised).collect();
         let cluster = advertised.iter().enumerate().map(|(n, url)| format!("m{n}={url}")).collect::<Vec<_>>().join(",");
-        let mut started = Self { program: program.to_owned(), members: Vec::new(), _ports: ports, _detours: detours };
+        let mut started = Self { program: program.to_owned(), members: Vec::new(), _ports: ports, _proxies: proxies };
         for (n, (client, peer)) in clients.iter().zip(peers).enumerate() {
-            let mut arguments: Vec<OsString> = before_verb.iter().cloned().chain(verb.iter().map(OsString::from)).collect();
+            let mut arguments: Vec<OsString> = strace_args.iter().cloned().chain(subcommand.iter().map(OsString::from)).collect();
             let name = format!("m{n}");
-            let words = [
+            let flags = [
                 ["--name", &name],
                 ["--log-level", "error"],
                 ["--listen-client-urls", client],
@@ -86,7 +87,7 @@ impl EtcdCluster {
                 ["--initial-cluster-state", "new"],
                 ["--quota-backend-bytes", "8589934592"],
             ];
-            arguments.extend(words.iter().flatten().map(OsString::from));
+            arguments.extend(flags.iter().flatten().map(OsString::from));
             arguments.extend(["--data-dir".into(), dir.join(&name).into_os_string()]);
             let process = spawn(program, &arguments)?;
             started.members.push(Member { endpoint: client.clone(), arguments, process });
@@ -95,23 +96,23 @@ impl EtcdCluster {
         Ok(started)
     }
 
-    /// How many members it has.
+    /// The number of members.
     pub fn size(&self) -> usize {
         self.members.len()
     }
 
-    /// The number of the member that leads.
+    /// The index of the leader.
     pub async fn leader(&self) -> Result<usize> {
         for (n, channel) in self.target().connect(self.size()).await?.into_iter().enumerate() {
-            let status = MaintenanceClient::new(channel).status(StatusRequest {}).await.context("ask a member who leads")?.into_inner();
+            let status = MaintenanceClient::new(channel).status(StatusRequest {}).await.context("get a member's status")?.into_inner();
             if status.header.is_some_and(|header| header.member_id == status.leader) {
                 return Ok(n);
             }
         }
-        bail!("no member leads")
+        bail!("no member is the leader")
     }
 
-    /// Ends a member at once, as a crash would.
+    /// Kills a member with SIGKILL.
     pub fn kill(&mut self, n: usize) -> Result<()> {
         let member = self.members.get_mut(n).with_context(|| format!("there is no member {n}"))?;
         member.process.kill().context("kill a member")?;
@@ -119,22 +120,22 @@ impl EtcdCluster {
         Ok(())
     }
 
-    /// Has a member stand still, with its connections open.
-    pub fn freeze(&self, n: usize) -> Result<()> {
+    /// Pauses a member with SIGSTOP. Its connections stay open.
+    pub fn pause(&self, n: usize) -> Result<()> {
         self.signal(n, Signal::SIGSTOP)
     }
 
-    /// Lets it go on.
-    pub fn thaw(&self, n: usize) -> Result<()> {
+    /// Resumes a paused member.
+    pub fn resume(&self, n: usize) -> Result<()> {
         self.signal(n, Signal::SIGCONT)
     }
 
     fn signal(&self, n: usize, signal: Signal) -> Result<()> {
         let member = self.members.get(n).with_context(|| format!("there is no member {n}"))?;
-        signal::kill(Pid::from_raw(member.process.id().try_into()?), signal).with_context(|| format!("send a member {signal}"))
+        signal::kill(Pid::from_raw(member.process.id().try_into()?), signal).with_context(|| format!("send {signal} to a member"))
     }
 
-    /// Starts a member anew, on what it has. If it is still there it is killed first.
+    /// Restarts a member on its existing data, killing it first if it is running.
     pub fn restart(&mut self, n: usize) -> Result<()> {
         self.kill(n)?;
         let member = self.members.get_mut(n).with_context(|| format!("there is no member {n}"))?;
@@ -142,20 +143,20 @@ impl EtcdCluster {
         Ok(())
     }
 
-    /// The members but one.
+    /// All members except member `n`.
     pub fn without(&self, n: usize) -> Target {
         let left = self.members.iter().enumerate().filter(|(number, _)| *number != n).map(|(_, member)| member);
         let (endpoints, pids) = left.map(|member| (member.endpoint.clone(), member.process.id())).unzip();
         Target::plain(endpoints, pids)
     }
 
-    /// One member's address, with the processes of all.
+    /// The endpoint of member `n`, with the process IDs of all members.
     pub fn only(&self, n: usize) -> Target {
         let all = self.target();
         Target { endpoints: all.endpoints.get(n).cloned().into_iter().collect(), ..all }
     }
 
-    /// Where it is, and which processes it is.
+    /// The endpoints and process IDs of all members.
     pub fn target(&self) -> Target {
         let of = |member: &Member| (member.endpoint.clone(), member.process.id());
         let (endpoints, pids) = self.members.iter().map(of).unzip();
@@ -164,25 +165,25 @@ impl EtcdCluster {
 
     /// Waits until all members know the same leader.
     pub async fn ready(&mut self) -> Result<()> {
-        let begun = Instant::now();
+        let start = Instant::now();
         loop {
-            if tokio::time::timeout(READY, self.led()).await == Ok(true) {
+            if tokio::time::timeout(READY_TIMEOUT, self.agrees_on_leader()).await == Ok(true) {
                 return Ok(());
             }
             for member in &mut self.members {
-                if let Some(status) = member.process.try_wait().context("look after the members")? {
-                    bail!("a member ended while starting: {status}");
+                if let Some(status) = member.process.try_wait().context("check whether a member has exited")? {
+                    bail!("a member exited during startup: {status}");
                 }
             }
-            if begun.elapsed() > READY {
-                bail!("the members have no leader after {READY:?}");
+            if start.elapsed() > READY_TIMEOUT {
+                bail!("the members have no leader after {} s", READY_TIMEOUT.as_secs());
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    /// Waits until a member has applied all that any had when it is called. One may know its leader long before.
-    pub async fn caught_up(&self, n: usize) -> Result<()> {
+    /// Waits until member `n` has applied everything that any member had applied at the time of the call.
+    pub async fn wait_until_caught_up(&self, n: usize) -> Result<()> {
         let applied = async |n| {
             let channel = self.only(n).connect(1).await?.pop().context("no connection")?;
             anyhow::Ok(MaintenanceClient::new(channel).status(StatusRequest {}).await?.into_inner().raft_applied_index)
@@ -194,10 +195,12 @@ impl EtcdCluster {
             }
             Ok(())
         };
-        tokio::time::timeout(READY, wait).await.with_context(|| format!("member {n} has not caught up after {READY:?}"))?
+        tokio::time::timeout(READY_TIMEOUT, wait)
+            .await
+            .with_context(|| format!("member {n} has not caught up after {} s", READY_TIMEOUT.as_secs()))?
     }
 
-    async fn led(&self) -> bool {
+    async fn agrees_on_leader(&self) -> bool {
         let Ok(channels) = self.target().connect(self.size()).await else { return false };
         let mut known = None;
         for channel in channels {
@@ -220,8 +223,9 @@ impl Drop for EtcdCluster {
     }
 }
 
-/// Arguments of `strace`. The process that is started becomes `program`, so signals and counters are the member's; no other call stops it.
-fn delaying_syncs(program: &Path, ms: u64) -> Vec<OsString> {
+/// The arguments of `strace`. With `--daemonize` the spawned process becomes `program`, so its PID is the member's. Other system calls are
+/// not slowed.
+fn slow_fsync_args(program: &Path, ms: u64) -> Vec<OsString> {
     let delay = format!("--inject=fsync,fdatasync:delay_exit={ms}ms");
     let flags = ["--daemonize", "--follow-forks", "--seccomp-bpf", "--trace=fsync,fdatasync", &delay];
     flags.map(OsString::from).into_iter().chain([program.into()]).collect()

@@ -1,5 +1,4 @@
-//! What is written reaches many watches: one operation is one event that has arrived at one watch, and its time is from the write's
-//! beginning to that arrival.
+//! Measures watch fan-out. One operation is one event received by one watch, and its latency runs from the start of the write.
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +9,11 @@ use tokio::task::JoinSet;
 
 use crate::measure::{Measurement, Run, Tally};
 
-/// Watches that have not had everything this long after the last write have failed.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// A watch fails if it still lacks events this long after the last write.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Runs writers, which say how much they have written, and counts what arrives. A watch gives the moment of each event's writing,
-/// counted from `epoch`.
+/// Runs the writers and counts the events. Each writer returns its number of writes; each watch yields its events' write times since
+/// `epoch`.
 pub(crate) async fn run<S, W>(pids: &[u32], epoch: Instant, watches: Vec<S>, writers: impl Iterator<Item = W>) -> Result<Measurement>
 where
     S: Stream<Item = Result<Duration>> + Unpin + Send + 'static,
@@ -22,34 +21,34 @@ where
 {
     let run = Run::begin(pids);
     let mut writers: JoinSet<_> = writers.collect();
-    let (told, wanted) = channel(None);
-    let reading = |(mut watch, wanted)| async move { (read(&mut watch, epoch, wanted).await, watch) };
-    let mut readers: JoinSet<_> = watches.into_iter().zip(std::iter::repeat(wanted)).map(reading).collect();
+    let (total, expected) = channel(None);
+    let reading = |(mut watch, expected)| async move { (read(&mut watch, epoch, expected).await, watch) };
+    let mut readers: JoinSet<_> = watches.into_iter().zip(std::iter::repeat(expected)).map(reading).collect();
     let mut written = 0;
     while let Some(done) = writers.join_next().await {
-        written += done.context("a writer ended early")?.context("write what is watched")?;
+        written += done.context("a writer task failed")?.context("write to the watched keys")?;
     }
-    told.send_replace(Some(written));
-    // To close the watches is no more a part of the load than to open them.
+    total.send_replace(Some(written));
+    // Keep the watches open until the measurement has ended, so that closing them is not measured.
     let (mut tally, mut open) = (Tally::default(), Vec::new());
     while let Some(done) = readers.join_next().await {
-        let (own, watch) = done.context("a watch ended early")?;
+        let (own, watch) = done.context("a watch task failed")?;
         tally.merge(own);
         open.push(watch);
     }
     Ok(run.end("watch", tally).await)
 }
 
-/// Takes events until there were as many as were written.
-async fn read(mut events: impl Stream<Item = Result<Duration>> + Unpin, epoch: Instant, mut wanted: Receiver<Option<u64>>) -> Tally {
+/// Reads events until there are as many as writes. `expected` gets that number when the writers have finished.
+async fn read(mut events: impl Stream<Item = Result<Duration>> + Unpin, epoch: Instant, mut expected: Receiver<Option<u64>>) -> Tally {
     let mut tally = Tally::default();
     let mut seen = 0;
     let mut deadline: Option<Instant> = None;
     loop {
-        if deadline.is_none() && wanted.borrow_and_update().is_some() {
-            deadline = Some(Instant::now() + PATIENCE);
+        if deadline.is_none() && expected.borrow_and_update().is_some() {
+            deadline = Some(Instant::now() + DELIVERY_TIMEOUT);
         }
-        if wanted.borrow().is_some_and(|wanted| seen >= wanted) {
+        if expected.borrow().is_some_and(|expected| seen >= expected) {
             return tally;
         }
         let late = async {
@@ -73,8 +72,8 @@ async fn read(mut events: impl Stream<Item = Result<Duration>> + Unpin, epoch: I
                     return tally;
                 }
             },
-            changed = wanted.changed(), if deadline.is_none() => {
-                if changed.is_err() && wanted.borrow().is_none() {
+            changed = expected.changed(), if deadline.is_none() => {
+                if changed.is_err() && expected.borrow().is_none() {
                     tally.failure("the writers failed");
                     return tally;
                 }
@@ -107,7 +106,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_watch_that_lacks_events_is_not_waited_for_without_end() {
+    async fn a_watch_with_missing_events_times_out() {
         let found = run(&[], Instant::now(), vec![stream::pending().boxed()], [async { Ok(1) }].into_iter()).await.unwrap();
         assert_eq!(found.first_error.as_deref(), Some("events are missing"));
     }

@@ -1,4 +1,4 @@
-//! `tricorn bench kv`: loads on any servers that speak etcd v3.
+//! `tricorn bench kv`: workloads for any server with the etcd v3 API.
 
 use std::time::Duration;
 
@@ -7,44 +7,44 @@ use serde::Serialize;
 
 use crate::connect::Target;
 use crate::measure::Measurement;
-use crate::workload::{self, Shape, Until, Workload};
+use crate::workload::{self, Params, Until, Workload};
 use crate::{Steps, report, watch};
 
-/// How large the loads are.
+/// The workloads to run, and their size.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Load {
-    /// Loads to run, one after the other
+    /// Workloads to run, in order
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Workload::ALL)]
     pub workloads: Vec<Workload>,
-    /// Clients that each wait for their answer before they ask again
+    /// Concurrent clients, each with one request in flight
     #[arg(long, default_value_t = 64)]
     pub clients: usize,
     /// Connections that the clients share
     #[arg(long, default_value_t = 16)]
     pub connections: usize,
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, default_value_t = 256)]
     pub value_size: usize,
-    /// Different keys
+    /// Number of distinct keys
     #[arg(long, default_value_t = 10_000)]
     pub keys: u64,
-    /// Watches that every write is delivered to
+    /// Number of watches in the watch workload
     #[arg(long, default_value_t = 100)]
     pub watchers: usize,
-    /// Seconds that each load runs
+    /// Duration of each workload in seconds
     #[arg(long, default_value_t = 5)]
     pub duration: u64,
-    /// Operations (for watch: writes) of each load, instead of a duration
+    /// Number of operations (for watch: writes) in each workload, instead of a duration
     #[arg(long)]
     pub total: Option<u64>,
-    /// Operations a second of all clients together, instead of as many as the servers take. Times then count from when an operation was
-    /// due, so that those are seen which had to wait for others
+    /// Total operations per second, instead of as many as possible. Latency then counts from each operation's scheduled time, so it
+    /// includes queueing
     #[arg(long)]
     pub rate: Option<u64>,
 }
 
 impl Load {
-    /// The name of a load in reports: with its size where that is not the usual one.
+    /// A workload's label in reports, with the parameters that differ from the defaults.
     pub fn title(&self, workload: Workload) -> String {
         let mut title = workload.name().to_owned();
         if workload != Workload::Watch && self.clients != 64 {
@@ -65,17 +65,17 @@ impl Load {
         title
     }
 
-    fn shape(&self) -> Shape {
+    fn params(&self) -> Params {
         let until = self.total.map_or(Until::Elapsed(Duration::from_secs(self.duration)), Until::Total);
-        Shape { clients: self.clients.max(1), keys: self.keys.max(1), value_bytes: self.value_size, until, rate: self.rate }
+        Params { clients: self.clients.max(1), keys: self.keys.max(1), value_bytes: self.value_size, until, rate: self.rate }
     }
 
-    /// Runs one of the loads against `target`.
+    /// Runs one workload against `target`.
     pub async fn run(&self, workload: Workload, target: &Target) -> Result<Measurement> {
         let channels = target.connect(self.connections).await?;
         let measured = match workload {
-            Workload::Watch => watch::run(&channels, &target.pids, self.watchers, self.shape()).await,
-            other => workload::run(other, &channels, &target.pids, self.shape()).await,
+            Workload::Watch => watch::run(&channels, &target.pids, self.watchers, self.params()).await,
+            other => workload::run(other, &channels, &target.pids, self.params()).await,
         };
         Ok(Measurement { workload: self.title(workload), ..measured? })
     }
@@ -88,25 +88,25 @@ pub struct KvArgs {
     /// The servers.
     pub target: Target,
     #[command(flatten)]
-    /// The loads.
+    /// The workloads.
     pub load: Load,
 }
 
-/// What all loads came to.
+/// The results of all workloads.
 #[derive(Clone, Debug, Serialize)]
 pub struct KvReport {
-    /// One entry a load.
+    /// One entry for each workload.
     pub measurements: Vec<Measurement>,
 }
 
 impl KvReport {
-    /// As a table for people.
+    /// Formats the results as a table.
     pub fn to_text(&self) -> String {
         report::table(&self.measurements)
     }
 }
 
-/// Runs the loads one after the other. It writes keys under `bench`, and leaves them there.
+/// Runs the workloads in order. The keys that they write start with `bench` and are not deleted.
 pub async fn run(args: &KvArgs, progress: Steps<'_>) -> Result<KvReport> {
     let mut measurements = Vec::new();
     for workload in &args.load.workloads {

@@ -1,35 +1,38 @@
-//! Load generators and side-by-side reports: how much a cluster does in a second, how long one request takes, and what it
-//! costs in processor time and memory, next to etcd and kube-apiserver under the same load. It knows servers only from outside, by their
-//! APIs and by what the kernel says of their processes; it must never know the store or any other room of the house.
+//! Load generators and reports that compare Tricorn with etcd, kube-apiserver and CoreDNS: throughput, latency, CPU time and memory.
+//!
+//! Servers are observed only through their APIs and `/proc`. This crate must not depend on the store or any other component.
 
 pub mod api;
-pub mod calm;
 pub mod compare;
 mod connect;
-mod crowd;
-mod detour;
 pub mod dns;
 mod etcd;
 pub mod failover;
 mod fan_out;
+mod idle_clients;
 pub mod kv;
+mod link_proxy;
 mod measure;
 mod port;
 mod process;
 pub mod report;
+pub mod tail_latency;
 mod upstream;
 mod watch;
 mod workload;
 
 pub use connect::{ClientTls, Target};
-pub use crowd::Crowd;
-pub use detour::Detour;
 pub use etcd::{EtcdCluster, Handicap};
+pub use idle_clients::Crowd;
+pub use link_proxy::Detour;
 pub use measure::{Measurement, at_share};
 pub use port::Port;
 pub use process::peak_bytes;
+// DELETE-WHEN-UNUSED
+pub use tail_latency as calm;
 pub use upstream::KubeApiserver;
 pub use workload::Workload;
 
-/// Is told the name of each step of a measurement as that begins.
+/// A callback that gets the name of each benchmark step when it starts.
+// RENAME: ProgressFn
 pub type Steps<'a> = &'a (dyn Fn(&str) + Sync);

@@ -1,64 +1,64 @@
-//! Counting and timing: what one run of one load came to.
+//! Collects latencies, errors and resource usage into the result of one run.
 
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use crate::process::{Usage, at_rest, usage};
+use crate::process::{Usage, usage, wait_until_idle};
 
-/// What one run of one load came to.
+/// The result of one run of one workload.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Measurement {
-    /// Name of the load.
+    /// The workload's name.
     pub workload: String,
     /// Operations that succeeded.
     pub operations: u64,
-    /// Operations that failed; not timed.
+    /// Operations that failed. They have no latency.
     pub errors: u64,
     /// The first error's text.
     pub first_error: Option<String>,
     /// Length of the run.
     pub seconds: f64,
-    /// Operations a second.
+    /// Successful operations per second.
     pub per_second: f64,
-    /// Half of the operations took no longer, in milliseconds.
+    /// The median latency, in milliseconds.
     pub p50_ms: f64,
-    /// 99 of 100 took no longer, in milliseconds.
+    /// The 99th percentile latency, in milliseconds.
     pub p99_ms: f64,
-    /// The longest, in milliseconds.
+    /// The maximum latency, in milliseconds.
     pub max_ms: f64,
-    /// Processor time of all given servers an operation, in microseconds, with what they went on doing after the last answer.
+    /// The servers' CPU time per operation, in microseconds, including background work after the last response.
     pub cpu_us_per_operation: Option<f64>,
-    /// They were still at work when the wait for that ran out.
+    /// The servers were still busy when the wait for them to become idle timed out.
     pub stayed_busy: bool,
-    /// Resident memory of all given servers at the last answer, in bytes.
+    /// The servers' total resident memory at the last response.
     pub rss_bytes: Option<u64>,
-    /// Microseconds of each operation, sorted.
+    /// The latency of each operation in microseconds, sorted.
     #[serde(skip)]
-    pub times: Vec<u32>,
+    pub latencies: Vec<u32>,
 }
 
 impl Measurement {
-    /// The same with the percentiles of these operations, in microseconds.
-    pub(crate) fn timed(self, mut times: Vec<u32>) -> Self {
-        times.sort_unstable();
-        let millis = |share| at_share(&times, share).map_or(0.0, |micros| f64::from(micros) / 1000.0);
-        Self { p50_ms: millis(0.50), p99_ms: millis(0.99), max_ms: millis(1.0), times, ..self }
+    /// Sets the latency fields from `latencies`, in microseconds.
+    pub(crate) fn with_latencies(self, mut latencies: Vec<u32>) -> Self {
+        latencies.sort_unstable();
+        let millis = |share| at_share(&latencies, share).map_or(0.0, |micros| f64::from(micros) / 1000.0);
+        Self { p50_ms: millis(0.50), p99_ms: millis(0.99), max_ms: millis(1.0), latencies, ..self }
     }
 }
 
-/// What one client has done; merged with the others' at the end.
+/// One client's results, merged with the others' at the end.
 #[derive(Default)]
 pub(crate) struct Tally {
-    /// Microseconds of each operation.
-    times: Vec<u32>,
+    /// In microseconds.
+    latencies: Vec<u32>,
     errors: u64,
     first_error: Option<String>,
 }
 
 impl Tally {
     pub fn success(&mut self, took: Duration) {
-        self.times.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
+        self.latencies.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
     }
 
     pub fn failure(&mut self, error: impl ToString) {
@@ -67,33 +67,33 @@ impl Tally {
     }
 
     pub fn merge(&mut self, other: Self) {
-        self.times.extend(other.times);
+        self.latencies.extend(other.latencies);
         self.errors += other.errors;
         self.first_error = self.first_error.take().or(other.first_error);
     }
 }
 
-/// A run that has begun.
+/// A run in progress.
 pub(crate) struct Run {
-    begun: Instant,
+    start: Instant,
     before: Option<Usage>,
     pids: Vec<u32>,
 }
 
 impl Run {
     pub fn begin(pids: &[u32]) -> Self {
-        Self { before: usage(pids), pids: pids.to_vec(), begun: Instant::now() }
+        Self { before: usage(pids), pids: pids.to_vec(), start: Instant::now() }
     }
 
-    /// Returns when the servers are at rest.
+    /// Stops the clock, then waits until the servers are idle to read their CPU time.
     pub async fn end(self, workload: &str, tally: Tally) -> Measurement {
-        let seconds = self.begun.elapsed().as_secs_f64();
-        let (after, rested) = (usage(&self.pids), at_rest(&self.pids).await);
-        let operations = tally.times.len();
-        // Counts and times of a run fit into the 53 bits many times over.
+        let seconds = self.start.elapsed().as_secs_f64();
+        let (after, idle) = (usage(&self.pids), wait_until_idle(&self.pids).await);
+        let operations = tally.latencies.len();
+        // Operation counts fit in an f64's 53 bits.
         #[allow(clippy::cast_precision_loss)]
         let count = operations as f64;
-        let cpu = self.before.zip(rested).map(|(before, (rested, _))| rested.cpu.saturating_sub(before.cpu));
+        let cpu = self.before.zip(idle).map(|(before, (idle, _))| idle.cpu.saturating_sub(before.cpu));
         let counted = Measurement {
             workload: workload.to_owned(),
             operations: operations as u64,
@@ -102,16 +102,17 @@ impl Run {
             seconds,
             per_second: count / seconds.max(1e-9),
             cpu_us_per_operation: cpu.filter(|_| operations > 0).map(|cpu| cpu.as_secs_f64() * 1e6 / count),
-            stayed_busy: rested.is_some_and(|(_, rests)| !rests),
+            stayed_busy: idle.is_some_and(|(_, is_idle)| !is_idle),
             rss_bytes: after.map(|usage| usage.rss_bytes),
             ..Measurement::default()
         };
-        counted.timed(tally.times)
+        counted.with_latencies(tally.latencies)
     }
 }
 
-/// The value that this share of all, which are sorted, does not exceed; none of nothing.
+/// The nearest-rank percentile of `sorted` for `share` between 0 and 1, or `None` if it is empty.
 #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+// RENAME: percentile
 pub fn at_share<T: Copy>(sorted: &[T], share: f64) -> Option<T> {
     let rank = (share * sorted.len() as f64).ceil() as usize;
     sorted.get(rank.max(1) - 1).copied()
@@ -124,7 +125,7 @@ mod tests {
     use std::process::{Command, Stdio};
 
     #[tokio::test]
-    async fn shares_are_of_all_operations() {
+    async fn percentiles_cover_all_successful_operations() {
         let mut tally = Tally::default();
         (1..=100u64).rev().for_each(|n| tally.success(Duration::from_millis(n)));
         tally.failure("first");
@@ -137,14 +138,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_server_does_after_its_last_answer_is_counted_but_not_timed() {
+    async fn work_after_the_last_response_counts_as_cpu_but_not_as_duration() {
         let work = "i=0; while [ $i -lt 200000 ]; do i=$((i + 1)); done; read until_waited_for";
         let mut server = Command::new("sh").args(["-c", work]).stdin(Stdio::piped()).spawn().unwrap();
         let mut tally = Tally::default();
         tally.success(Duration::ZERO);
-        let (pids, begun) = ([server.id()], Instant::now());
+        let (pids, start) = ([server.id()], Instant::now());
         let measured = Run::begin(&pids).end("w", tally).await;
         server.wait().unwrap();
-        assert!(measured.seconds * 2.0 < begun.elapsed().as_secs_f64() && measured.cpu_us_per_operation > Some(10_000.0), "{measured:?}");
+        assert!(measured.seconds * 2.0 < start.elapsed().as_secs_f64() && measured.cpu_us_per_operation > Some(10_000.0), "{measured:?}");
     }
 }

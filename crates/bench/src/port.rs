@@ -1,25 +1,26 @@
-//! A port on loopback for a program that is yet to be started, or is started again and again.
+//! Reserves a loopback port for a program that starts later, or restarts.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use tokio::net::TcpSocket;
 
-/// A port that the kernel gives to nobody else for as long as this lives.
+/// A port that the kernel assigns to no other socket while this value lives.
 ///
-/// One that was only found to be free may be the next connection's own end a moment later. This one stays bound, and is not listened on: whoever
-/// binds it by its number with `SO_REUSEADDR`, as servers do, can listen there, and until then connections are refused (socket(7)).
+/// A port that was merely found free may become some connection's source port a moment later. This one stays bound without listening. A
+/// server that binds it with `SO_REUSEADDR` can listen on it, and until then connections are refused (socket(7)).
 #[derive(Debug)]
+// RENAME: ReservedPort
 pub struct Port {
     address: SocketAddr,
     _held: TcpSocket,
 }
 
 impl Port {
-    /// Takes one that is free.
+    /// Reserves a free port.
     ///
     /// # Errors
-    /// When there is none.
+    /// If there is none.
     pub fn reserve() -> io::Result<Self> {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;
@@ -27,13 +28,13 @@ impl Port {
         Ok(Self { address: socket.local_addr()?, _held: socket })
     }
 
-    /// `127.0.0.1` and its number.
+    /// The address on `127.0.0.1`.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The same as a URL without TLS.
+    /// The address as an `http://` URL.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
@@ -47,9 +48,9 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     #[test]
-    fn it_is_given_to_nobody_who_takes_any_and_to_whoever_names_it() {
+    fn a_reserved_port_is_never_assigned_but_can_be_bound_explicitly() {
         let ports: Vec<Port> = (0..100).map(|_| Port::reserve().unwrap()).collect();
-        // Were they free, some of these would have one of them.
+        // If the ports were free, some of these listeners would get one.
         for _ in 0..2000 {
             let any = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
             assert!(ports.iter().all(|port| port.address() != any), "{any}");

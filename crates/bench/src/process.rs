@@ -1,23 +1,23 @@
-//! What the kernel says of the servers' processes.
+//! Reads the CPU time and memory of the servers' processes.
 
 use std::time::{Duration, Instant};
 
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
 
-/// Servers that take less than this share of a core for so long have done with what was asked of them; they are waited for so long.
-const AT_REST: f64 = 0.15;
-const LOOK: Duration = Duration::from_millis(300);
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Servers are idle when they use less than this share of a core during one [`SAMPLE_INTERVAL`].
+const IDLE_CPU_SHARE: f64 = 0.15;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(300);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Processor time and memory of a group of processes.
+/// The CPU time and memory of a group of processes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
     pub cpu: Duration,
     pub rss_bytes: u64,
 }
 
-/// Sums up `pids`; `None` when there are none, or one of them cannot be read.
+/// The total usage of `pids`. `None` if there are none, or one cannot be read.
 pub(crate) fn usage(pids: &[u32]) -> Option<Usage> {
     if pids.is_empty() {
         return None;
@@ -28,33 +28,34 @@ pub(crate) fn usage(pids: &[u32]) -> Option<Usage> {
     })
 }
 
-/// Waits until they are at rest, and sums them up then: a store goes on working on what it has answered already. With false where
-/// patience has run out first.
-pub(crate) async fn at_rest(pids: &[u32]) -> Option<(Usage, bool)> {
-    let (deadline, mut before) = (Instant::now() + PATIENCE, usage(pids)?);
+/// Waits until the processes are idle, because a store keeps working after its last response. Returns their usage, and false if the wait
+/// timed out.
+pub(crate) async fn wait_until_idle(pids: &[u32]) -> Option<(Usage, bool)> {
+    let (deadline, mut before) = (Instant::now() + IDLE_TIMEOUT, usage(pids)?);
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
         let now = usage(pids)?;
-        let rests = now.cpu.saturating_sub(before.cpu) < LOOK.mul_f64(AT_REST);
-        if rests || Instant::now() >= deadline {
-            return Some((now, rests));
+        let is_idle = now.cpu.saturating_sub(before.cpu) < SAMPLE_INTERVAL.mul_f64(IDLE_CPU_SHARE);
+        if is_idle || Instant::now() >= deadline {
+            return Some((now, is_idle));
         }
         before = now;
     }
 }
 
-/// The most memory that a process has had resident, in bytes; `None` when it cannot be read.
+/// A process's peak resident memory in bytes, or `None` if it cannot be read.
+// RENAME: peak_rss_bytes
 pub fn peak_bytes(pid: u32) -> Option<u64> {
     bytes_of(pid, "VmHWM:")
 }
 
 fn usage_of(pid: u32) -> Option<Usage> {
-    // /proc has the same time in hundredths of a second, and some loads take only a few of those.
+    // `/proc` has this time only in hundredths of a second, which is too coarse for short workloads.
     let clock = clock_getcpuclockid(Pid::from_raw(pid.try_into().ok()?)).ok()?;
     Some(Usage { cpu: clock.now().ok()?.into(), rss_bytes: bytes_of(pid, "VmRSS:")? })
 }
 
-/// A size in a process's status.
+/// A size field of `/proc/PID/status`.
 fn bytes_of(pid: u32, label: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let kibibytes: u64 = status.lines().find_map(|line| line.strip_prefix(label)?.trim().strip_suffix(" kB")?.parse().ok())?;
@@ -67,10 +68,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_of_a_single_look_counts() {
+    fn cpu_time_advances_between_consecutive_samples() {
         let cpu = || usage(&[std::process::id()]).unwrap().cpu;
-        let looks = [cpu(), cpu(), cpu()];
-        assert!(looks.is_sorted_by(|before, after| before < after), "{looks:?}");
+        let samples = [cpu(), cpu(), cpu()];
+        assert!(samples.is_sorted_by(|before, after| before < after), "{samples:?}");
     }
 
     #[test]

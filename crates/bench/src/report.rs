@@ -1,24 +1,24 @@
-//! Measurements as tables for people.
+//! Formats measurements as text tables.
 
 use std::fmt::Write;
 
 use crate::compare::Comparison;
 use crate::measure::Measurement;
 
-const HEAD: &str = "workload            side      ops/s     p50 ms     p99 ms     max ms    cpu us/op    rss MiB   errors";
+const HEADER: &str = "workload            side      ops/s     p50 ms     p99 ms     max ms    cpu us/op    rss MiB   errors";
 
-/// One line a load.
+/// One line for each workload.
 pub fn table(measurements: &[Measurement]) -> String {
-    let mut text = format!("{}\n", HEAD.replace("side  ", "      "));
+    let mut text = format!("{}\n", HEADER.replace("side  ", "      "));
     for measured in measurements {
         line(&mut text, &measured.workload, "", measured);
     }
     text
 }
 
-/// Three lines a load: ours, the peer's, and how many times as much ours is. Above 1 is better for ops/s, below 1 for all else.
+/// Three lines for each workload: Tricorn, the other system, and their ratio. Above 1 is better for ops/s, below 1 for everything else.
 pub fn comparison(comparison: &Comparison) -> String {
-    let mut text = format!("{HEAD}\n");
+    let mut text = format!("{HEADER}\n");
     for pair in &comparison.pairs {
         let (ours, peer) = (&pair.ours, &pair.peer);
         line(&mut text, &ours.workload, "ours", ours);
@@ -36,15 +36,15 @@ pub fn comparison(comparison: &Comparison) -> String {
             ratio(optional(|m| m.cpu_us_per_operation)),
             ratio(optional(|m| m.rss_bytes.map(mebibytes))),
         );
-        match pair.whole_rounds {
-            0 => remark(&mut text, "errors in every round: the CPU includes work for what has failed, and does not compare"),
-            whole if whole < comparison.rounds => remark(&mut text, &format!("the CPU is of the rounds without errors: {whole}")),
+        match pair.error_free_rounds {
+            0 => remark(&mut text, "errors in every round: CPU includes failed operations and is not comparable"),
+            count if count < comparison.rounds => remark(&mut text, &format!("CPU counts only the rounds without errors: {count}")),
             _ => {}
         }
     }
     let _ = writeln!(
         text,
-        "medians of {} rounds, taken in turns; times and CPU of all of them; ratio = ours / {}",
+        "medians of {} rounds, alternating sides; latency and CPU over all rounds; ratio = ours / {}",
         comparison.rounds, comparison.peer
     );
     text
@@ -67,7 +67,7 @@ fn line(text: &mut String, workload: &str, side: &str, measured: &Measurement) {
         remark(text, &format!("first error: {error}"));
     }
     if measured.stayed_busy {
-        remark(text, "the servers did not come to rest after the load: the CPU may be of other work too, or lack some of its own");
+        remark(text, "the servers did not become idle after the workload: CPU may be too high or too low");
     }
 }
 
@@ -82,7 +82,7 @@ fn ratio(values: Option<(f64, f64)>) -> String {
     }
 }
 
-// Bytes of memory fit into the 53 bits.
+// Memory sizes fit in an f64's 53 bits.
 #[allow(clippy::cast_precision_loss)]
 fn mebibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
@@ -98,8 +98,8 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_ours_over_the_peers() {
-        let pairs = vec![Pair { ours: measured(300.0, Some(50.0)), peer: measured(100.0, Some(100.0)), whole_rounds: 3 }];
+    fn ratios_are_tricorn_over_the_other_system() {
+        let pairs = vec![Pair { ours: measured(300.0, Some(50.0)), peer: measured(100.0, Some(100.0)), error_free_rounds: 3 }];
         let text = comparison(&Comparison { peer: "etcd", pairs, rounds: 3 });
         for part in ["3.00x", "0.50x", "1.00x", "medians of 3 rounds"] {
             assert!(text.contains(part), "{part} is not in\n{text}");
@@ -108,11 +108,11 @@ mod tests {
     }
 
     #[test]
-    fn a_figure_of_the_cpu_that_is_in_doubt_says_so() {
-        for (whole_rounds, stayed_busy, remark) in
-            [(3, false, None), (1, false, Some("without errors: 1")), (0, false, Some("every round")), (3, true, Some("not come to rest"))]
+    fn unreliable_cpu_figures_get_a_remark() {
+        for (error_free_rounds, stayed_busy, remark) in
+            [(3, false, None), (1, false, Some("without errors: 1")), (0, false, Some("every round")), (3, true, Some("not become idle"))]
         {
-            let pair = Pair { ours: Measurement { stayed_busy, ..measured(1.0, None) }, peer: measured(1.0, None), whole_rounds };
+            let pair = Pair { ours: Measurement { stayed_busy, ..measured(1.0, None) }, peer: measured(1.0, None), error_free_rounds };
             let text = comparison(&Comparison { peer: "etcd", pairs: vec![pair], rounds: 3 });
             assert_eq!(text.lines().count(), 5 + usize::from(remark.is_some()), "{text}");
             assert!(text.contains(remark.unwrap_or_default()), "{text}");

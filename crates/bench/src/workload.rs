@@ -1,4 +1,4 @@
-//! The loads on the key-value API that clients wait for one by one.
+//! The request-response workloads of the etcd API.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,42 +15,43 @@ use tricorn_proto::etcdserverpb::kv_client::KvClient;
 use tricorn_proto::etcdserverpb::lease_client::LeaseClient;
 use tricorn_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use tricorn_proto::etcdserverpb::request_op::Request as Op;
-use tricorn_proto::etcdserverpb::response_op::Response as Answer;
+use tricorn_proto::etcdserverpb::response_op::Response as OpResponse;
 use tricorn_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest,
 };
 
 use crate::measure::{Measurement, Run, Tally};
-use crate::process::at_rest;
+use crate::process::wait_until_idle;
 
-/// A kind of load.
+/// A workload for an etcd v3 server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Workload {
     /// Write random keys
     Put,
     /// Read random keys, linearizable
     Range,
-    /// Read random keys from whatever the member has
+    /// Read random keys, serializable
     RangeSerializable,
-    /// Write a key if it has not changed, as the Kubernetes API server does
+    /// Compare-and-swap a key, as the Kubernetes API server does
     Txn,
     /// Three reads of random keys, one of them serializable, for each write
     Mixed,
-    /// Read 10,000 keys at once, or as many as there are
+    /// Read 10,000 keys in one range, or all keys if there are fewer
     RangeLarge,
-    /// The same, but never by the same range, so that no earlier answer is of use
-    RangeLargeAnew,
-    /// Renew leases, each on a stream of its own
+    /// Like range-large, with a different start key each time so that no response can be cached
+    #[value(name = "range-large-anew")]
+    RangeLargeUncached,
+    /// Renew leases, each on its own stream
     LeaseKeepAlive,
     /// Deliver every write to many watches
     Watch,
-    /// Try a lock that all want and give it up, by a new key each time, as etcd's Mutex does
+    /// Try and release a contended lock with a new key each time, as etcd's Mutex does
     Mutex,
 }
 
 impl Workload {
-    /// All of them, in the order in which they make sense.
+    /// All workloads, in the order in which they run.
     pub const ALL: [Self; 10] = [
         Self::Put,
         Self::Range,
@@ -58,7 +59,7 @@ impl Workload {
         Self::Txn,
         Self::Mixed,
         Self::RangeLarge,
-        Self::RangeLargeAnew,
+        Self::RangeLargeUncached,
         Self::LeaseKeepAlive,
         Self::Watch,
         Self::Mutex,
@@ -73,7 +74,7 @@ impl Workload {
             Self::Txn => "txn",
             Self::Mixed => "mixed",
             Self::RangeLarge => "range-large",
-            Self::RangeLargeAnew => "range-large-anew",
+            Self::RangeLargeUncached => "range-large-anew",
             Self::LeaseKeepAlive => "lease-keep-alive",
             Self::Watch => "watch",
             Self::Mutex => "mutex",
@@ -81,18 +82,18 @@ impl Workload {
     }
 
     fn is_large(self) -> bool {
-        matches!(self, Self::RangeLarge | Self::RangeLargeAnew)
+        matches!(self, Self::RangeLarge | Self::RangeLargeUncached)
     }
 }
 
-/// How long a run goes on.
+/// When a run ends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Until {
     Total(u64),
     Elapsed(Duration),
 }
 
-/// Decides, for all clients together, whether one more operation is due.
+/// Decides for all clients whether to start another operation.
 pub(crate) struct Budget {
     left: AtomicU64,
     deadline: Option<Instant>,
@@ -114,60 +115,61 @@ impl Budget {
     }
 }
 
-/// What the clients of a load have in common.
+/// The parameters that a workload's clients share.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct Params {
     pub clients: usize,
     pub keys: u64,
     pub value_bytes: usize,
     pub until: Until,
-    /// Operations a second, of all clients together.
+    /// Total operations per second.
     pub rate: Option<u64>,
 }
 
-/// When a client's operations are due, where they come at a rate.
-pub(crate) struct Pace {
+/// When one client's operations are due, under a fixed rate.
+pub(crate) struct Schedule {
     next: Instant,
     step: Option<Duration>,
 }
 
-impl Pace {
-    /// Of client `number` of `clients`, which share the rate and begin one after the other.
+impl Schedule {
+    /// The schedule of client `number`. The `clients` share the rate, and their starts are staggered.
     pub fn new(rate: Option<u64>, number: usize, clients: usize) -> Self {
         let step = rate.map(|rate| Duration::from_secs_f64(clients.max(1) as f64 / rate.max(1) as f64));
         let offset = step.map_or(Duration::ZERO, |step| step.mul_f64(number as f64 / clients.max(1) as f64));
         Self { next: Instant::now() + offset, step }
     }
 
-    /// Waits until the next operation is due, and says since when it is. Without a rate, that is now.
+    /// Waits until the next operation is due and returns its scheduled time. Without a rate, returns the current time.
     pub async fn due(&mut self) -> Instant {
         let Some(step) = self.step else { return Instant::now() };
         let due = self.next;
         self.next += step;
-        // The runtime's timers end up to two milliseconds late, which is longer than many operations take, and would count as theirs.
+        // tokio's timers fire up to two milliseconds late, which would exceed the latency of many operations. So a thread sleeps the last
+        // part.
         tokio::time::sleep_until(due.checked_sub(TIMER_SLACK).unwrap_or(due).into()).await;
         if Instant::now() < due {
-            #[allow(clippy::disallowed_methods)] // not on a thread of the runtime's
-            let _slept = tokio::task::spawn_blocking(move || std::thread::sleep(due.saturating_duration_since(Instant::now()))).await;
+            #[allow(clippy::disallowed_methods)] // runs on a blocking thread
+            let _ = tokio::task::spawn_blocking(move || std::thread::sleep(due.saturating_duration_since(Instant::now()))).await;
         }
         due
     }
 }
 
-/// How late a timer of the runtime may end.
+/// How late a tokio timer may fire.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
-/// A request that takes longer has failed.
-const REQUEST: Duration = Duration::from_secs(10);
-/// Keys of a large range.
+/// A request that takes longer counts as failed.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of keys in a large range.
 const LARGE_KEYS: i64 = 10_000;
-/// Large ranges at once.
-const LARGE_AT_ONCE: usize = 8;
-/// No lease ends while it is renewed.
+/// The most concurrent large ranges.
+const CONCURRENT_LARGE_RANGES: usize = 8;
+/// Long enough that no lease expires between renewals.
 const LEASE_SECONDS: i64 = 60;
 
-/// Waits for an answer, but not for ever.
-pub(crate) async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    tokio::time::timeout(REQUEST, call).await.map_err(|_| Status::deadline_exceeded("no answer within 10 s"))?
+/// Fails `call` after [`REQUEST_TIMEOUT`].
+pub(crate) async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    tokio::time::timeout(REQUEST_TIMEOUT, call).await.map_err(|_| Status::deadline_exceeded("timed out after 10 s"))?
 }
 
 pub(crate) fn key(prefix: &str, number: u64) -> Bytes {
@@ -175,42 +177,42 @@ pub(crate) fn key(prefix: &str, number: u64) -> Bytes {
 }
 
 /// A random number, at least 0 and less than `end`.
-fn below(end: u64) -> u64 {
+fn random_below(end: u64) -> u64 {
     rand::rng().random_range(0..end)
 }
 
-/// Random letters: a value that does not compress better than text.
+/// A value of random letters and digits, which compresses no better than text.
 pub(crate) fn value(bytes: usize) -> Bytes {
     rand::rng().sample_iter(rand::distr::Alphanumeric).take(bytes).collect::<Vec<u8>>().into()
 }
 
-/// Runs one load with many clients and sums up what they have done.
-pub(crate) async fn run(workload: Workload, channels: &[Channel], pids: &[u32], shape: Shape) -> Result<Measurement> {
+/// Runs one workload with concurrent clients.
+pub(crate) async fn run(workload: Workload, channels: &[Channel], pids: &[u32], params: Params) -> Result<Measurement> {
     if matches!(workload, Workload::Range | Workload::RangeSerializable | Workload::Mixed) || workload.is_large() {
-        fill(channels, shape).await?;
-        at_rest(pids).await;
+        fill(channels, params).await?;
+        wait_until_idle(pids).await;
     }
-    let budget = Arc::new(Budget::new(shape.until));
+    let budget = Arc::new(Budget::new(params.until));
     let run = Run::begin(pids);
     let mut clients = JoinSet::new();
-    let shape = if workload.is_large() { Shape { clients: shape.clients.min(LARGE_AT_ONCE), ..shape } } else { shape };
-    for (number, channel) in channels.iter().cycle().take(shape.clients).enumerate() {
+    let params = if workload.is_large() { Params { clients: params.clients.min(CONCURRENT_LARGE_RANGES), ..params } } else { params };
+    for (number, channel) in channels.iter().cycle().take(params.clients).enumerate() {
         if workload == Workload::LeaseKeepAlive {
-            clients.spawn(keep_alive(channel.clone(), number, budget.clone(), shape));
+            clients.spawn(keep_alive(channel.clone(), number, budget.clone(), params));
             continue;
         }
         let kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-        clients.spawn(client(workload, kv, number, budget.clone(), shape));
+        clients.spawn(client(workload, kv, number, budget.clone(), params));
     }
     let mut tally = Tally::default();
     while let Some(done) = clients.join_next().await {
-        tally.merge(done.context("a client of the load ended early")?);
+        tally.merge(done.context("a client task failed")?);
     }
     Ok(run.end(workload.name(), tally).await)
 }
 
 /// Writes every key once, so that reads find something.
-pub(crate) async fn fill(channels: &[Channel], shape: Shape) -> Result<()> {
+pub(crate) async fn fill(channels: &[Channel], params: Params) -> Result<()> {
     let numbers = Arc::new(AtomicU64::new(0));
     let mut writers = JoinSet::new();
     for channel in channels {
@@ -218,74 +220,75 @@ pub(crate) async fn fill(channels: &[Channel], shape: Shape) -> Result<()> {
         writers.spawn(async move {
             loop {
                 let number = numbers.fetch_add(1, Ordering::Relaxed);
-                if number >= shape.keys {
+                if number >= params.keys {
                     return Ok::<_, Status>(());
                 }
-                in_time(kv.put(PutRequest { key: key("bench", number), value: value(shape.value_bytes), ..PutRequest::default() })).await?;
+                with_timeout(kv.put(PutRequest { key: key("bench", number), value: value(params.value_bytes), ..PutRequest::default() }))
+                    .await?;
             }
         });
     }
     while let Some(done) = writers.join_next().await {
-        done.context("a writer ended early")?.context("write the keys that are to be read")?;
+        done.context("a writer task failed")?.context("write the keys for the read workloads")?;
     }
     Ok(())
 }
 
-async fn client(workload: Workload, kv: KvClient<Channel>, number: usize, budget: Arc<Budget>, shape: Shape) -> Tally {
+async fn client(workload: Workload, kv: KvClient<Channel>, number: usize, budget: Arc<Budget>, params: Params) -> Tally {
     let mut tally = Tally::default();
-    let mut own = Own { kv, key: key("bench-own", number as u64), revision: None };
-    let value = value(shape.value_bytes);
-    let mut pace = Pace::new(shape.rate, number, shape.clients);
+    let mut worker = KvWorker { kv, key: key("bench-own", number as u64), revision: None };
+    let value = value(params.value_bytes);
+    let mut schedule = Schedule::new(params.rate, number, params.clients);
     while budget.take() {
-        let random = key("bench", below(shape.keys.max(1)));
-        let begun = pace.due().await;
-        match in_time(own.operation(workload, random, value.clone())).await {
-            Ok(()) => tally.success(begun.elapsed()),
+        let random = key("bench", random_below(params.keys.max(1)));
+        let start = schedule.due().await;
+        match with_timeout(worker.operation(workload, random, value.clone())).await {
+            Ok(()) => tally.success(start.elapsed()),
             Err(status) => tally.failure(status),
         }
     }
     tally
 }
 
-/// Renews a lease of its own, each time after the answer has come.
-async fn keep_alive(channel: Channel, number: usize, budget: Arc<Budget>, shape: Shape) -> Tally {
+/// One client of the keep-alive workload: renews its own lease, with one request in flight.
+async fn keep_alive(channel: Channel, number: usize, budget: Arc<Budget>, params: Params) -> Tally {
     let mut tally = Tally::default();
-    if let Err(status) = renew(channel, number, &budget, shape, &mut tally).await {
+    if let Err(status) = renew(channel, number, &budget, params, &mut tally).await {
         tally.failure(status);
     }
     tally
 }
 
-async fn renew(channel: Channel, number: usize, budget: &Budget, shape: Shape, tally: &mut Tally) -> Result<(), Status> {
+async fn renew(channel: Channel, number: usize, budget: &Budget, params: Params, tally: &mut Tally) -> Result<(), Status> {
     let mut leases = LeaseClient::new(channel);
-    let id = in_time(leases.lease_grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 })).await?.into_inner().id;
-    let (ask, asks) = tokio::sync::mpsc::channel(1);
-    let asks = futures::stream::unfold(asks, |mut asks| async move { Some((asks.recv().await?, asks)) });
-    // etcd opens its half of the stream with its first answer, so there has to be a question by then.
-    let _room = ask.send(LeaseKeepAliveRequest { id }).await;
-    let mut answers = in_time(leases.lease_keep_alive(asks)).await?.into_inner();
-    in_time(answers.message()).await?;
-    let mut pace = Pace::new(shape.rate, number, shape.clients);
+    let id = with_timeout(leases.lease_grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 })).await?.into_inner().id;
+    let (sender, requests) = tokio::sync::mpsc::channel(1);
+    let requests = futures::stream::unfold(requests, |mut requests| async move { Some((requests.recv().await?, requests)) });
+    // etcd sends the response headers with its first response, so a request must already be queued.
+    let _ = sender.send(LeaseKeepAliveRequest { id }).await;
+    let mut responses = with_timeout(leases.lease_keep_alive(requests)).await?.into_inner();
+    with_timeout(responses.message()).await?;
+    let mut schedule = Schedule::new(params.rate, number, params.clients);
     while budget.take() {
-        let begun = pace.due().await;
-        ask.send(LeaseKeepAliveRequest { id }).await.map_err(|_| Status::unavailable("the stream has ended"))?;
-        match in_time(answers.message()).await? {
-            Some(answer) if answer.ttl > 0 => tally.success(begun.elapsed()),
-            _ => return Err(Status::not_found("the lease has ended")),
+        let start = schedule.due().await;
+        sender.send(LeaseKeepAliveRequest { id }).await.map_err(|_| Status::unavailable("the keep-alive stream ended"))?;
+        match with_timeout(responses.message()).await? {
+            Some(response) if response.ttl > 0 => tally.success(start.elapsed()),
+            _ => return Err(Status::not_found("the lease expired")),
         }
     }
-    in_time(leases.lease_revoke(LeaseRevokeRequest { id })).await.map(drop)
+    with_timeout(leases.lease_revoke(LeaseRevokeRequest { id })).await.map(drop)
 }
 
-/// A client and the key that it alone writes.
-struct Own {
+/// One client, with a key that only it writes.
+struct KvWorker {
     kv: KvClient<Channel>,
     key: Bytes,
     /// The key's last known mod revision.
     revision: Option<i64>,
 }
 
-impl Own {
+impl KvWorker {
     async fn operation(&mut self, workload: Workload, key: Bytes, value: Bytes) -> Result<(), Status> {
         match workload {
             Workload::Put => {
@@ -294,16 +297,16 @@ impl Own {
             Workload::Range | Workload::RangeSerializable => {
                 self.get(key, workload == Workload::RangeSerializable).await?;
             }
-            Workload::Mixed => match below(4) {
+            Workload::Mixed => match random_below(4) {
                 0 => drop(self.kv.put(PutRequest { key, value, ..PutRequest::default() }).await?),
-                turn => self.get(key, turn == 1).await?,
+                choice => self.get(key, choice == 1).await?,
             },
-            Workload::RangeLarge | Workload::RangeLargeAnew => {
-                // Either lies before all keys.
-                let key = if workload == Workload::RangeLarge { "bench/".into() } else { self::key("bench/", below(u64::MAX)) };
+            Workload::RangeLarge | Workload::RangeLargeUncached => {
+                // Both start keys sort before all written keys.
+                let key = if workload == Workload::RangeLarge { "bench/".into() } else { self::key("bench/", random_below(u64::MAX)) };
                 let request = RangeRequest { key, range_end: "bench0".into(), limit: LARGE_KEYS, ..RangeRequest::default() };
                 if self.kv.range(request).await?.into_inner().kvs.is_empty() {
-                    return Err(Status::not_found("keys that were written before are not there"));
+                    return Err(Status::not_found("the written keys are missing"));
                 }
             }
             Workload::Mutex => self.try_lock().await?,
@@ -313,14 +316,14 @@ impl Own {
     }
 
     async fn get(&mut self, key: Bytes, serializable: bool) -> Result<(), Status> {
-        let answer = self.kv.range(RangeRequest { key, serializable, ..RangeRequest::default() }).await?.into_inner();
-        if answer.kvs.len() != 1 && !serializable {
-            return Err(Status::not_found("a key that was written before is not there"));
+        let response = self.kv.range(RangeRequest { key, serializable, ..RangeRequest::default() }).await?.into_inner();
+        if response.kvs.len() != 1 && !serializable {
+            return Err(Status::not_found("a written key is missing"));
         }
         Ok(())
     }
 
-    /// Queues up, looks who is first, and leaves. The keys sort by their times, as those of leases do.
+    /// Enqueues a key, reads the oldest key, and deletes its own. Keys sort by time, as those named after leases do.
     async fn try_lock(&mut self) -> Result<(), Status> {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
         let key = Bytes::from([format!("bench-mutex/{now}/").as_bytes(), &self.key].concat());
@@ -333,7 +336,7 @@ impl Own {
         self.kv.delete_range(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }).await.map(drop)
     }
 
-    /// Writes the own key if nobody has changed it; learns its revision when that is not known.
+    /// Compare-and-swaps the client's key. If the comparison fails, reads the key's revision for the next attempt.
     async fn update(&mut self, value: Bytes) -> Result<(), Status> {
         let unchanged = Compare {
             result: CompareResult::Equal.into(),
@@ -349,12 +352,12 @@ impl Own {
             success: vec![RequestOp { request: Some(Op::RequestPut(put)) }],
             failure: vec![RequestOp { request: Some(Op::RequestRange(get)) }],
         };
-        let answer = self.kv.txn(txn).await?.into_inner();
-        self.revision = if answer.succeeded {
-            answer.header.map(|header| header.revision)
+        let response = self.kv.txn(txn).await?.into_inner();
+        self.revision = if response.succeeded {
+            response.header.map(|header| header.revision)
         } else {
-            match answer.responses.into_iter().next().and_then(|response| response.response) {
-                Some(Answer::ResponseRange(found)) => found.kvs.first().map(|kv| kv.mod_revision),
+            match response.responses.into_iter().next().and_then(|response| response.response) {
+                Some(OpResponse::ResponseRange(found)) => found.kvs.first().map(|kv| kv.mod_revision),
                 _ => None,
             }
         };

@@ -1,4 +1,4 @@
-//! The loads against the machine's etcd: they must find a working server working.
+//! Runs the workloads against the installed etcd, where they must succeed.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
 use std::io::{Read, Write};
@@ -10,7 +10,7 @@ use tricorn_bench::compare::{CompareArgs, run};
 use tricorn_bench::kv::Load;
 use tricorn_bench::{EtcdCluster, Workload, failover};
 
-/// The machine's etcd. None, with the reason printed, where there is none.
+/// The installed etcd. Prints why the test is skipped if there is none.
 fn etcd() -> Option<&'static Path> {
     let program = Path::new("/usr/bin/etcd");
     if program.exists() {
@@ -20,7 +20,7 @@ fn etcd() -> Option<&'static Path> {
     None
 }
 
-/// The watches that are open at a member, as its metrics have it.
+/// The number of open watches in a member's metrics.
 fn watches(endpoint: &str) -> u64 {
     let (mut member, mut metrics) = (TcpStream::connect(endpoint.trim_start_matches("http://")).unwrap(), String::new());
     member.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
@@ -29,7 +29,7 @@ fn watches(endpoint: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_load_runs_and_counts_what_it_did() {
+async fn every_workload_runs_and_counts_its_operations() {
     let Some(program) = etcd() else { return };
     let dir = tempfile::tempdir().unwrap();
     let ours = EtcdCluster::start(program, &[], &dir.path().join("ours"), 1).await.unwrap();
@@ -56,7 +56,7 @@ async fn every_load_runs_and_counts_what_it_did() {
         }
     }
     assert!(found.to_text().contains("range-serializable"));
-    // Those that stayed would be served in the next round, and nobody would count their events.
+    // Leftover watches would be served in the next round without their events being counted.
     let deadline = Instant::now() + Duration::from_secs(20);
     while watches(&args.target.endpoints[0]) > 0 {
         assert!(Instant::now() < deadline, "the load has left its watches open");
@@ -82,15 +82,15 @@ async fn a_rate_is_kept_and_a_killed_leader_is_replaced() {
     };
     let found = load.run(Workload::Put, &cluster.target()).await.unwrap();
     assert!((80..=104).contains(&found.operations), "{found:?}");
-    // Large ranges have fewer clients than are asked for. Twenty at ten a second take two seconds, and took sixteen when the rate was shared with
-    // those that are not there.
-    for workload in [Workload::RangeLargeAnew, Workload::LeaseKeepAlive] {
+    // Large ranges use fewer clients than requested, and the rate must be shared among only those: twenty at ten per second take two
+    // seconds.
+    for workload in [Workload::RangeLargeUncached, Workload::LeaseKeepAlive] {
         let found = Load { clients: 64, total: Some(20), rate: Some(10), ..load.clone() }.run(workload, &cluster.target()).await.unwrap();
         assert!(found.operations == 20 && (1.5..10.0).contains(&found.seconds), "{found:?}");
     }
     for loss in [failover::Loss::Process, failover::Loss::Silence] {
         let times = tokio::time::timeout(Duration::from_secs(60), failover::first_writes(&mut cluster, loss, 1)).await.unwrap().unwrap();
-        // etcd elects nobody within less than its timeout of a second, less one heartbeat.
+        // etcd elects no leader sooner than its one-second election timeout minus a heartbeat.
         assert!(times.len() == 1 && times[0] > 500.0, "{loss:?}: {times:?}");
     }
 }

@@ -1,34 +1,34 @@
-//! The kinds of load.
+//! The workloads of `tricorn bench api`.
 
-/// A kind of load on a Kubernetes API server.
+/// A workload for a Kubernetes API server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum ApiLoad {
     /// Create every ConfigMap
     Create,
-    /// Read every one
+    /// Get every ConfigMap
     Get,
-    /// List all of them in one answer
+    /// List all ConfigMaps in one response
     List,
-    /// List all of them, 500 at a time
+    /// List all ConfigMaps in pages of 500
     ListPaged,
-    /// List the tenth of them that has a label
+    /// List a tenth of the ConfigMaps by label selector
     ListSelected,
-    /// Replace every one, with the resourceVersion that it was last seen with
+    /// Replace every ConfigMap, with its last seen resourceVersion
     Update,
-    /// Merge a field into every one
+    /// Merge-patch one field of every ConfigMap
     Patch,
-    /// Three reads of random ones for each patch of a random one
+    /// Get and patch random ConfigMaps, three gets to one patch
     Mixed,
-    /// Deliver every write of the namespace to many watches
+    /// Deliver every write in the namespace to many watches
     Watch,
-    /// Delete every one
+    /// Delete every ConfigMap
     Delete,
-    /// Make a pod that never runs, write its status three times, delete it; not among the default loads
+    /// Create a pod that never runs, patch its status three times, and delete it (not run by default)
     Pods,
 }
 
 impl ApiLoad {
-    /// Those on ConfigMaps, in the order in which they make sense.
+    /// The ConfigMap workloads, in the order in which they run.
     pub const ON_CONFIG_MAPS: [Self; 10] = [
         Self::Create,
         Self::Get,
@@ -59,8 +59,8 @@ impl ApiLoad {
         }
     }
 
-    /// Whether one operation answers many objects.
-    pub(super) fn lists(self) -> bool {
+    /// Whether an operation is a list.
+    pub(super) fn is_list(self) -> bool {
         matches!(self, Self::List | Self::ListPaged | Self::ListSelected)
     }
 }

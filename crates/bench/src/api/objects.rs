@@ -1,4 +1,4 @@
-//! The ConfigMaps of one run and what is done to them.
+//! The ConfigMaps of one run, and the operations on them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,21 +19,21 @@ use serde_json::json;
 use super::pods::Pods;
 use super::{ApiArgs, ApiLoad};
 
-/// Objects a page.
-const PAGE: u32 = 500;
-/// One of so many objects has the label that is selected.
+/// The page size of paged lists.
+const PAGE_SIZE: u32 = 500;
+/// The label selector matches one in this many objects.
 const PARTS: u64 = 10;
-/// All objects of a run have it; its value is the run's name.
-pub(super) const RUN: &str = "tricorn-bench-run";
-const PART: &str = "tricorn-bench-part";
+/// The label that holds the run's name, on all of its objects.
+pub(super) const RUN_LABEL: &str = "tricorn-bench-run";
+const PART_LABEL: &str = "tricorn-bench-part";
 
-/// The numbers of a load's operations, each given out once.
-pub(super) struct Numbers {
+/// Hands out each operation number once, across all clients.
+pub(super) struct OperationCounter {
     next: AtomicU64,
     end: u64,
 }
 
-impl Numbers {
+impl OperationCounter {
     pub fn up_to(end: u64) -> Self {
         Self { next: AtomicU64::new(0), end }
     }
@@ -43,24 +43,24 @@ impl Numbers {
     }
 }
 
-/// A list of which nobody reads the items: what reading costs would be the client's, not the server's.
+/// A list whose items are counted but not parsed, because parsing would measure the client.
 #[derive(Deserialize)]
 struct Page {
     metadata: ListMeta,
     items: Vec<IgnoredAny>,
 }
 
-/// The objects as one client sees them.
+/// One client's handle on the run's ConfigMaps.
 #[derive(Clone)]
 pub(super) struct Objects {
     client: Client,
     api: Api<ConfigMap>,
     namespace: String,
-    /// Begins the name of each.
+    /// The run's name, which prefixes every object name.
     run: Arc<str>,
     count: u64,
     value_bytes: usize,
-    /// Each as it was last seen.
+    /// The last seen version of each object, for updates.
     known: Arc<[ConfigMap]>,
 }
 
@@ -77,40 +77,40 @@ impl Objects {
         }
     }
 
-    /// The same, once they have been looked at.
-    pub fn knowing(&self, known: Arc<[ConfigMap]>) -> Self {
+    /// Returns a handle that updates from the `known` objects.
+    pub fn with_known(&self, known: Arc<[ConfigMap]>) -> Self {
         Self { known, ..self.clone() }
     }
 
-    /// All objects of the run, as they are now.
-    pub async fn look(&self) -> Result<Arc<[ConfigMap]>> {
-        let all = ListParams::default().labels(&format!("{RUN}={}", self.run));
-        Ok(self.api.list(&all).await.context("look at the objects")?.items.into())
+    /// Lists all objects of the run.
+    pub async fn fetch_all(&self) -> Result<Arc<[ConfigMap]>> {
+        let all = ListParams::default().labels(&format!("{RUN_LABEL}={}", self.run));
+        Ok(self.api.list(&all).await.context("list the ConfigMaps")?.items.into())
     }
 
-    /// One operation of a load, with the number that it has in it.
+    /// Runs operation `number` of a workload.
     pub async fn operation(&self, load: ApiLoad, number: u64) -> Result<()> {
         let name = self.name(number);
         match load {
             ApiLoad::Create => drop(self.api.create(&PostParams::default(), &self.object(number)).await?),
             ApiLoad::Get => drop(self.api.get(&name).await?),
             ApiLoad::List => self.list(ListParams::default(), self.count).await?,
-            ApiLoad::ListPaged => self.list(ListParams::default().limit(PAGE), self.count).await?,
+            ApiLoad::ListPaged => self.list(ListParams::default().limit(PAGE_SIZE), self.count).await?,
             ApiLoad::ListSelected => {
-                let selector = format!("{RUN}={},{PART}=0", self.run);
+                let selector = format!("{RUN_LABEL}={},{PART_LABEL}=0", self.run);
                 self.list(ListParams::default().labels(&selector), self.count.div_ceil(PARTS)).await?;
             }
             ApiLoad::Update => self.update(number).await?,
             ApiLoad::Patch | ApiLoad::Watch => self.patch(number, "true").await?,
             ApiLoad::Mixed => {
-                let (turn, number) = (rand::rng().random_range(0..4), rand::rng().random_range(0..self.count.max(1)));
-                match turn {
+                let (choice, number) = (rand::rng().random_range(0..4), rand::rng().random_range(0..self.count.max(1)));
+                match choice {
                     0 => self.patch(number, "again").await?,
                     _ => drop(self.api.get(&self.name(number)).await?),
                 }
             }
             ApiLoad::Delete => drop(self.api.delete(&name, &DeleteParams::default()).await?),
-            ApiLoad::Pods => self.pods().life(&name).await?,
+            ApiLoad::Pods => self.pods().run_lifecycle(&name).await?,
         }
         Ok(())
     }
@@ -125,13 +125,13 @@ impl Objects {
     }
 
     fn object(&self, number: u64) -> ConfigMap {
-        let labels = [(RUN.to_owned(), self.run.to_string()), (PART.to_owned(), (number % PARTS).to_string())];
+        let labels = [(RUN_LABEL.to_owned(), self.run.to_string()), (PART_LABEL.to_owned(), (number % PARTS).to_string())];
         let metadata = ObjectMeta { name: Some(self.name(number)), labels: Some(labels.into()), ..ObjectMeta::default() };
         let data = [("data".to_owned(), "x".repeat(self.value_bytes))];
         ConfigMap { metadata, data: Some(data.into()), ..ConfigMap::default() }
     }
 
-    /// Merges one field into an object. Watches tell when that was, if it says so in microseconds.
+    /// Merge-patches the `touched` field. The watch workload puts a timestamp there.
     pub async fn patch(&self, number: u64, touched: &str) -> Result<()> {
         let patch = Patch::Merge(json!({ "data": { "touched": touched } }));
         self.api.patch(&self.name(number), &PatchParams::default(), &patch).await?;
@@ -139,17 +139,16 @@ impl Objects {
     }
 
     async fn update(&self, number: u64) -> Result<()> {
-        let known =
-            usize::try_from(number).ok().and_then(|number| self.known.get(number)).context("an object that was made is not there")?;
+        let known = usize::try_from(number).ok().and_then(|number| self.known.get(number)).context("a created ConfigMap is missing")?;
         let mut object = known.clone();
         object.data.get_or_insert_default().insert("updated".to_owned(), "true".to_owned());
-        let name = object.metadata.name.clone().context("an object without a name")?;
+        let name = object.metadata.name.clone().context("a ConfigMap has no name")?;
         self.api.replace(&name, &PostParams::default(), &object).await?;
         Ok(())
     }
 
-    /// Lists to the end, page by page where there is a limit; `least` must be in it.
-    async fn list(&self, mut params: ListParams, least: u64) -> Result<()> {
+    /// Lists all pages, and fails if there are fewer than `expected` objects.
+    async fn list(&self, mut params: ListParams, expected: u64) -> Result<()> {
         let request = self.request();
         let mut found = 0;
         loop {
@@ -157,23 +156,23 @@ impl Objects {
             found += page.items.len() as u64;
             match page.metadata.continue_.filter(|token| !token.is_empty()) {
                 Some(token) => params.continue_token = Some(token),
-                None if found < least => bail!("a list holds {found} of {least} objects"),
+                None if found < expected => bail!("a list returned only {found} of {expected} objects"),
                 None => return Ok(()),
             }
         }
     }
 
-    /// When that was written which a new watch of the namespace tells of, counted as its writer counts.
+    /// Watches the namespace from `version` and returns each event's write timestamp.
     pub async fn watch(&self, version: &str) -> Result<impl Stream<Item = Result<Duration>> + Send + use<>> {
         let params = WatchParams { bookmarks: false, ..WatchParams::default() };
         let request = self.request().watch(&params, version)?;
-        Ok(super::events::moments(self.client.request_stream(request).await.context("open a watch")?))
+        Ok(super::events::timestamps(self.client.request_stream(request).await.context("open a watch")?))
     }
 
-    /// The version that the namespace's objects have now.
+    /// The current resourceVersion of the namespace's ConfigMaps.
     pub async fn version(&self) -> Result<String> {
         let page: Page = self.client.request(self.request().list(&ListParams::default().limit(1))?).await?;
-        page.metadata.resource_version.context("a list without a resourceVersion")
+        page.metadata.resource_version.context("a list has no resourceVersion")
     }
 
     fn request(&self) -> Request {

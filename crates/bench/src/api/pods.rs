@@ -1,4 +1,5 @@
-//! The pod load: what a cluster writes most. A pod has some hundred fields where a ConfigMap has twenty, and authorizers and controllers look at each.
+//! The pods workload. Pods are what a cluster writes most; a pod has hundreds of fields where a ConfigMap has twenty, and authorizers and
+//! controllers inspect every pod.
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
@@ -7,13 +8,13 @@ use kube::core::Request;
 use kube::{Api, Client, Resource};
 use serde_json::{Value, json};
 
-/// Requests in the life of one pod.
-pub(super) const REQUESTS: u64 = 2 + STATUSES;
-const STATUSES: u64 = 3;
+/// The number of requests in one pod's lifecycle.
+pub(super) const REQUESTS: u64 = 2 + STATUS_PATCHES;
+const STATUS_PATCHES: u64 = 3;
 const CONTAINERS: [(&str, u16); 2] = [("web", 8080), ("proxy", 8081)];
 const IMAGE: &str = "example.com/never-run:1";
 
-/// The pods of one run. Their service account and their node, which is not there, have the name of the run: so none is ever started.
+/// The pods of one run. Their service account and their node are named after the run. That node does not exist, so no pod ever starts.
 pub(super) struct Pods<'a> {
     pub client: &'a Client,
     pub namespace: &'a str,
@@ -21,32 +22,32 @@ pub(super) struct Pods<'a> {
 }
 
 impl Pods<'_> {
-    /// Makes what they need.
-    pub async fn begin(&self) -> Result<()> {
+    /// Creates the service account.
+    pub async fn set_up(&self) -> Result<()> {
         let metadata = ObjectMeta { name: Some(self.run.to_owned()), ..ObjectMeta::default() };
         let account = ServiceAccount { metadata, ..ServiceAccount::default() };
-        self.accounts().create(&PostParams::default(), &account).await.map(drop).context("make the pods' service account")
+        self.accounts().create(&PostParams::default(), &account).await.map(drop).context("create the pods' service account")
     }
 
-    /// Takes that away again.
-    pub async fn end(&self) -> Result<()> {
+    /// Deletes the service account.
+    pub async fn tear_down(&self) -> Result<()> {
         self.accounts().delete(self.run, &DeleteParams::default()).await.map(drop).context("delete the pods' service account")
     }
 
-    /// One pod is made, has its status written as by a kubelet, and is deleted.
-    pub async fn life(&self, name: &str) -> Result<()> {
+    /// Creates a pod, patches its status as a kubelet would, and deletes it.
+    pub async fn run_lifecycle(&self, name: &str) -> Result<()> {
         let pods = Request::new(Pod::url_path(&(), Some(self.namespace)));
         self.client.request_text(pods.create(&PostParams::default(), serde_json::to_vec(&self.pod(name))?)?).await?;
-        let lived = async {
+        let patched = async {
             let kubelet = PatchParams { field_manager: Some("kubelet".to_owned()), ..PatchParams::default() };
-            for restarts in 0..STATUSES {
+            for restarts in 0..STATUS_PATCHES {
                 self.client.request_text(pods.patch_subresource("status", name, &kubelet, &Patch::Strategic(status(restarts)))?).await?;
             }
             Ok(())
         };
-        let lived = lived.await;
+        let patched = patched.await;
         self.client.request_text(pods.delete(name, &DeleteParams::default().grace_period(0))?).await?;
-        lived
+        patched
     }
 
     fn accounts(&self) -> Api<ServiceAccount> {
@@ -60,7 +61,7 @@ impl Pods<'_> {
                 "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}, "limits": {"memory": "256Mi"}},
                 "readinessProbe": {"httpGet": {"path": "/", "port": port}}, "volumeMounts": [{"name": "settings", "mountPath": "/settings"}]})
         });
-        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {super::objects::RUN: self.run}},
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {super::objects::RUN_LABEL: self.run}},
             "spec": {"nodeName": self.run, "serviceAccountName": self.run, "containers": containers,
                 "volumes": [{"name": "settings", "configMap": {"name": self.run}}]}})
     }

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use hickory_proto::op::{Header, Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use hickory_proto::serialize::binary::BinDecodable;
@@ -12,11 +12,11 @@ use hickory_proto::serialize::binary::BinDecodable;
 use crate::measure::Tally;
 
 /// Queries in flight.
-const WINDOW: usize = 64;
+const MAX_IN_FLIGHT: usize = 64;
 /// After this silence, all queries in flight count as lost.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A query for an A record, and the address that it must give; none for NXDOMAIN.
+/// A query for an A record and its expected address, or `None` for NXDOMAIN.
 pub(super) struct Question {
     packet: Vec<u8>,
     address: Option<IpAddr>,
@@ -36,12 +36,15 @@ impl Question {
         ensure!(code == expected, "the reply is \"{code}\" instead of \"{expected}\"");
         // The data of the only record ends the packet.
         let found = reply.last_chunk::<4>().map(|octets| IpAddr::from(*octets));
-        ensure!(self.address.is_none() || found == self.address, "the reply has the address {found:?} instead of {:?}", self.address);
+        if let Some(expected) = self.address {
+            let found = found.context("the reply is too short to hold an address")?;
+            ensure!(found == expected, "the reply has the address {found} instead of {expected}");
+        }
         Ok(())
     }
 }
 
-/// Asks once.
+/// Sends one query and checks the reply.
 pub(super) async fn ask(server: SocketAddr, question: &Question) -> Result<()> {
     let (socket, mut reply) = (tokio::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?, [0; 512]);
     socket.send_to(&question.packet, server).await?;
@@ -49,7 +52,7 @@ pub(super) async fn ask(server: SocketAddr, question: &Question) -> Result<()> {
     question.check(&reply[..length])
 }
 
-/// Asks the questions in turn, again and again, for `duration`. It blocks.
+/// Sends the queries round-robin for `duration`. Blocks the thread.
 pub(super) fn run(server: SocketAddr, questions: &[Question], duration: Duration) -> io::Result<Tally> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     socket.connect(server)?;
@@ -61,7 +64,7 @@ pub(super) fn run(server: SocketAddr, questions: &[Question], duration: Duration
     let end = now + duration;
     while now < end || in_flight > 0 {
         while now < end
-            && in_flight < WINDOW
+            && in_flight < MAX_IN_FLIGHT
             && let Some(question) = questions.next()
         {
             id = id.wrapping_add(1);

@@ -1,5 +1,5 @@
-//! `tricorn bench api`: what a Kubernetes API server does in a second, and what each request costs: writes and reads of single
-//! objects, lists in three ways, and events on their way to many watches.
+//! `tricorn bench api`: throughput, latency and cost of a Kubernetes API server, for single-object reads and writes, three kinds of list,
+//! and watch fan-out.
 
 mod events;
 mod load;
@@ -18,7 +18,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 
 pub use self::load::ApiLoad;
-use self::objects::{Numbers, Objects};
+use self::objects::{Objects, OperationCounter};
 use crate::Steps;
 use crate::measure::{Measurement, Run, Tally};
 use crate::report;
@@ -29,58 +29,60 @@ pub struct ApiArgs {
     /// Kubeconfig of the cluster
     #[arg(long, env = "KUBECONFIG")]
     pub kubeconfig: PathBuf,
-    /// URL of the API server, in the place of the kubeconfig's
+    /// URL of the API server, overriding the kubeconfig's
     #[arg(long)]
     pub server: Option<String>,
-    /// Namespace that the objects are made in
+    /// Namespace to create the objects in
     #[arg(long, default_value = "default")]
     pub namespace: String,
-    /// Loads to run, one after the other, in the order in which they are named here
+    /// Workloads to run; they run in the order of the possible values
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = ApiLoad::ON_CONFIG_MAPS)]
     pub workloads: Vec<ApiLoad>,
-    /// Clients that each wait for their answer before they ask again
+    /// Concurrent clients, each with one request in flight
     #[arg(long, default_value_t = 32)]
     pub clients: usize,
-    /// ConfigMaps to make, and operations of each load on single ones; they are deleted in the end. Pods are a fifth as many
+    /// Number of ConfigMaps, and of operations in each single-object workload; all are deleted at the end. The pods workload creates a
+    /// fifth as many pods
     #[arg(long, default_value_t = 2_000)]
     pub total: u64,
-    /// Bytes of data in each
+    /// Bytes of data in each ConfigMap
     #[arg(long, default_value_t = 256)]
     pub value_size: usize,
-    /// Operations of each load that lists
+    /// Number of operations in each list workload
     #[arg(long, default_value_t = 40)]
     pub lists: u64,
-    /// Watches that every write of the watch load is delivered to
+    /// Number of watches in the watch workload
     #[arg(long, default_value_t = 200)]
     pub watchers: usize,
-    /// Writes of the watch load
+    /// Number of writes in the watch workload
     #[arg(long, default_value_t = 500)]
     pub watched_writes: u64,
-    /// Process ids of the servers, to report their processor time and memory
+    /// Process IDs of the servers, to report their CPU time and memory
     #[arg(long, value_delimiter = ',')]
     pub pids: Vec<u32>,
 }
 
-/// What the loads came to.
+/// The results of all workloads.
 #[derive(Clone, Debug, Serialize)]
 pub struct ApiReport {
-    /// One entry a load.
+    /// One entry for each workload.
     pub measurements: Vec<Measurement>,
 }
 
 impl ApiReport {
-    /// As a table for people.
+    /// Formats the results as a table.
     pub fn to_text(&self) -> String {
         report::table(&self.measurements)
     }
 }
 
-/// A request that takes longer has failed.
-const REQUEST: Duration = Duration::from_secs(30);
-/// Lists at once: as when some controllers begin at the same time.
-const LISTS_AT_ONCE: usize = 4;
+/// A request that takes longer counts as failed.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Concurrent lists, as when several controllers start together.
+const CONCURRENT_LISTS: usize = 4;
 
-/// Runs the chosen loads on `total` ConfigMaps, which are made first and deleted last, measured or not; then that on pods.
+/// Runs the chosen workloads. The ConfigMaps are created first and deleted last, even if those workloads are not measured. The pods
+/// workload runs after that.
 pub async fn run(args: &ApiArgs, progress: Steps<'_>) -> Result<ApiReport> {
     let clients = connect(args).await?;
     let mut measurements = Vec::new();
@@ -92,7 +94,7 @@ pub async fn run(args: &ApiArgs, progress: Steps<'_>) -> Result<ApiReport> {
         }
         progress(load.name());
         let measured = measure(load, &clients, args).await?;
-        // All other loads need what is made first.
+        // The other workloads cannot run without the ConfigMaps.
         if let Some(error) = measured.first_error.as_ref().filter(|_| !chosen || load == ApiLoad::Create) {
             bail!("{}: {error}", load.name());
         }
@@ -102,33 +104,33 @@ pub async fn run(args: &ApiArgs, progress: Steps<'_>) -> Result<ApiReport> {
     }
     if let Some(pods) = clients.first().map(Objects::pods).filter(|_| args.workloads.contains(&ApiLoad::Pods)) {
         progress(ApiLoad::Pods.name());
-        pods.begin().await?;
+        pods.set_up().await?;
         let measured = measure(ApiLoad::Pods, &clients, args).await;
-        pods.end().await?;
+        pods.tear_down().await?;
         measurements.push(measured?);
     }
     Ok(ApiReport { measurements })
 }
 
-/// How the user of a kubeconfig reaches its server.
+/// Loads the client configuration from a kubeconfig.
 pub(crate) async fn config(path: &Path) -> Result<Config> {
     let kubeconfig = Kubeconfig::read_from(path).with_context(|| format!("read {}", path.display()))?;
-    let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.context("kubeconfig")?;
-    // What the servers refuse is to be counted, not tried again.
+    let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.context("load the kubeconfig")?;
+    // Count rejected requests instead of retrying them.
     config.default_retry = false;
     Ok(config)
 }
 
-/// The same objects, as some clients see them.
+/// Returns one handle on the run's ConfigMaps for each connection.
 async fn connect(args: &ApiArgs) -> Result<Vec<Objects>> {
     let mut config = config(&args.kubeconfig).await?;
     if let Some(server) = &args.server {
         config.cluster_url = server.parse().with_context(|| format!("--server {server}"))?;
     }
     let run = format!("bench-{:08x}", rand::random::<u32>());
-    // One connection a few clients, as separate programs would have.
+    // Four clients share a connection, to resemble separate programs.
     let connections = args.clients.div_ceil(4).max(1);
-    let client = || Client::try_from(config.clone()).context("make a client");
+    let client = || Client::try_from(config.clone()).context("create a client");
     (0..connections).map(|_| Ok(Objects::new(client()?, &run, args))).collect()
 }
 
@@ -136,38 +138,38 @@ async fn measure(load: ApiLoad, clients: &[Objects], args: &ApiArgs) -> Result<M
     if load == ApiLoad::Watch {
         return watch::run(clients, args).await;
     }
-    // An update needs what it replaces. Looking at it is not part of the load.
+    // Updates need the current objects. Fetching them is not measured.
     let known = match clients.first() {
-        Some(client) if load == ApiLoad::Update => client.look().await?,
+        Some(client) if load == ApiLoad::Update => client.fetch_all().await?,
         _ => Arc::default(),
     };
-    let (operations, at_once) = match load {
+    let (operations, concurrency) = match load {
         ApiLoad::Pods => (args.total.div_ceil(pods::REQUESTS), args.clients),
-        _ if load.lists() => (args.lists, LISTS_AT_ONCE.min(args.clients)),
+        _ if load.is_list() => (args.lists, CONCURRENT_LISTS.min(args.clients)),
         _ => (args.total, args.clients),
     };
-    let numbers = Arc::new(Numbers::up_to(operations));
+    let numbers = Arc::new(OperationCounter::up_to(operations));
     let run = Run::begin(&args.pids);
-    let mut busy = JoinSet::new();
-    for objects in clients.iter().cycle().take(at_once.max(1)) {
-        busy.spawn(work(load, objects.knowing(known.clone()), numbers.clone()));
+    let mut tasks = JoinSet::new();
+    for objects in clients.iter().cycle().take(concurrency.max(1)) {
+        tasks.spawn(run_client(load, objects.with_known(known.clone()), numbers.clone()));
     }
     let mut tally = Tally::default();
-    while let Some(done) = busy.join_next().await {
-        tally.merge(done.context("a client of the load ended early")?);
+    while let Some(done) = tasks.join_next().await {
+        tally.merge(done.context("a client task failed")?);
     }
     Ok(run.end(load.name(), tally).await)
 }
 
-/// One client's part of a load.
-async fn work(load: ApiLoad, objects: Objects, numbers: Arc<Numbers>) -> Tally {
+/// One client's share of a workload.
+async fn run_client(load: ApiLoad, objects: Objects, numbers: Arc<OperationCounter>) -> Tally {
     let mut tally = Tally::default();
     while let Some(number) = numbers.next() {
-        let begun = Instant::now();
-        match tokio::time::timeout(REQUEST, objects.operation(load, number)).await {
-            Ok(Ok(())) => tally.success(begun.elapsed()),
+        let start = Instant::now();
+        match tokio::time::timeout(REQUEST_TIMEOUT, objects.operation(load, number)).await {
+            Ok(Ok(())) => tally.success(start.elapsed()),
             Ok(Err(error)) => tally.failure(format!("{error:#}")),
-            Err(_) => tally.failure("no answer within 30 s"),
+            Err(_) => tally.failure("timed out after 30 s"),
         }
     }
     tally
