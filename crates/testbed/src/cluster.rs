@@ -1,4 +1,11 @@
-//! A whole cluster: servers, workers, their network and the API's door on this machine.
+//! A whole cluster: servers, workers, their network, and a local port for the API.
+
+mod access;
+mod forwarder;
+mod images;
+mod launch;
+mod preflight;
+mod status;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -8,28 +15,29 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use nix::fcntl::Flock;
 
-use crate::access::ApiAccess;
-use crate::clean::clean;
-use crate::control;
-use crate::dial::Dialer;
 use crate::error::{Error, Result};
-use crate::forward::Forwarder;
-use crate::host;
+use crate::hosts::clean::clean;
+use crate::hosts::control;
+use crate::hosts::host;
 use crate::hosts::{Ground, Hosts};
-use crate::images::build_images;
-use crate::launch::{self, API_PORT};
 use crate::network::Network;
-use crate::preflight::{is_root, preflight};
+use crate::network::dialer::Dialer;
 use crate::progress::Progress;
 use crate::state::{ClusterState, HostRecord, Mode, StateFile};
+pub use access::ApiAccess;
+pub use forwarder::Forwarder;
+pub use images::{build_images, busybox_path};
+use launch::API_PORT;
+pub use preflight::{is_root, preflight};
+pub use status::{HostStatus, Status, status};
 
-const POLL: Duration = Duration::from_millis(50);
-const ASK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a cluster is made of.
+/// The configuration of a local cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
-    /// Where everything is kept, one folder a host.
+    /// The data directory, with one subdirectory for each host.
     pub data_dir: PathBuf,
     /// The `tricorn` binary that hosts run.
     pub binary: PathBuf,
@@ -37,32 +45,32 @@ pub struct ClusterConfig {
     pub servers: u8,
     /// How many workers: 0 to 9.
     pub workers: u8,
-    /// What hosts are.
+    /// Whether hosts are namespaces or processes on loopback.
     pub mode: Mode,
-    /// The hosts' network, A.B.C.0 with 24 bits.
+    /// The hosts' /24 network.
     pub subnet: Ipv4Addr,
-    /// The API's port on 127.0.0.1 of this machine; 0 takes any free one.
+    /// The API's port on 127.0.0.1. 0 picks a free one.
     pub api_port: u16,
-    /// Further flags of `tricorn server`.
+    /// Extra flags for `tricorn server`.
     pub server_args: Vec<String>,
-    /// Further flags of `tricorn agent`.
+    /// Extra flags for `tricorn agent`.
     pub agent_args: Vec<String>,
-    /// The text of the workers' `registries.yaml`. With none, the file in the data directory is left as its user wrote it.
+    /// The contents of the workers' `registries.yaml`. `None` keeps the file in the data directory as it is.
     pub registries: Option<String>,
-    /// Variables for all of them.
+    /// Environment variables for all hosts.
     pub env: Vec<(String, String)>,
-    /// Variables for single hosts, by their names.
+    /// Environment variables for single hosts, by host name.
     pub host_env: BTreeMap<String, Vec<(String, String)>>,
-    /// Whether each host has a [disk of its own](HostRecord::disk) for its folder.
+    /// Whether each host's directory is on a [disk of its own](HostRecord::disk).
     pub own_disks: bool,
-    /// Whether a server or agent that ends on its own is started again.
+    /// Whether to restart a server or agent that exits by itself.
     pub restart: bool,
-    /// How long each step of starting may take.
+    /// The timeout of each startup step.
     pub deadline: Duration,
 }
 
 impl ClusterConfig {
-    /// Three servers and two workers in `data_dir`; as root in namespaces, else three servers on loopback.
+    /// Three servers and two workers in namespaces when run as root; otherwise three servers on loopback.
     pub fn new(data_dir: impl Into<PathBuf>, binary: impl Into<PathBuf>) -> Self {
         let root = is_root();
         Self {
@@ -85,7 +93,7 @@ impl ClusterConfig {
     }
 }
 
-/// What is waited for.
+/// A host state to wait for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Serving,
@@ -94,13 +102,13 @@ enum Condition {
 }
 
 impl Condition {
-    /// Whether it cannot come true once the host's main process has ended.
+    /// Whether the condition needs the host's main process to be running.
     fn needs_host(self) -> bool {
         self != Self::NodeNotReady
     }
 }
 
-/// A cluster that this process holds: it ends when this is dropped, or in good order with [`Cluster::down`].
+/// A cluster that this process supervises. Dropping it kills the hosts; [`Cluster::down`] stops them gracefully.
 #[derive(Debug)]
 pub struct Cluster {
     config: ClusterConfig,
@@ -109,16 +117,15 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster and waits until every server is ready and every worker is Ready. If it fails, nothing of it is
-    /// left but its data and logs.
+    /// Starts a cluster and waits until every server and worker is ready. On failure only its data and logs remain.
     pub fn start(config: ClusterConfig, progress: &dyn Progress) -> BoxFuture<'_, Result<Self>> {
-        Box::pin(Self::begin(config, progress))
+        Box::pin(Self::start_inner(config, progress))
     }
 
-    async fn begin(config: ClusterConfig, progress: &dyn Progress) -> Result<Self> {
+    async fn start_inner(config: ClusterConfig, progress: &dyn Progress) -> Result<Self> {
         let (file, lock) = open(&config)?;
         preflight(&config)?;
-        progress.step("Clearing away what an earlier run left");
+        progress.step("Cleaning up after any earlier run");
         clean(&file).await?;
         let mut cluster = match Self::prepare(config, &file, lock, progress).await {
             Ok(cluster) => cluster,
@@ -130,8 +137,8 @@ impl Cluster {
         match cluster.bring_up(progress).await {
             Ok(()) => Ok(cluster),
             Err(error) => {
-                if let Err(second) = cluster.down().await {
-                    tracing::warn!(error = %second, "clean up after a failed start");
+                if let Err(cleanup_error) = cluster.down().await {
+                    tracing::warn!(error = %cleanup_error, "failed to clean up after a failed start");
                 }
                 Err(error)
             }
@@ -149,12 +156,12 @@ impl Cluster {
             let images = launch::images_dir(dir);
             tokio::task::spawn_blocking(move || build_images(&images)).await.map_err(|e| Error::io("build images", e.into()))??;
         }
-        progress.step("Laying the network");
+        progress.step("Creating the network");
         let servers = hosts.iter().take(config.servers.into()).map(|h| h.address).collect();
-        let ground = Ground { mode: config.mode, subnet: config.subnet, restart: config.restart };
+        let hosts_config = Ground { mode: config.mode, subnet: config.subnet, restart: config.restart };
         let mut forwarder = None;
-        let hosts = Hosts::lay_locked(file, lock, &ground, hosts, async |dialer| {
-            let api = match ground.mode {
+        let hosts = Hosts::create_locked(file, lock, &hosts_config, hosts, async |dialer| {
+            let api = match hosts_config.mode {
                 Mode::Namespaces => forwarder.insert(Forwarder::start(config.api_port, servers, dialer).await?).address(),
                 Mode::Loopback => SocketAddr::from((Ipv4Addr::LOCALHOST, API_PORT)),
             };
@@ -167,10 +174,10 @@ impl Cluster {
     async fn bring_up(&mut self, progress: &dyn Progress) -> Result<()> {
         let state = self.file().read()?;
         let servers: Vec<HostRecord> = state.servers().cloned().collect();
-        // An earlier run's members need each other for a quorum, so they start together; new ones join one by one.
+        // Existing members need each other for a quorum, so they start together. New ones join one at a time.
         let known: Vec<_> = servers.iter().filter(|s| launch::known_server(self.dir(), &s.name)).collect();
         if !known.is_empty() {
-            progress.step("Starting the servers again");
+            progress.step("Restarting the servers");
             for server in &known {
                 control::start(self.file(), &server.name).await?;
             }
@@ -193,7 +200,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// What it was started with. Starting that again after [`Cluster::down`] brings the cluster back with its data.
+    /// The configuration. Passing it to [`Cluster::start`] after [`Cluster::down`] restarts the cluster with its data.
     pub fn config(&self) -> &ClusterConfig {
         &self.config
     }
@@ -208,7 +215,7 @@ impl Cluster {
         self.file().dir()
     }
 
-    /// The state file, for the functions of this crate that work on a cluster from outside ([`control::kill`] and others).
+    /// The state file, which [`control::kill`] and the other fault functions take.
     pub fn file(&self) -> &StateFile {
         self.hosts.file()
     }
@@ -218,17 +225,17 @@ impl Cluster {
         self.dir().join("kubeconfig")
     }
 
-    /// Where the API is on this machine.
+    /// The local address of the API.
     pub fn api(&self) -> SocketAddr {
         self.forwarder.as_ref().map_or(SocketAddr::from((Ipv4Addr::LOCALHOST, API_PORT)), Forwarder::address)
     }
 
-    /// Opens connections from the hub of the cluster's network, as another host would.
+    /// Opens connections from inside the cluster's network.
     pub fn dialer(&self) -> &Dialer {
         self.hosts.dialer()
     }
 
-    /// The administrator's way to each server.
+    /// An administrator's client for the individual servers.
     pub fn access(&self) -> Result<ApiAccess> {
         let state = self.file().read()?;
         let path = state.servers().map(|s| launch::server_kubeconfig(self.dir(), &s.name)).find(|p| p.is_file());
@@ -236,28 +243,28 @@ impl Cluster {
         ApiAccess::new(&path, self.dialer().clone())
     }
 
-    /// Waits until a server answers /readyz; fails at once when its process has ended.
+    /// Waits until a server's `/readyz` succeeds. Fails at once if its process has exited.
     pub async fn server_ready(&self, name: &str) -> Result<()> {
         self.wait(name, Condition::Serving).await
     }
 
-    /// Waits until the API shows node `name` with Ready True, or, for `ready` false, anything else.
+    /// Waits until the Ready condition of node `name` is True, or with `ready` false, until it is not.
     pub async fn node_ready(&self, name: &str, ready: bool) -> Result<()> {
         self.wait(name, if ready { Condition::NodeReady } else { Condition::NodeNotReady }).await
     }
 
-    /// Waits until `condition` holds for host `name`, the deadline comes, or the host's main process ends on its own.
+    /// Waits until `condition` holds for host `name`. Fails on timeout, or if the host's main process exits.
     async fn wait(&self, name: &str, condition: Condition) -> Result<()> {
-        let begin = Instant::now();
+        let started = Instant::now();
         loop {
             let state = self.file().read()?;
             let host = state.host(name)?;
             if let (true, Some(status)) = (condition.needs_host(), &host.last_exit) {
-                return Err(host::ended(name, status, &launch::log_file(self.dir(), host)));
+                return Err(host::exited_error(name, status, &host::log_file(self.dir(), host)));
             }
-            self.show(host)?;
-            let Err(problem) = self.holds(condition, &state, host).await else { return self.show(host) };
-            if begin.elapsed() > self.config.deadline {
+            self.export_files(host)?;
+            let Err(problem) = self.check(condition, &state, host).await else { return self.export_files(host) };
+            if started.elapsed() > self.config.deadline {
                 let what = match condition {
                     Condition::Serving => format!("{name} to be ready"),
                     Condition::NodeReady => format!("node {name} to be Ready"),
@@ -266,36 +273,36 @@ impl Cluster {
                 let hint_text = format!("{problem}; see {}/logs", self.dir().display());
                 return Err(Error::Timeout { what, after: self.config.deadline, hint_text });
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Copies what others read of a server's files from its own disk, which only its host has mounted, to where they look.
-    fn show(&self, host: &HostRecord) -> Result<()> {
+    /// Copies a server's tokens and credentials from its own disk, which only its host has mounted, to the same paths on the machine.
+    fn export_files(&self, host: &HostRecord) -> Result<()> {
         let (Some(disk), Some(init)) = (&host.disk, host.init) else { return Ok(()) };
-        for name in launch::SHOWN {
-            let Ok(bytes) = std::fs::read(disk.seen_by(init.pid).join(name)) else { continue };
+        for name in launch::EXPORTED_FILES {
+            let Ok(bytes) = std::fs::read(disk.path_in(init.pid).join(name)) else { continue };
             write_private(&self.dir().join(&host.name).join(name), &bytes)?;
         }
         Ok(())
     }
 
-    /// Whether `condition` holds; if not, what there is instead.
-    async fn holds(&self, condition: Condition, state: &ClusterState, host: &HostRecord) -> std::result::Result<(), String> {
+    /// Checks `condition`. The error describes the actual state.
+    async fn check(&self, condition: Condition, state: &ClusterState, host: &HostRecord) -> std::result::Result<(), String> {
         let access = self.access().map_err(|e| e.to_string())?;
         if condition == Condition::Serving {
-            return match access.get(host.address.into(), "/readyz", ASK).await {
+            return match access.get(host.address.into(), "/readyz", REQUEST_TIMEOUT).await {
                 Ok((200, _)) => Ok(()),
                 Ok((code, body)) => {
-                    let said: String = String::from_utf8_lossy(&body).chars().take(200).collect();
-                    Err(format!("/readyz answers {code}: {said}"))
+                    let excerpt: String = String::from_utf8_lossy(&body).chars().take(200).collect();
+                    Err(format!("/readyz returned {code}: {excerpt}"))
                 }
                 Err(e) => Err(e.to_string()),
             };
         }
-        let mut last = "no server answers".to_owned();
+        let mut last = "no server responds".to_owned();
         for server in state.servers() {
-            match access.json(server.address.into(), &format!("/api/v1/nodes/{}", host.name), ASK).await {
+            match access.json(server.address.into(), &format!("/api/v1/nodes/{}", host.name), REQUEST_TIMEOUT).await {
                 Ok(node) if is_ready(&node) == (condition == Condition::NodeReady) => return Ok(()),
                 Ok(node) => return Err(if is_ready(&node) { "it is Ready" } else { "it is NotReady" }.to_owned()),
                 Err(e) => last = e.to_string(),
@@ -304,7 +311,7 @@ impl Cluster {
         Err(last)
     }
 
-    /// Leaves kubeconfig and etcd client certificate where contracts say they are, and lets the forwarder ask /readyz.
+    /// Writes the kubeconfig and the etcd client certificate to their documented paths, and switches the forwarder to `/readyz` checks.
     fn publish(&self) -> Result<()> {
         let dir = self.dir();
         let path = launch::server_kubeconfig(dir, "s1");
@@ -316,7 +323,7 @@ impl Cluster {
             let bytes = std::fs::read(&from).map_err(|e| Error::io(format!("read {}", from.display()), e))?;
             write_private(&pki.join(name), &bytes)?;
         }
-        // Present where the store has an authority of its own.
+        // Exists only if the store has its own CA.
         if let Ok(bytes) = std::fs::read(dir.join("s1").join("pki").join("etcd-ca.crt")) {
             write_private(&pki.join("etcd-ca.crt"), &bytes)?;
         }
@@ -326,33 +333,33 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends everything in good order: workers first, then servers, then the network. Data and logs stay.
+    /// Stops the workers, then the servers, then removes the network. Data and logs stay.
     pub async fn down(self) -> Result<()> {
         self.hosts.down().await
     }
 }
 
 fn open(config: &ClusterConfig) -> Result<(StateFile, Flock<std::fs::File>)> {
-    std::fs::create_dir_all(&config.data_dir).map_err(|e| Error::io(format!("make {}", config.data_dir.display()), e))?;
+    std::fs::create_dir_all(&config.data_dir).map_err(|e| Error::io(format!("create {}", config.data_dir.display()), e))?;
     let file = StateFile::new(&config.data_dir)?;
     let lock = file.supervise()?;
     match file.read() {
         Err(Error::NoCluster { .. }) => {}
         Err(error) => return Err(error),
-        Ok(old) => same_shape(&file, &old, config)?,
+        Ok(old) => check_topology(&file, &old, config)?,
     }
     Ok((file, lock))
 }
 
-/// A directory with data of a cluster of other servers or addresses is refused, untouched.
-fn same_shape(file: &StateFile, old: &ClusterState, config: &ClusterConfig) -> Result<()> {
+/// Refuses a data directory whose cluster has a different server count, mode or subnet.
+fn check_topology(file: &StateFile, old: &ClusterState, config: &ClusterConfig) -> Result<()> {
     let servers = old.servers().count();
     let data = old.servers().any(|s| launch::known_server(file.dir(), &s.name));
     if !data || (servers == usize::from(config.servers) && old.mode == config.mode && old.subnet == config.subnet) {
         return Ok(());
     }
     let problem = format!(
-        "holds a cluster of {servers} servers on {} ({:?} mode): start it with the same, or choose another --data-dir",
+        "holds a cluster of {servers} servers on {} ({} mode): use the same options, or choose another --data-dir",
         old.subnet, old.mode
     );
     Err(Error::DataDir { dir: file.dir().to_owned(), problem })
@@ -387,11 +394,11 @@ fn write_private(path: &Path, bytes: &[u8]) -> Result<()> {
     use std::os::unix::fs::OpenOptionsExt;
     let io = |e| Error::io(format!("write {}", path.display()), e);
     path.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(io)?;
-    let fresh = path.with_extension("new");
+    let temporary = path.with_extension("new");
     let mut options = std::fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&fresh).map_err(io)?;
+    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary).map_err(io)?;
     file.write_all(bytes).map_err(io)?;
-    std::fs::rename(&fresh, path).map_err(io)
+    std::fs::rename(&temporary, path).map_err(io)
 }
 
 #[cfg(test)]
@@ -401,10 +408,10 @@ mod tests {
     use crate::state::FORMAT;
 
     #[test]
-    fn the_kubeconfig_points_at_the_machines_door() {
+    fn the_kubeconfig_points_at_the_local_port() {
         let text = "clusters:\n- cluster:\n    server: https://172.30.0.11:6443\n  name: tricorn\n";
-        let moved = with_server(text, "https://127.0.0.1:6443");
-        assert_eq!(moved, "clusters:\n- cluster:\n    server: https://127.0.0.1:6443\n  name: tricorn\n");
+        let rewritten = with_server(text, "https://127.0.0.1:6443");
+        assert_eq!(rewritten, "clusters:\n- cluster:\n    server: https://127.0.0.1:6443\n  name: tricorn\n");
     }
 
     #[test]
@@ -419,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_another_shape_is_refused() {
+    fn data_of_a_different_topology_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let file = StateFile::new(dir.path()).unwrap();
         let mut config = ClusterConfig::new(dir.path(), "/bin/true");
@@ -436,9 +443,9 @@ mod tests {
             cuts: Vec::new(),
         };
         config.servers = 1;
-        assert!(same_shape(&file, &state, &config).is_ok());
+        assert!(check_topology(&file, &state, &config).is_ok());
         std::fs::create_dir(dir.path().join("s1")).unwrap();
         std::fs::write(dir.path().join("s1/server.json"), "").unwrap();
-        assert!(same_shape(&file, &state, &config).is_err());
+        assert!(check_topology(&file, &state, &config).is_err());
     }
 }

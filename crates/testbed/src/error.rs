@@ -1,22 +1,22 @@
-//! What can go wrong on a test bed, said with the operation, the object and what to do next.
+//! The testbed's errors. Each names the operation, its object, and what to do.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The result of everything in this crate.
+/// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// An operation on a host, its network or the cluster that failed.
+/// A failed operation on a host, its network or the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A program could not be run, or ended with a failure.
+    /// A program could not be run, or failed.
     #[error("{what}: `{command}` {outcome}")]
     Command {
         /// The operation it was run for.
         what: String,
         /// The command line.
         command: String,
-        /// How it ended, with what it wrote to its standard error.
+        /// Its exit status and standard error.
         outcome: String,
     },
     /// A file operation failed.
@@ -24,7 +24,7 @@ pub enum Error {
     Io {
         /// The operation and the path.
         what: String,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// Another `tricorn up` holds the data directory.
@@ -47,17 +47,17 @@ pub enum Error {
     /// The operation needs root.
     #[error("{what} needs root, because hosts are network namespaces: run it with sudo, or without workers (`tricorn up --workers 0`)")]
     NotRoot {
-        /// What was asked for.
+        /// The operation.
         what: String,
     },
-    /// A program that is needed is not installed.
+    /// A required program is not installed.
     #[error("`{tool}` is not installed: {purpose}. On Debian or Ubuntu: apt-get install {package}")]
     MissingTool {
         /// The program.
         tool: String,
         /// What it is needed for.
         purpose: String,
-        /// The Debian package that carries it.
+        /// The Debian package that provides it.
         package: String,
     },
     /// An address that the cluster needs is in use.
@@ -68,18 +68,18 @@ pub enum Error {
         /// The flag that changes it.
         flag: String,
     },
-    /// A condition did not come true in time.
-    #[error("{what}: not within {} s{}", after.as_secs(), hint(hint_text))]
+    /// A wait timed out.
+    #[error("{what}: timed out after {} s{}", after.as_secs(), hint(hint_text))]
     Timeout {
         /// What was waited for.
         what: String,
         /// How long.
         after: Duration,
-        /// The last thing seen, or where to look.
+        /// The last observed state, or where to look.
         hint_text: String,
     },
-    /// A host's main process ended while it was needed.
-    #[error("{host} ended ({status}); the end of {}:\n{tail}", log.display())]
+    /// A host's main process exited unexpectedly.
+    #[error("{host} exited ({status}); last lines of {}:\n{tail}", log.display())]
     HostEnded {
         /// The host.
         host: String,
@@ -91,7 +91,7 @@ pub enum Error {
         tail: String,
     },
     /// No host has that name.
-    #[error("no host is called {name}: there are {known}")]
+    #[error("unknown host {name}: the hosts are {known}")]
     NoHost {
         /// The name that was given.
         name: String,
@@ -103,15 +103,15 @@ pub enum Error {
     WrongState {
         /// The host.
         host: String,
-        /// What it is.
+        /// Its actual state.
         state: String,
         /// What to do about it.
         next: String,
     },
-    /// This kernel or this mode cannot do it.
+    /// The kernel or the cluster's mode does not support the operation.
     #[error("{0}")]
     Unsupported(String),
-    /// The data directory was written by something else.
+    /// The data directory cannot be used.
     #[error("{}: {problem}", dir.display())]
     DataDir {
         /// The data directory.
@@ -119,12 +119,12 @@ pub enum Error {
         /// What is wrong with it.
         problem: String,
     },
-    /// An answer of a server could not be used.
+    /// A request to an API server failed.
     #[error("{what}: {problem}")]
     Api {
         /// The request.
         what: String,
-        /// What came back.
+        /// The cause.
         problem: String,
     },
 }

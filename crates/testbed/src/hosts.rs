@@ -1,4 +1,9 @@
-//! Hosts on a private network, each with one main process, whatever that is.
+//! A set of hosts on a private network, each running one arbitrary main process.
+
+pub(crate) mod clean;
+pub(crate) mod control;
+pub(crate) mod host;
+mod supervisor;
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -9,18 +14,17 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{JoinHandle, block_in_place};
 use tokio_util::sync::CancellationToken;
 
-use crate::clean::clean;
-use crate::control;
-use crate::dial::Dialer;
+use self::clean::clean;
 use crate::error::{Error, Result};
 use crate::network::Network;
-use crate::process::ProcessId;
-use crate::resolver::Resolver;
+use crate::network::dialer::Dialer;
+use crate::network::resolver::Resolver;
 use crate::state::{ClusterState, FORMAT, HostRecord, Mode, StateFile};
+use crate::system::process::ProcessId;
 
 const STOP_GRACE: Duration = Duration::from_secs(15);
 
-/// Hosts that this process holds: they end when this is dropped, or in good order with [`Hosts::down`].
+/// Hosts that this process supervises. Dropping the value kills them; [`Hosts::down`] stops them gracefully.
 #[derive(Debug)]
 pub struct Hosts {
     file: StateFile,
@@ -31,57 +35,61 @@ pub struct Hosts {
     _lock: Flock<std::fs::File>,
 }
 
-/// What hosts have in common.
+/// The settings that all hosts share.
 #[derive(Clone, Debug)]
+// RENAME: HostsConfig
 pub struct Ground {
-    /// What hosts are.
+    /// Whether hosts are namespaces or processes on loopback.
     pub mode: Mode,
-    /// Their network, A.B.C.0 with 24 bits.
+    /// The hosts' /24 network.
     pub subnet: Ipv4Addr,
-    /// Whether a main process that ends on its own is started again.
+    /// Whether to restart a main process that exits by itself.
     pub restart: bool,
 }
 
 impl Hosts {
-    /// Lays a network for `hosts` (see [`HostRecord::new`]) in the data directory `dir`; all are off until [`control::start`]. What an
-    /// earlier run left there on the machine is cleared away first.
-    pub async fn lay(dir: &Path, ground: Ground, hosts: impl FnOnce(&Network) -> Vec<HostRecord>) -> Result<Self> {
-        std::fs::create_dir_all(dir).map_err(|e| Error::io(format!("make {}", dir.display()), e))?;
+    /// Creates the network for `hosts` (see [`HostRecord::new`]) with `dir` as data directory, after cleaning up any earlier run. The hosts
+    /// are off until [`control::start`].
+    // RENAME: create
+    pub async fn lay(dir: &Path, config: Ground, hosts: impl FnOnce(&Network) -> Vec<HostRecord>) -> Result<Self> {
+        std::fs::create_dir_all(dir).map_err(|e| Error::io(format!("create {}", dir.display()), e))?;
         let file = StateFile::new(dir)?;
         let lock = file.supervise()?;
         clean(&file).await?;
-        let hosts = hosts(&Network::new(&file.id(), ground.subnet));
-        let laid = Self::lay_locked(&file, lock, &ground, hosts, |_| async { Ok(String::new()) }).await;
-        if laid.is_err() {
+        let hosts = hosts(&Network::new(&file.id(), config.subnet));
+        let created = Self::create_locked(&file, lock, &config, hosts, |_| async { Ok(String::new()) }).await;
+        if created.is_err() {
             let _ = clean(&file).await;
         }
-        laid
+        created
     }
 
-    /// As [`Hosts::lay`], of one who has locked and cleared the directory. `door` opens what else leads to the hosts, and says where it is.
-    pub(crate) async fn lay_locked<D: Future<Output = Result<String>>>(
+    /// Like [`Hosts::lay`], for a caller that has locked and cleaned the directory. `open_api` starts the API's local port and returns its
+    /// URL.
+    pub(crate) async fn create_locked<D: Future<Output = Result<String>>>(
         file: &StateFile,
         lock: Flock<std::fs::File>,
-        ground: &Ground,
+        config: &Ground,
         hosts: Vec<HostRecord>,
-        door: impl FnOnce(Dialer) -> D,
+        open_api: impl FnOnce(Dialer) -> D,
     ) -> Result<Self> {
         let dir = file.dir();
         for host in &hosts {
             for folder in [dir.join("logs").join(&host.name), dir.join(&host.name)] {
-                std::fs::create_dir_all(&folder).map_err(|e| Error::io(format!("make {}", folder.display()), e))?;
+                std::fs::create_dir_all(&folder).map_err(|e| Error::io(format!("create {}", folder.display()), e))?;
             }
         }
         let id = file.id();
-        let network = Network::new(&id, ground.subnet);
+        let network = Network::new(&id, config.subnet);
         let mut resolver = None;
-        let hub = match ground.mode {
+        let hub = match config.mode {
             Mode::Namespaces => {
                 network.create().await?;
                 for host in &hosts {
                     network.attach(&host.name, host.address).await?;
                 }
-                resolver = Some(Resolver::start(&network, &hosts)?);
+                let addresses = hosts.iter().map(|host| (host.name.clone(), host.address)).collect();
+                resolver = Some(Resolver::start(&network, addresses)?);
                 Some(Network::netns_path(&network.hub()))
             }
             Mode::Loopback => None,
@@ -91,29 +99,29 @@ impl Hosts {
             format: FORMAT,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             id,
-            mode: ground.mode,
-            subnet: ground.subnet,
-            api: door(dialer.clone()).await?,
+            mode: config.mode,
+            subnet: config.subnet,
+            api: open_api(dialer.clone()).await?,
             supervisor: ProcessId::of(std::process::id() as i32),
             hosts,
             cuts: Vec::new(),
         })?;
         let stop = CancellationToken::new();
-        let supervisor = tokio::spawn(crate::supervisor::Supervisor::new(file.clone(), ground.restart).run(stop.clone()));
+        let supervisor = tokio::spawn(supervisor::Supervisor::new(file.clone(), config.restart).run(stop.clone()));
         Ok(Self { file: file.clone(), dialer, supervisor: Some(supervisor), stop, _resolver: resolver, _lock: lock })
     }
 
-    /// The state file, for the functions of this crate that work on hosts from outside ([`control::kill`] and others).
+    /// The state file, which [`control::kill`] and the other fault functions take.
     pub fn file(&self) -> &StateFile {
         &self.file
     }
 
-    /// Opens connections from the hub of the network, as another host would.
+    /// Opens connections from inside the hosts' network.
     pub fn dialer(&self) -> &Dialer {
         &self.dialer
     }
 
-    /// Ends everything in good order: workers first, then servers, then the network. Data and logs stay.
+    /// Stops the workers, then the servers, then removes the network. Data and logs stay.
     pub async fn down(mut self) -> Result<()> {
         let state = self.file.read()?;
         for group in [state.workers().collect::<Vec<_>>(), state.servers().collect()] {
@@ -138,19 +146,20 @@ impl Drop for Hosts {
     fn drop(&mut self) {
         self.stop.cancel();
         if let Some(task) = self.supervisor.take() {
-            // The task owns the hosts: without it their first processes read the end of their input and go.
+            // The task owns the hosts. Without it their init processes see their input close, and exit.
             task.abort();
             let file = self.file.clone();
-            // A test that fails drops its hosts: what it made must go all the same, and nobody is there to wait.
+            // A failing test drops its hosts, and they must still be cleaned up. `drop` cannot await, so a thread with its own runtime does
+            // it.
             let worker = std::thread::spawn(move || {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
                 match runtime.map(|runtime| runtime.block_on(clean(&file))) {
                     Ok(Ok(())) => {}
-                    Ok(Err(error)) => tracing::warn!(%error, "clean up dropped hosts"),
-                    Err(error) => tracing::warn!(%error, "clean up dropped hosts"),
+                    Ok(Err(error)) => tracing::warn!(%error, "failed to clean up dropped hosts"),
+                    Err(error) => tracing::warn!(%error, "failed to clean up dropped hosts"),
                 }
             });
-            // What this waits for may be held by another task of this runtime, which has to go on meanwhile.
+            // The cleanup may wait for a lock that another task of this runtime holds, so that task must keep running.
             let is_threaded = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
             let _ = if is_threaded { block_in_place(|| worker.join()) } else { worker.join() };
         }

@@ -1,7 +1,12 @@
-//! The private network of a cluster: a bridge in a namespace of its own, a cable to each host.
+//! The private network of a cluster: a bridge in its own namespace, with a veth pair to each host.
 //!
-//! Nothing of it is in the machine's own network, so clusters can stand side by side on the same addresses, and
-//! deleting the namespaces deletes everything: bridge, cables, addresses, filter rules.
+//! None of it is in the machine's network namespace. So several clusters can use the same addresses, and deleting the namespaces deletes
+//! the bridge, links, addresses and filter rules.
+
+pub(crate) mod delay;
+pub(crate) mod dialer;
+mod nfqueue;
+pub(crate) mod resolver;
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -9,39 +14,39 @@ use std::path::PathBuf;
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{run, run_with};
 use crate::error::{Error, Result};
+use crate::system::command::{run, run_with};
 
 const BRIDGE: &str = "br0";
 
-/// A link that is cut: one host from another, or from everyone.
+/// A network partition between one host and another, or all others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cut {
     /// The host.
     pub host: String,
-    /// The other end; none means the whole network.
+    /// The other host. `None` means the whole network.
     pub peer: Option<String>,
-    /// Whether only what the host sends is lost, and what it is sent still comes.
+    /// Whether only the packets that `host` sends are dropped.
     #[serde(default)]
     pub one_way: bool,
 }
 
 impl Cut {
-    /// Whether healing `host` (towards `peer`, or altogether) ends this cut.
+    /// Whether healing `host` (towards `peer`, or towards all) removes this cut.
     pub(crate) fn healed_by(&self, host: &str, peer: Option<&str>) -> bool {
         let touches = |name: &str| self.host == name || self.peer.as_deref() == Some(name);
         touches(host) && peer.is_none_or(touches)
     }
 }
 
-/// Namespaces, bridge and cables of one cluster.
+/// The namespaces, bridge and links of one cluster.
 #[derive(Clone, Debug)]
 pub struct Network {
     id: String,
     subnet: Ipv4Addr,
 }
 
-/// Held while namespaces are made or removed: `ip netns` prepares /run/netns itself, which two at once must not do.
+/// The lock to hold while creating or removing namespaces: concurrent `ip netns` commands race to set up /run/netns.
 pub(crate) fn netns_lock() -> Result<Flock<std::fs::File>> {
     let dir = std::fs::File::open("/run").map_err(|e| Error::io("open /run", e))?;
     Flock::lock(dir, FlockArg::LockExclusive).map_err(|(_, e)| Error::io("lock /run", e.into()))
@@ -54,7 +59,7 @@ pub(crate) fn gateway_of(address: Ipv4Addr) -> Ipv4Addr {
 }
 
 impl Network {
-    /// The network of the cluster `id` on `subnet` (A.B.C.0, 24 bits).
+    /// The network of the cluster `id` on the /24 `subnet`.
     pub fn new(id: &str, subnet: Ipv4Addr) -> Self {
         Self { id: id.to_owned(), subnet }
     }
@@ -69,7 +74,7 @@ impl Network {
         PathBuf::from("/run/netns").join(name)
     }
 
-    /// The namespace the bridge lives in; the machine's side of the network (address .1) is there.
+    /// The name of the bridge's namespace, which has the address .1.
     pub fn hub(&self) -> String {
         self.netns("net")
     }
@@ -85,10 +90,10 @@ impl Network {
         gateway_of(self.subnet)
     }
 
-    /// Makes the bridge.
+    /// Creates the bridge.
     pub async fn create(&self) -> Result<()> {
         let hub = self.hub();
-        let what = "make the cluster's network";
+        let what = "create the cluster's network";
         self.add_netns(&hub).await?;
         let gateway = format!("{}/24", self.gateway());
         let script = format!(
@@ -99,13 +104,13 @@ impl Network {
         Ok(())
     }
 
-    /// Makes a host's namespace and its cable.
+    /// Creates a host's namespace and connects it to the bridge.
     pub async fn attach(&self, host: &str, address: Ipv4Addr) -> Result<()> {
         let what = format!("connect {host} to the network");
         let (hub, netns) = (self.hub(), self.netns(host));
         self.add_netns(&netns).await?;
-        let cable = ["ip", "link", "add", "eth0", "netns", &netns, "type", "veth", "peer", "name", host, "netns", &hub];
-        run(&what, &cable).await?;
+        let add_veth = ["ip", "link", "add", "eth0", "netns", &netns, "type", "veth", "peer", "name", host, "netns", &hub];
+        run(&what, &add_veth).await?;
         let script = format!("link set dev {host} master {BRIDGE}\nlink set {host} up\n");
         run_with(&what, &["ip", "-n", &hub, "-batch", "-"], Some(&script)).await?;
         let script =
@@ -116,12 +121,12 @@ impl Network {
 
     async fn add_netns(&self, name: &str) -> Result<()> {
         let lock = tokio::task::spawn_blocking(netns_lock).await.map_err(|e| Error::io("lock /run", e.into()))??;
-        let made = run("make a network namespace", &["ip", "netns", "add", name]).await;
+        let created = run("create a network namespace", &["ip", "netns", "add", name]).await;
         drop(lock);
-        made.map(drop)
+        created.map(drop)
     }
 
-    /// Makes the bridge drop what crosses `cuts`, and nothing else. The whole table is replaced at once.
+    /// Makes the bridge drop exactly the traffic that crosses `cuts`. The ebtables table is replaced atomically.
     pub async fn apply_cuts(&self, cuts: &[Cut]) -> Result<()> {
         let mut rules = String::from("*filter\n:INPUT ACCEPT\n:FORWARD ACCEPT\n:OUTPUT ACCEPT\n");
         for Cut { host, peer, one_way } in cuts {
@@ -141,16 +146,16 @@ impl Network {
         Ok(())
     }
 
-    /// Loses `percent` of the packets on their way to `host`; 0 loses none.
-    pub async fn lose(&self, host: &str, percent: u8) -> Result<()> {
-        // A chain of its own is emptied and filled without touching what a proxy may have made on the host.
+    /// Drops `percent` of the packets to `host`.
+    pub async fn set_packet_loss(&self, host: &str, percent: u8) -> Result<()> {
+        // A separate chain can be rewritten without touching the rules of the host's Service proxy.
         let mut rules = String::from("*filter\n:TESTBED-LOSS - [0:0]\n");
         if percent > 0 {
             let probability = f64::from(percent.min(100)) / 100.0;
             rules.push_str(&format!("-A TESTBED-LOSS -i eth0 -m statistic --mode random --probability {probability} -j DROP\n"));
         }
         rules.push_str("COMMIT\n");
-        let what = format!("lose packets to {host}");
+        let what = format!("drop packets to {host}");
         let net = format!("--net={}", Self::netns_path(&self.netns(host)).display());
         run_with(&what, &["nsenter", &net, "iptables-restore", "--noflush"], Some(&rules)).await?;
         let jump = ["nsenter", &net, "iptables", "-C", "INPUT", "-j", "TESTBED-LOSS"];
@@ -160,14 +165,14 @@ impl Network {
         Ok(())
     }
 
-    /// Has packets on their way to `host`, and to the pods on it, wait in its queue as long as somebody holds that (see [`crate::slow`]), or
-    /// pass as ever.
-    pub async fn hold(&self, host: &str, on: bool) -> Result<()> {
-        let (what, number) = (format!("hold packets to {host}"), crate::queue::NUMBER.to_string());
+    /// Adds or removes the rule that sends the packets for `host` and its pods to the NFQUEUE of [`delay`]. Packets bypass the queue while
+    /// no process has it open.
+    pub async fn set_queueing(&self, host: &str, enabled: bool) -> Result<()> {
+        let (what, number) = (format!("queue packets to {host}"), nfqueue::QUEUE_NUMBER.to_string());
         let net = format!("--net={}", Self::netns_path(&self.netns(host)).display());
         let rule = ["PREROUTING", "-i", "eth0", "-j", "NFQUEUE", "--queue-num", &number, "--queue-bypass"];
         let iptables = async |verb| run(&what, &[&["nsenter", &net, "iptables", "-w", "-t", "mangle", verb][..], &rule].concat()).await;
-        match (on, iptables("-C").await.is_ok()) {
+        match (enabled, iptables("-C").await.is_ok()) {
             (true, false) => iptables("-I").await.map(drop),
             (false, true) => iptables("-D").await.map(drop),
             _ => Ok(()),
@@ -181,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn healing_names_a_host_a_pair_or_either_end() {
+    fn healing_matches_either_end_or_the_pair() {
         let pair = Cut { host: "s1".into(), peer: Some("w1".into()), one_way: false };
         assert!(pair.healed_by("s1", None) && pair.healed_by("w1", Some("s1")));
         assert!(!pair.healed_by("s2", None) && !pair.healed_by("s1", Some("s2")));
@@ -190,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn names_carry_the_cluster() {
+    fn names_contain_the_cluster_id() {
         let net = Network::new("00c0ffee", Ipv4Addr::new(172, 30, 0, 0));
         assert_eq!(net.netns("s1"), "tricorn-00c0ffee-s1");
         assert_eq!(net.address(11), Ipv4Addr::new(172, 30, 0, 11));

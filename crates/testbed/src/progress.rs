@@ -1,23 +1,23 @@
-//! How long work tells what it is doing.
+//! Progress reporting for starting a cluster.
 
-/// Hears about each step of starting a cluster.
+/// Receives the steps of starting a cluster.
 pub trait Progress: Send + Sync {
-    /// A step begins; the one before it is done.
+    /// Starts a step, which completes the previous one.
     fn step(&self, what: &str);
-    /// Something worth a line of its own.
+    /// Reports a message on its own line.
     fn note(&self, what: &str);
 }
 
-/// Says nothing.
+/// Reports progress only in the debug log.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Silent;
 
 impl Progress for Silent {
     fn step(&self, what: &str) {
-        tracing::debug!(step = what);
+        tracing::debug!(step = what, "starting a step");
     }
 
     fn note(&self, what: &str) {
-        tracing::debug!(note = what);
+        tracing::debug!(note = what, "progress note");
     }
 }

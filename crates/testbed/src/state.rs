@@ -1,5 +1,4 @@
-//! What is known about a cluster from outside, kept as one JSON file, so that `tricorn host`, `status` and `down` work
-//! from other processes than the one that supervises it.
+//! The state of a cluster, kept in one JSON file so that `tricorn host`, `status` and `down` work from processes other than the supervisor.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -10,47 +9,65 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
-use crate::disk::Disk;
 use crate::error::{Error, Result};
-use crate::host::Role;
 use crate::network::Cut;
-use crate::process::ProcessId;
-use crate::slow::Delay;
+use crate::network::delay::Delay;
+use crate::system::disk::Disk;
+use crate::system::process::ProcessId;
 
-/// An empty file that tells whose the directory is, also where a start has failed.
-const MARK: &str = ".tricorn";
+/// An empty file that marks the directory as Tricorn's, even if a start has failed.
+const MARKER_FILE: &str = ".tricorn";
 
 /// The format of the state file that this version reads and writes.
 pub(crate) const FORMAT: u32 = 1;
 
-/// What the hosts of a cluster are.
+/// How the hosts of a cluster are isolated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
     /// Network namespaces on a private bridge (needs root).
     Namespaces,
-    /// Servers alone, on loopback addresses.
+    /// Only servers, as plain processes on loopback addresses.
     Loopback,
 }
 
-/// What the supervisor is to make of a host.
+impl std::fmt::Display for Mode {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str(match self {
+            Self::Namespaces => "namespaces",
+            Self::Loopback => "loopback",
+        })
+    }
+}
+
+/// The role of a host in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// Runs the store, the API server, the scheduler and the controllers.
+    Server,
+    /// Runs pods.
+    Worker,
+}
+
+/// The state that the supervisor should bring a host to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Desired {
     /// Powered on, its main process running.
     On,
-    /// Powered off once its main process, which has been asked to, has ended.
+    /// Powered off once its main process, which has been sent SIGTERM, exits.
     Stopping,
     /// Powered off.
     Off,
 }
 
-/// One host.
+/// The configuration and state of one host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HostRecord {
     /// Its name: s1, s2, w1, …
     pub name: String,
-    /// What it is in the cluster.
+    /// Its role.
     pub role: Role,
     /// Its address.
     pub address: Ipv4Addr,
@@ -58,34 +75,34 @@ pub struct HostRecord {
     pub netns: String,
     /// The command line of its main process.
     pub argv: Vec<String>,
-    /// Variables of its main process (never secrets: those go by file).
+    /// The environment of its main process. Secrets are passed in files instead.
     pub env: Vec<(String, String)>,
-    /// A disk of its own, which it mounts when it is powered on; only in namespaces.
+    /// Its own disk, mounted at power-on. Only in namespace mode.
     pub disk: Option<Disk>,
-    /// What the supervisor is to make of it.
+    /// Its desired state.
     pub desired: Desired,
-    /// How many times it was asked to power on.
+    /// The number of requested boots. The supervisor boots the host when this exceeds `boot`.
     pub wanted_boot: u64,
-    /// How many times it has been powered on.
+    /// The last requested boot that the supervisor has handled.
     pub boot: u64,
-    /// Whether its processes are stopped in their tracks.
+    /// Whether its processes are paused with SIGSTOP.
     pub paused: bool,
-    /// Its first process; everything on the host goes when it goes.
+    /// Its init process, whose exit kills everything on the host.
     pub init: Option<ProcessId>,
     /// Its main process: `tricorn server` or `tricorn agent`.
     pub main: Option<ProcessId>,
-    /// How the main process ended last, if it did on its own.
+    /// The exit status of the main process, if it exited by itself.
     pub last_exit: Option<String>,
-    /// How much later packets are to come to the host.
+    /// The desired delay of packets to the host.
     #[serde(default)]
     pub delay: Delay,
-    /// How much later they come.
+    /// The delay that is in effect.
     #[serde(default)]
     pub delay_in_force: Delay,
 }
 
 impl HostRecord {
-    /// A host that is off, and was never on.
+    /// A host that has never been powered on.
     pub fn new(name: &str, role: Role, address: Ipv4Addr, netns: String, argv: Vec<String>, env: Vec<(String, String)>) -> Self {
         Self {
             name: name.to_owned(),
@@ -120,20 +137,20 @@ impl HostRecord {
     }
 }
 
-/// Everything that is known about a cluster.
+/// The contents of the state file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ClusterState {
     /// The format of this file.
     pub format: u32,
     /// The version of Tricorn that wrote it.
     pub version: String,
-    /// What marks everything this cluster makes on the machine (namespaces, cgroups).
+    /// The ID in the names of the cluster's namespaces and cgroups.
     pub id: String,
-    /// What its hosts are.
+    /// How its hosts are isolated.
     pub mode: Mode,
     /// The first three octets of the hosts' network, as `A.B.C.0`.
     pub subnet: Ipv4Addr,
-    /// Where the API can be reached on the machine.
+    /// The local URL of the API.
     pub api: String,
     /// The process that supervises it.
     pub supervisor: Option<ProcessId>,
@@ -170,7 +187,7 @@ impl ClusterState {
     }
 }
 
-/// The state file of a data directory: read it, change it, one writer at a time.
+/// The state file of a data directory. Writers take a lock; readers see whole files.
 #[derive(Clone, Debug)]
 pub struct StateFile {
     dir: PathBuf,
@@ -193,7 +210,7 @@ impl StateFile {
         self.dir.join("cluster.json")
     }
 
-    /// What marks everything that this directory's cluster makes on the machine: eight hexadecimal digits of its path.
+    /// The cluster ID: the first eight hexadecimal digits of the SHA-256 of the directory's path.
     pub fn id(&self) -> String {
         use sha2::{Digest, Sha256};
         let digest = Sha256::digest(self.dir.as_os_str().as_encoded_bytes());
@@ -216,10 +233,10 @@ impl StateFile {
             version: String,
         }
         let bad = |problem: String| Error::DataDir { dir: self.dir.clone(), problem };
-        let header: Header = serde_json::from_slice(bytes).map_err(|e| bad(format!("cluster.json is not Tricorn's: {e}")))?;
+        let header: Header = serde_json::from_slice(bytes).map_err(|e| bad(format!("cluster.json is not a Tricorn state file: {e}")))?;
         if header.format != FORMAT {
             return Err(bad(format!(
-                "was made by Tricorn {} (format {}; this is {}, format {FORMAT}): use that version, or another --data-dir",
+                "was created by Tricorn {} (format {}; this is {}, format {FORMAT}): use that version, or another --data-dir",
                 header.version,
                 header.format,
                 env!("CARGO_PKG_VERSION")
@@ -228,13 +245,13 @@ impl StateFile {
         serde_json::from_slice(bytes).map_err(|e| bad(format!("cluster.json cannot be read: {e}")))
     }
 
-    /// Writes a fresh state.
+    /// Replaces the state.
     pub fn write(&self, state: &ClusterState) -> Result<()> {
         let _lock = self.lock()?;
         self.replace(state)
     }
 
-    /// Changes the state under its lock; what `change` returns.
+    /// Changes the state under its lock, and returns the result of `change`.
     pub fn update<T>(&self, change: impl FnOnce(&mut ClusterState) -> Result<T>) -> Result<T> {
         let _lock = self.lock()?;
         let mut state = self.read()?;
@@ -249,12 +266,12 @@ impl StateFile {
     fn replace(&self, state: &ClusterState) -> Result<()> {
         let io = |e| Error::io(format!("write {}", self.path().display()), e);
         let text = serde_json::to_vec_pretty(state).map_err(|e| io(e.into()))?;
-        let fresh = self.dir.join(".cluster.json.new");
-        std::fs::write(&fresh, text).map_err(io)?;
-        std::fs::rename(&fresh, self.path()).map_err(io)
+        let temporary = self.dir.join(".cluster.json.new");
+        std::fs::write(&temporary, text).map_err(io)?;
+        std::fs::rename(&temporary, self.path()).map_err(io)
     }
 
-    /// Held for the moment of one change.
+    /// Takes the lock for one change.
     fn lock(&self) -> Result<Flock<File>> {
         if !self.dir.is_dir() {
             return Err(Error::NoCluster { dir: self.dir.clone() });
@@ -263,10 +280,10 @@ impl StateFile {
         Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, e)| Error::io("lock the cluster's state", e.into()))
     }
 
-    /// Held by the supervisor for as long as it lives. A second one gets [`Error::AlreadyRunning`].
+    /// Takes the lock that the supervisor holds for its lifetime. A second supervisor gets [`Error::AlreadyRunning`].
     pub fn supervise(&self) -> Result<Flock<File>> {
         let path = self.dir.join(".lock");
-        open_lock(&self.dir.join(MARK))?;
+        open_lock(&self.dir.join(MARKER_FILE))?;
         match Flock::lock(open_lock(&path)?, FlockArg::LockExclusiveNonblock) {
             Ok(mut lock) => {
                 let write = lock
@@ -284,23 +301,23 @@ impl StateFile {
         }
     }
 
-    /// The supervisor that looks after the cluster now, if any.
+    /// The running supervisor, if any.
     pub fn supervisor(&self) -> Option<ProcessId> {
         self.own_state()?.supervisor.filter(ProcessId::alive)
     }
 
-    /// The state, unless it is a copy of another directory's: that names the other's processes.
+    /// The state, unless it was copied from another directory and so names that cluster's processes.
     pub(crate) fn own_state(&self) -> Option<ClusterState> {
         self.read().ok().filter(|state| state.id == self.id())
     }
 
-    /// Whether the directory is a cluster's, or has nothing in it but what a start makes first: `down --purge` deletes it with everything.
+    /// Whether the directory belongs to a cluster, or holds only what a start creates first. `down --purge` deletes no other directory.
     pub fn is_for_a_cluster(dir: &Path) -> bool {
         let has_only = |dir: &Path, names: &[&str]| {
             std::fs::read_dir(dir).into_iter().flatten().flatten().all(|entry| names.iter().any(|name| entry.file_name() == *name))
         };
         let is_new = has_only(dir, &["lost+found", ".state.lock", "logs"]) && has_only(&dir.join("logs"), &["up.log"]);
-        is_new || [MARK, "cluster.json"].iter().any(|ours| dir.join(ours).exists())
+        is_new || [MARKER_FILE, "cluster.json"].iter().any(|ours| dir.join(ours).exists())
     }
 }
 
@@ -321,11 +338,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_with_things_of_others_is_not_for_a_cluster() {
+    fn a_directory_with_unrelated_files_is_not_a_cluster_directory() {
         for (files, is_for) in [
             ([].as_slice(), true),
             (&["logs/up.log"], true),
-            (&[MARK, "s1"], true),
+            (&[MARKER_FILE, "s1"], true),
             (&["cluster.json", "kubeconfig"], true),
             (&[".lock", "thesis"], false),
             (&["logs/up.log", "logs/diary"], false),

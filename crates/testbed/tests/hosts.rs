@@ -1,4 +1,4 @@
-//! Real hosts with a stand-in for the `tricorn` binary: what happens to processes, links and leftovers.
+//! Tests of processes, links and cleanup on real hosts, with a script in place of the `tricorn` binary.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::os::unix::fs::PermissionsExt;
@@ -11,11 +11,10 @@ use tricorn_testbed::{
     clean, cut_power, delay, exec_command, is_root,
 };
 
-/// Behaves as far as the test bed can see like a server that never gets ready, and starts a process that outlives its
-/// parent, as a containerd shim does.
-const STAND_IN: &str = "#!/bin/sh\n(setsid sleep 600 &)\nexec sleep 600\n";
+/// Acts like a server that never becomes ready, and starts a process that outlives its parent, as a containerd shim does.
+const FAKE_SERVER: &str = "#!/bin/sh\n(setsid sleep 600 &)\nexec sleep 600\n";
 
-fn stand_in(dir: &Path, script: &str) -> PathBuf {
+fn write_script(dir: &Path, script: &str) -> PathBuf {
     let path = dir.join("stand-in");
     std::fs::write(&path, script).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -23,7 +22,7 @@ fn stand_in(dir: &Path, script: &str) -> PathBuf {
 }
 
 fn config(dir: &Path, script: &str) -> ClusterConfig {
-    let mut config = ClusterConfig::new(dir.join("data"), stand_in(dir, script));
+    let mut config = ClusterConfig::new(dir.join("data"), write_script(dir, script));
     config.servers = 2;
     config.workers = 0;
     config.api_port = 0;
@@ -46,32 +45,32 @@ macro_rules! need_root {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_start_that_fails_says_why_and_leaves_nothing() {
+async fn a_failed_start_reports_the_cause_and_cleans_up() {
     need_root!();
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path(), "#!/bin/sh\necho no such cluster >&2\nexit 3\n");
     let file = StateFile::new(&config.data_dir).unwrap();
-    let begin = Instant::now();
+    let started = Instant::now();
     let error = Cluster::start(config, &Silent).await.unwrap_err();
     assert!(matches!(error, Error::HostEnded { .. }), "{error}");
     assert!(error.to_string().contains("no such cluster"), "{error}");
-    assert!(begin.elapsed() < Duration::from_secs(20));
+    assert!(started.elapsed() < Duration::from_secs(20));
     assert_eq!(namespaces(&file.id()), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hosts_are_cut_paused_killed_and_cleared_away() {
+async fn hosts_can_be_partitioned_paused_killed_and_cleaned_up() {
     need_root!();
     let dir = tempfile::tempdir().unwrap();
-    let config = config(dir.path(), STAND_IN);
+    let config = config(dir.path(), FAKE_SERVER);
     let file = StateFile::new(&config.data_dir).unwrap();
-    // The stand-in never gets ready; while its start waits, it is there to be handled.
+    // The script never becomes ready, so the hosts can be tested while the start waits.
     let mut config = config;
     config.deadline = Duration::from_secs(60);
     let starting = tokio::spawn(async move { Cluster::start(config, &Silent).await });
-    let begin = Instant::now();
+    let started = Instant::now();
     while !file.read().is_ok_and(|s| s.hosts[0].main.is_some_and(|p| p.alive())) {
-        assert!(begin.elapsed() < Duration::from_secs(30), "s1 did not start");
+        assert!(started.elapsed() < Duration::from_secs(30), "s1 did not start");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     tricorn_testbed::start(&file, "s2").await.unwrap();
@@ -119,23 +118,23 @@ fn sleeper(network: &Network, name: &str, last: u8) -> HostRecord {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_power_cut_takes_what_was_not_synced_and_a_kill_does_not() {
+async fn a_power_cut_loses_unsynced_writes_and_a_kill_does_not() {
     if let Some(why) = Disk::unavailable() {
         return eprintln!("skipped: {why}");
     }
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let disk = Disk::at(&data);
-    let ground = Ground { mode: Mode::Namespaces, subnet: [172, 28, 10, 0].into(), restart: false };
+    let hosts_config = Ground { mode: Mode::Namespaces, subnet: [172, 28, 10, 0].into(), restart: false };
     let host = |network: &Network| vec![HostRecord { disk: Some(disk.clone()), ..sleeper(network, "n1", 11) }];
-    let hosts = Hosts::lay(dir.path(), ground, host).await.unwrap();
+    let hosts = Hosts::lay(dir.path(), hosts_config, host).await.unwrap();
     let file = hosts.file();
     for (cut, left) in [(None, Some("new")), (Some(Leaves::Names), Some("")), (Some(Leaves::Nothing), None)] {
         tricorn_testbed::start(file, "n1").await.unwrap();
         let script = format!("cd {} && rm -f * && printf old > synced && sync -f . && printf new > written", data.display());
         assert!(exec_command(file, "n1", &["sh".into(), "-c".into(), script]).unwrap().status().await.unwrap().success());
         match cut {
-            Some(leaves) => cut_power(file, &["n1".into()], leaves).await.unwrap(),
+            Some(survives) => cut_power(file, &["n1".into()], survives).await.unwrap(),
             None => tricorn_testbed::kill(file, "n1").await.unwrap(),
         }
         let open = disk.open().await.unwrap();
@@ -146,41 +145,41 @@ async fn a_power_cut_takes_what_was_not_synced_and_a_kill_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_paused_host_is_taken_away() {
+async fn the_supervisor_kills_a_paused_host() {
     need_root!();
     let dir = tempfile::tempdir().unwrap();
-    let ground = Ground { mode: Mode::Namespaces, subnet: [172, 28, 9, 0].into(), restart: false };
-    let hosts = Hosts::lay(dir.path(), ground, |network: &Network| vec![sleeper(network, "n1", 11)]).await.unwrap();
+    let hosts_config = Ground { mode: Mode::Namespaces, subnet: [172, 28, 9, 0].into(), restart: false };
+    let hosts = Hosts::lay(dir.path(), hosts_config, |network: &Network| vec![sleeper(network, "n1", 11)]).await.unwrap();
     let file = hosts.file();
     for _ in 0..3 {
         tricorn_testbed::start(file, "n1").await.unwrap();
         let init = file.read().unwrap().hosts[0].init.unwrap();
         tricorn_testbed::pause(file, "n1").unwrap();
-        // As `kill` does, when the supervisor is quicker than its signals.
+        // This is what `kill` does when the supervisor acts before its signals.
         let off = file.update(|state| {
             state.hosts[0].desired = Desired::Off;
             Ok(())
         });
         off.unwrap();
-        init.gone("the host goes", Duration::from_secs(20)).await.unwrap();
+        init.gone("kill the host", Duration::from_secs(20)).await.unwrap();
     }
     hosts.down().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_has_time_to_stop_its_log_says_how_and_it_is_not_ended_through_a_copy_of_its_directory() {
+async fn a_graceful_stop_is_logged_and_a_copied_directory_cannot_kill_hosts() {
     need_root!();
     let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (up, down) = (copy.path().join("up"), copy.path().join("down"));
     let script = format!("trap 'sleep 0.5; touch {}; exit 3' TERM; touch {}; while sleep 0.1; do :; done", down.display(), up.display());
-    let ground = Ground { mode: Mode::Namespaces, subnet: [172, 28, 2, 0].into(), restart: false };
+    let hosts_config = Ground { mode: Mode::Namespaces, subnet: [172, 28, 2, 0].into(), restart: false };
     let slow = |network: &Network| vec![HostRecord { argv: ["sh", "-c", &script].map(String::from).into(), ..sleeper(network, "n1", 11) }];
-    let hosts = Hosts::lay(dir.path(), ground, slow).await.unwrap();
+    let hosts = Hosts::lay(dir.path(), hosts_config, slow).await.unwrap();
     let start = async || {
         tricorn_testbed::start(hosts.file(), "n1").await.unwrap();
-        let begin = Instant::now();
+        let started = Instant::now();
         while std::fs::remove_file(&up).is_err() {
-            assert!(begin.elapsed() < Duration::from_secs(30), "n1 did not start");
+            assert!(started.elapsed() < Duration::from_secs(30), "n1 did not start");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -196,17 +195,17 @@ async fn a_host_has_time_to_stop_its_log_says_how_and_it_is_not_ended_through_a_
     assert!(down.exists());
 }
 
-/// Whoever makes namespaces holds a lock while `ip` runs, and hears of its end from the runtime.
+/// A task that creates namespaces holds a lock until the runtime reports that `ip` has exited.
 #[test]
-fn hosts_that_are_dropped_let_the_other_tasks_go_on() {
+fn dropping_hosts_does_not_block_other_tasks() {
     need_root!();
     let (done, waits) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         runtime.block_on(async {
             let dir = tempfile::tempdir().unwrap();
-            let ground = Ground { mode: Mode::Namespaces, subnet: [172, 28, 1, 0].into(), restart: false };
-            let hosts = Hosts::lay(dir.path(), ground, |network| vec![sleeper(network, "n1", 11)]).await.unwrap();
+            let hosts_config = Ground { mode: Mode::Namespaces, subnet: [172, 28, 1, 0].into(), restart: false };
+            let hosts = Hosts::lay(dir.path(), hosts_config, |network| vec![sleeper(network, "n1", 11)]).await.unwrap();
             let lock = Flock::lock(std::fs::File::open("/run").unwrap(), FlockArg::LockExclusive).unwrap();
             let mut child = tokio::process::Command::new("sleep").arg("0.5").spawn().unwrap();
             let holder = tokio::spawn(async move {
@@ -218,15 +217,15 @@ fn hosts_that_are_dropped_let_the_other_tasks_go_on() {
         });
         done.send(()).unwrap();
     });
-    waits.recv_timeout(Duration::from_secs(60)).expect("the hosts and the task beside them wait for each other");
+    waits.recv_timeout(Duration::from_secs(60)).expect("dropping the hosts deadlocked with the task that holds the lock");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_is_as_slow_as_asked_for_and_fast_again() {
+async fn a_packet_delay_can_be_set_and_removed() {
     need_root!();
     let dir = tempfile::tempdir().unwrap();
-    let ground = Ground { mode: Mode::Namespaces, subnet: [172, 28, 0, 0].into(), restart: false };
-    let hosts = Hosts::lay(dir.path(), ground, |network| vec![sleeper(network, "n1", 11), sleeper(network, "n2", 12)]).await.unwrap();
+    let hosts_config = Ground { mode: Mode::Namespaces, subnet: [172, 28, 0, 0].into(), restart: false };
+    let hosts = Hosts::lay(dir.path(), hosts_config, |network| vec![sleeper(network, "n1", 11), sleeper(network, "n2", 12)]).await.unwrap();
     let file = hosts.file().clone();
     for name in ["n1", "n2"] {
         tricorn_testbed::start(&file, name).await.unwrap();
@@ -239,13 +238,13 @@ async fn a_link_is_as_slow_as_asked_for_and_fast_again() {
     for _ in 0..5 {
         trips.push(round_trip(&file).await.unwrap());
     }
-    // The clock of the ping and ours need not agree to the last millisecond.
+    // ping's clock may differ from ours by a millisecond.
     assert!(trips.iter().all(|trip| *trip >= Duration::from_millis(99)), "{trips:?}");
-    // A port without a listener answers too, as late.
-    let begin = Instant::now();
+    // The reset from a closed port is delayed too.
+    let started = Instant::now();
     let refused = hosts.dialer().connect(([172, 28, 0, 12], 9).into(), Duration::from_secs(5)).await;
-    assert!(refused.is_err() && begin.elapsed() >= Duration::from_millis(100), "{refused:?} after {:?}", begin.elapsed());
-    // The other way too, by another delay.
+    assert!(refused.is_err() && started.elapsed() >= Duration::from_millis(100), "{refused:?} after {:?}", started.elapsed());
+    // Delays in both directions add up.
     delay(&file, "n1", Delay { ms: 50, jitter_ms: 0 }).await.unwrap();
     delay(&file, "n2", Delay { ms: 200, jitter_ms: 0 }).await.unwrap();
     assert!(round_trip(&file).await.unwrap() >= Duration::from_millis(249));
@@ -260,13 +259,13 @@ async fn a_link_is_as_slow_as_asked_for_and_fast_again() {
 }
 
 async fn becomes_faster_than(limit: Duration, file: &StateFile) {
-    let begin = Instant::now();
+    let started = Instant::now();
     loop {
         let trip = round_trip(file).await;
         if trip.is_some_and(|trip| trip < limit) {
             return;
         }
-        assert!(begin.elapsed() < Duration::from_secs(20), "a round trip takes {trip:?}");
+        assert!(started.elapsed() < Duration::from_secs(20), "a round trip takes {trip:?}");
     }
 }
 
@@ -274,8 +273,8 @@ async fn becomes_faster_than(limit: Duration, file: &StateFile) {
 async fn round_trip(file: &StateFile) -> Option<Duration> {
     let argv = ["busybox", "ping", "-c", "1", "-W", "5", "172.28.0.12"].map(String::from);
     let output = exec_command(file, "n1", &argv).unwrap().output().await.unwrap();
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    let millis = said.split_once("time=")?.1.split_once(" ms")?.0;
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let millis = text.split_once("time=")?.1.split_once(" ms")?.0;
     Some(Duration::from_secs_f64(millis.parse::<f64>().unwrap() / 1000.0))
 }
 

@@ -1,4 +1,4 @@
-//! Small images made on the spot from the machine's static busybox, so that nothing is ever pulled.
+//! Builds small test images from the machine's static busybox, so that nothing has to be pulled.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,9 +8,9 @@ use sha2::{Digest, Sha256};
 
 use crate::error::{Error, Result};
 
-/// Serves its version, its host's name and what the ConfigMap says on port 8080. On SIGTERM it goes on serving for
-/// DRAIN seconds, so that requests sent before the last rule knows find an answer, then ends.
-const WEB: &str = r#"#!/bin/sh
+/// Serves its version, its hostname and the ConfigMap's greeting on port 8080. After SIGTERM it keeps serving for `DRAIN` seconds, so that
+/// requests still succeed until all proxy rules are updated.
+const WEB_SCRIPT: &str = r#"#!/bin/sh
 mkdir -p /www/cgi-bin
 greeting="${GREETING:-hello}"
 [ -r /config/greeting ] && greeting="$(cat /config/greeting)"
@@ -24,12 +24,12 @@ trap 'sleep "${DRAIN:-2}"; kill "$server"; exit 0' TERM INT
 wait "$server"
 "#;
 
-/// Where the static busybox is.
+/// The path of the static busybox.
 pub fn busybox_path() -> Result<PathBuf> {
-    let places = ["/bin/busybox", "/usr/bin/busybox"].map(PathBuf::from);
-    places.into_iter().find(|p| p.is_file()).ok_or_else(|| Error::MissingTool {
+    let candidates = ["/bin/busybox", "/usr/bin/busybox"].map(PathBuf::from);
+    candidates.into_iter().find(|p| p.is_file()).ok_or_else(|| Error::MissingTool {
         tool: "busybox".to_owned(),
-        purpose: "the test images are made of it".to_owned(),
+        purpose: "the test images are built from it".to_owned(),
         package: "busybox-static".to_owned(),
     })
 }
@@ -37,12 +37,12 @@ pub fn busybox_path() -> Result<PathBuf> {
 /// Writes `busybox.tar`, `web-v1.tar` and `web-v2.tar` into `dir`: the images `tricorn.local/busybox:1`,
 /// `tricorn.local/web:v1` and `tricorn.local/web:v2`.
 pub fn build_images(dir: &Path) -> Result<()> {
-    std::fs::create_dir_all(dir).map_err(|e| Error::io(format!("make {}", dir.display()), e))?;
+    std::fs::create_dir_all(dir).map_err(|e| Error::io(format!("create {}", dir.display()), e))?;
     let io = |e| Error::io(format!("build images in {}", dir.display()), e);
     let base = base_layer().map_err(io)?;
     write_image(dir, "busybox.tar", "tricorn.local/busybox:1", &[&base], &json!({ "Cmd": ["sh"] })).map_err(io)?;
     let mut web = Layer::new();
-    web.file("app/serve", 0o755, WEB.as_bytes()).map_err(io)?;
+    web.file("app/serve", 0o755, WEB_SCRIPT.as_bytes()).map_err(io)?;
     let web = web.finish().map_err(io)?;
     for version in ["v1", "v2"] {
         let config = json!({
@@ -164,9 +164,9 @@ fn write_image(dir: &Path, file: &str, name: &str, layers: &[&[u8]], run: &Value
     for blob in layers.iter().copied().chain([config.as_slice(), manifest.as_slice()]) {
         archive.file(&format!("blobs/sha256/{}", digest(blob)), 0o644, blob)?;
     }
-    let fresh = dir.join(format!(".{file}.new"));
-    std::fs::write(&fresh, archive.finish()?)?;
-    std::fs::rename(fresh, dir.join(file))
+    let temporary = dir.join(format!(".{file}.new"));
+    std::fs::write(&temporary, archive.finish()?)?;
+    std::fs::rename(temporary, dir.join(file))
 }
 
 #[cfg(test)]
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn archives_hold_what_their_index_says() {
+    fn archives_match_their_index() {
         if busybox_path().is_err() {
             eprintln!("skipped: no static busybox (Debian package busybox-static)");
             return;

@@ -1,4 +1,4 @@
-//! The cluster's API on the machine: a listener on loopback that carries each connection to a server that answers.
+//! The local API port: a TCP load balancer on loopback that forwards each connection to a healthy server.
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -10,40 +10,40 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use crate::access::ApiAccess;
-use crate::dial::Dialer;
+use super::access::ApiAccess;
 use crate::error::{Error, Result};
+use crate::network::dialer::Dialer;
 
 const PORT: u16 = 6443;
-const DIAL: Duration = Duration::from_millis(300);
-const CHECK_EVERY: Duration = Duration::from_millis(250);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CHECK_TIMEOUT: Duration = Duration::from_millis(750);
-/// So many failed checks in a row take a server out and end its connections, so that clients move on: to another that answers. Where none
-/// does, the machine is busy, or all are waiting for a leader, and nobody would gain by it.
-const FAILURES: u32 = 2;
+/// After this many failed checks in a row, a server's connections are closed so that clients move to a healthy one. If no server is
+/// healthy, the machine is overloaded or there is no leader, and closing would not help.
+const FAILURE_THRESHOLD: u32 = 2;
 const MAX_CONNECTIONS: usize = 4096;
 
 #[derive(Debug)]
 struct Backend {
     address: Ipv4Addr,
     failures: u32,
-    /// Cancelled when the server is found dead; then replaced.
+    /// Cancelled to close the server's connections, and then replaced.
     alive: CancellationToken,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct Balancer {
     dialer: Dialer,
     access: Mutex<Option<ApiAccess>>,
     backends: Mutex<Vec<Backend>>,
-    turn: std::sync::atomic::AtomicUsize,
+    next_index: std::sync::atomic::AtomicUsize,
 }
 
-/// Forwards a loopback port to the servers. Ends when dropped.
+/// Forwards a loopback port to the servers until it is dropped.
 #[derive(Debug)]
 pub struct Forwarder {
     address: SocketAddr,
-    shared: Arc<Shared>,
+    balancer: Arc<Balancer>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -63,53 +63,49 @@ impl Forwarder {
             TcpListener::bind(wanted).await.map_err(|_| Error::PortTaken { address: wanted.to_string(), flag: "--api-port".to_owned() })?;
         let address = listener.local_addr().map_err(|e| Error::io("listen for the API", e))?;
         let backends = servers.into_iter().map(|address| Backend { address, failures: 0, alive: CancellationToken::new() }).collect();
-        let shared = Arc::new(Shared {
+        let balancer = Arc::new(Balancer {
             dialer,
             access: Mutex::new(None),
             backends: Mutex::new(backends),
-            turn: std::sync::atomic::AtomicUsize::new(0),
+            next_index: std::sync::atomic::AtomicUsize::new(0),
         });
-        let tasks = vec![tokio::spawn(accept(listener, shared.clone())), tokio::spawn(check(shared.clone()))];
-        Ok(Self { address, shared, tasks })
+        let tasks = vec![tokio::spawn(accept(listener, balancer.clone())), tokio::spawn(check(balancer.clone()))];
+        Ok(Self { address, balancer, tasks })
     }
 
-    /// Where it listens.
+    /// The address that it listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// From now on servers are asked /readyz; before, an open port had to do.
+    /// Switches the health check from a TCP connect to `/readyz`.
     pub fn check_with(&self, access: ApiAccess) {
-        if let Ok(mut slot) = self.shared.access.lock() {
+        if let Ok(mut slot) = self.balancer.access.lock() {
             *slot = Some(access);
         }
     }
 }
 
-async fn accept(listener: TcpListener, shared: Arc<Shared>) {
+async fn accept(listener: TcpListener, balancer: Arc<Balancer>) {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
-        match listener.accept().await {
-            Ok((client, _)) if connections.len() < MAX_CONNECTIONS => {
-                connections.spawn(carry(client, shared.clone()));
-            }
-            Ok(_) => tracing::warn!(limit = MAX_CONNECTIONS, "too many connections to the API: one refused"),
-            Err(e) => {
-                tracing::warn!(error = %e, "accept a connection to the API");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
+        let (client, _) = tricorn_net::accept(&listener).await;
+        if connections.len() < MAX_CONNECTIONS {
+            connections.spawn(forward(client, balancer.clone()));
+        } else {
+            tracing::warn!(limit = MAX_CONNECTIONS, "refused an API connection: too many are open");
         }
     }
 }
 
-impl Shared {
-    /// The servers in the order to try them: the healthy ones by turns, then the rest.
+impl Balancer {
+    /// The servers in the order to try them: the healthy ones round-robin, then the rest.
     fn order(&self) -> Vec<(Ipv4Addr, CancellationToken)> {
         let Ok(backends) = self.backends.lock() else { return Vec::new() };
-        let turn = self.turn.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let next_index = self.next_index.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let count = backends.len().max(1);
-        let mut order: Vec<&Backend> = backends.iter().cycle().skip(turn % count).take(backends.len()).collect();
+        let mut order: Vec<&Backend> = backends.iter().cycle().skip(next_index % count).take(backends.len()).collect();
         order.sort_by_key(|b| b.failures > 0);
         order.into_iter().map(|b| (b.address, b.alive.clone())).collect()
     }
@@ -122,20 +118,20 @@ impl Shared {
     }
 }
 
-/// Ends the connections of servers that are found dead, if there is one that is not.
-fn cut(backends: &mut [Backend]) {
+/// Closes the connections of failed servers, provided that some server is healthy.
+fn close_failed(backends: &mut [Backend]) {
     if backends.iter().all(|b| b.failures > 0) {
         return;
     }
-    for backend in backends.iter_mut().filter(|b| b.failures >= FAILURES) {
+    for backend in backends.iter_mut().filter(|b| b.failures >= FAILURE_THRESHOLD) {
         backend.alive.cancel();
         backend.alive = CancellationToken::new();
     }
 }
 
-async fn carry(mut client: TcpStream, shared: Arc<Shared>) {
-    for (address, alive) in shared.order() {
-        match shared.dialer.connect(SocketAddr::from((address, PORT)), DIAL).await {
+async fn forward(mut client: TcpStream, balancer: Arc<Balancer>) {
+    for (address, alive) in balancer.order() {
+        match balancer.dialer.connect(SocketAddr::from((address, PORT)), CONNECT_TIMEOUT).await {
             Ok(mut server) => {
                 let _ = client.set_nodelay(true);
                 let _ = server.set_nodelay(true);
@@ -145,39 +141,39 @@ async fn carry(mut client: TcpStream, shared: Arc<Shared>) {
                 }
                 return;
             }
-            Err(_) => shared.record(address, false),
+            Err(_) => balancer.record(address, false),
         }
     }
 }
 
-async fn check(shared: Arc<Shared>) {
-    let mut ticks = tokio::time::interval(CHECK_EVERY);
+async fn check(balancer: Arc<Balancer>) {
+    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut ready: HashMap<Ipv4Addr, bool> = HashMap::new();
     loop {
         ticks.tick().await;
-        let addresses: Vec<Ipv4Addr> = shared.backends.lock().map(|b| b.iter().map(|b| b.address).collect()).unwrap_or_default();
-        let access = shared.access.lock().ok().and_then(|a| a.clone());
+        let addresses: Vec<Ipv4Addr> = balancer.backends.lock().map(|b| b.iter().map(|b| b.address).collect()).unwrap_or_default();
+        let access = balancer.access.lock().ok().and_then(|a| a.clone());
         let checks = addresses.into_iter().map(|address| {
-            let (shared, access) = (shared.clone(), access.clone());
-            async move { (address, probe(&shared, access.as_ref(), address).await) }
+            let (balancer, access) = (balancer.clone(), access.clone());
+            async move { (address, probe(&balancer, access.as_ref(), address).await) }
         });
         for (address, healthy) in futures::future::join_all(checks).await {
-            shared.record(address, healthy);
+            balancer.record(address, healthy);
             if ready.insert(address, healthy) != Some(healthy) {
-                tracing::info!(server = %address, healthy, "API server checked");
+                tracing::info!(server = %address, healthy, "API server health changed");
             }
         }
-        if let Ok(mut backends) = shared.backends.lock() {
-            cut(&mut backends);
+        if let Ok(mut backends) = balancer.backends.lock() {
+            close_failed(&mut backends);
         }
     }
 }
 
-async fn probe(shared: &Shared, access: Option<&ApiAccess>, address: Ipv4Addr) -> bool {
+async fn probe(balancer: &Balancer, access: Option<&ApiAccess>, address: Ipv4Addr) -> bool {
     match access {
         Some(access) => matches!(access.get(address.into(), "/readyz", CHECK_TIMEOUT).await, Ok((200, _))),
-        None => shared.dialer.connect(SocketAddr::from((address, PORT)), DIAL).await.is_ok(),
+        None => balancer.dialer.connect(SocketAddr::from((address, PORT)), CONNECT_TIMEOUT).await.is_ok(),
     }
 }
 
@@ -186,12 +182,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_are_cut_where_another_server_answers() {
+    fn connections_are_closed_only_if_another_server_is_healthy() {
         let cases = [([0, 0, 2], [false, false, true]), ([0, 1, 1], [false; 3]), ([2, 3, 2], [false; 3]), ([2, 0, 5], [true, false, true])];
         for (failures, expected) in cases {
             let mut backends = failures.map(|failures| Backend { address: Ipv4Addr::LOCALHOST, failures, alive: CancellationToken::new() });
             let alive = backends.each_ref().map(|backend| backend.alive.clone());
-            cut(&mut backends);
+            close_failed(&mut backends);
             assert_eq!(alive.map(|alive| alive.is_cancelled()), expected, "{failures:?}");
             assert!(backends.iter().all(|backend| !backend.alive.is_cancelled()), "a new connection is not cut");
         }

@@ -1,23 +1,23 @@
-//! What a machine must have before a cluster is started, asked all at once and before anything is made.
+//! Checks the machine's prerequisites before anything is created for a cluster.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
+use super::images::busybox_path;
 use crate::cluster::ClusterConfig;
-use crate::command::found;
 use crate::error::{Error, Result};
-use crate::images::busybox_path;
 use crate::state::Mode;
+use crate::system::command::is_installed;
 
 const HOST_TOOLS: [(&str, &str, &str); 5] = [
     ("ip", "hosts are network namespaces", "iproute2"),
-    ("nsenter", "programs are started in hosts with it", "util-linux"),
-    ("unshare", "hosts have process and mount namespaces", "util-linux"),
-    ("ebtables-restore", "links between hosts are cut with it", "iptables"),
-    ("hostname", "hosts get names", "hostname"),
+    ("nsenter", "it starts programs inside hosts", "util-linux"),
+    ("unshare", "it creates the hosts' PID and mount namespaces", "util-linux"),
+    ("ebtables-restore", "it cuts links between hosts", "iptables"),
+    ("hostname", "it sets the hosts' names", "hostname"),
 ];
 
 const WORKER_TOOLS: [(&str, &str, &str); 3] = [
-    ("containerd", "each worker runs its containers with one of its own", "containerd"),
+    ("containerd", "each worker runs its own containerd", "containerd"),
     ("runc", "containerd starts containers with it", "runc"),
     ("iptables-restore", "Services are iptables rules", "iptables"),
 ];
@@ -34,23 +34,23 @@ pub fn preflight(config: &ClusterConfig) -> Result<()> {
             if !is_root() {
                 return Err(Error::NotRoot { what: "starting a cluster with workers".to_owned() });
             }
-            tools(&HOST_TOOLS)?;
+            require_tools(&HOST_TOOLS)?;
             if config.workers > 0 {
-                tools(&WORKER_TOOLS)?;
+                require_tools(&WORKER_TOOLS)?;
                 busybox_path()?;
             }
             if config.api_port != 0 {
-                free(Ipv4Addr::LOCALHOST, config.api_port, "--api-port")?;
+                require_free_port(Ipv4Addr::LOCALHOST, config.api_port, "--api-port")?;
             }
         }
         Mode::Loopback => {
             if config.workers > 0 {
                 return Err(Error::NotRoot { what: "starting workers".to_owned() });
             }
-            tools(&[("setpriv", "servers end with their supervisor", "util-linux")])?;
+            require_tools(&[("setpriv", "it stops the servers when their supervisor exits", "util-linux")])?;
             for server in 1..=config.servers {
                 for port in [6443, 2379, 2380] {
-                    free(Ipv4Addr::new(127, 0, 0, server), port, "--servers")?;
+                    require_free_port(Ipv4Addr::new(127, 0, 0, server), port, "--servers")?;
                 }
             }
         }
@@ -58,17 +58,17 @@ pub fn preflight(config: &ClusterConfig) -> Result<()> {
     Ok(())
 }
 
-fn tools(list: &[(&str, &str, &str)]) -> Result<()> {
+fn require_tools(list: &[(&str, &str, &str)]) -> Result<()> {
     for (tool, purpose, package) in list {
-        if !found(tool) {
+        if !is_installed(tool) {
             return Err(Error::MissingTool { tool: (*tool).to_owned(), purpose: (*purpose).to_owned(), package: (*package).to_owned() });
         }
     }
     Ok(())
 }
 
-fn free(ip: Ipv4Addr, port: u16, flag: &str) -> Result<()> {
+fn require_free_port(ip: Ipv4Addr, port: u16, flag: &str) -> Result<()> {
     let address = SocketAddr::from((ip, port));
-    // std sets SO_REUSEADDR, so connections that are winding down do not count as taken.
+    // std sets `SO_REUSEADDR`, so connections in `TIME_WAIT` do not count as in use.
     TcpListener::bind(address).map(drop).map_err(|_| Error::PortTaken { address: address.to_string(), flag: flag.to_owned() })
 }

@@ -1,4 +1,4 @@
-//! A host: power on, start its main process, pause, take it away.
+//! One host: its namespaces, its init process and its main process.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
@@ -7,31 +7,36 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 
-use crate::command::{HOLD, hold};
-use crate::disk::Disk;
 use crate::error::{Error, Result};
 use crate::network::gateway_of;
-use crate::process::{self, ProcessId};
-use crate::state::HostRecord;
+use crate::state::{HostRecord, Role};
+use crate::system::command::{HOLD, spawn_holder};
+use crate::system::disk::Disk;
+use crate::system::process::{self, ProcessId};
 
-/// What a host is in the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Role {
-    /// Holds the store, the API, scheduler and controllers.
-    Server,
-    /// Runs pods.
-    Worker,
-}
+/// Variables that a host's main process must not inherit from `tricorn up`, because they would change its identity.
+const NOT_INHERITED: [&str; 12] = [
+    "TRICORN_NAME",
+    "TRICORN_DATA_DIR",
+    "TRICORN_JOIN",
+    "TRICORN_CLUSTER_INIT",
+    "TRICORN_TOKEN",
+    "TRICORN_TOKEN_FILE",
+    "TRICORN_SERVER",
+    "TRICORN_ADVERTISE_ADDRESS",
+    "TRICORN_BIND_ADDRESS",
+    "TRICORN_API_PORT",
+    "TRICORN_IMAGES_DIR",
+    "TRICORN_NODE_IP",
+];
 
-/// The first process of a host: gives the host its own /proc, an empty /run (as after a boot), places of its own for what
-/// CNI and kubelets keep outside their data directory, its name, and its own resolv.conf. Then it is [held](HOLD).
+/// The script of a host's init process. It sets up the host's own /proc, an empty /run (as after a boot), private directories for what CNI
+/// and the kubelet keep outside their data directory, its hostname and its resolv.conf. [`HOLD`] follows it.
 ///
 /// With systemd-resolved or NetworkManager, /etc/resolv.conf is a link into /run, whose target has to be created again.
-const INIT: &str = r#"set -e
+const INIT_SCRIPT: &str = r#"set -e
 mount --make-rshared /
 mount -t proc proc /proc
 mount -t tmpfs -o mode=755,size=256m tmpfs /run
@@ -47,14 +52,15 @@ resolv=$(readlink -m /etc/resolv.conf)
 case $resolv in /run/*) mkdir -p "${resolv%/*}"; touch "$resolv" ;; esac
 [ ! -e "$resolv" ] || mount --bind /run/testbed-resolv.conf "$resolv""#;
 
-/// What a line of a host's log begins with that says how its main process ended.
+/// The prefix of the line in a host's log that records the exit status of its main process.
+// RENAME: EXIT_LOG_PREFIX
 pub const ENDED: &str = "testbed: the main process has ended";
 
-const BOOT_DEADLINE: Duration = Duration::from_secs(20);
-const END_DEADLINE: Duration = Duration::from_secs(30);
-const STATUS_DEADLINE: Duration = Duration::from_secs(2);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(20);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+const EXIT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A host that is on, held by this process: dropping it takes the host away.
+/// A running host that this process owns. Dropping it kills the host.
 #[derive(Debug)]
 pub struct Host {
     name: String,
@@ -64,8 +70,8 @@ pub struct Host {
 }
 
 impl Host {
-    /// Powers on the host of `record`: in network namespace `record.netns`, or, with none, as plain processes.
-    /// `private` is a directory for what the host keeps to itself.
+    /// Powers on the host of `record`, in the network namespace `record.netns` or, if that is empty, as plain processes. `private` is the
+    /// directory for the host's private mounts.
     pub async fn power_on(record: &HostRecord, private: &Path) -> Result<Self> {
         let mut host = Self { name: record.name.clone(), namespaces: !record.netns.is_empty(), init: None, main: None };
         if host.namespaces {
@@ -74,12 +80,12 @@ impl Host {
         Ok(host)
     }
 
-    /// The first process, if the host has namespaces.
+    /// The init process, if the host has namespaces.
     pub fn init(&self) -> Option<ProcessId> {
         self.init.as_ref().map(|(_, id)| *id)
     }
 
-    /// The main process, while it is known.
+    /// The main process, until its exit has been noticed.
     pub fn main(&self) -> Option<ProcessId> {
         self.main.as_ref().map(|(_, id)| *id)
     }
@@ -92,31 +98,31 @@ impl Host {
         let mut command = match self.init() {
             Some(init) => enter(init, argv),
             None => {
-                // Without namespaces nothing ends the process when its holder dies, so the kernel is asked to.
+                // Without a PID namespace, only the parent-death signal kills the process when the supervisor dies.
                 let mut command = Command::new("setpriv");
                 command.args(["--pdeathsig", "KILL", "--"]).args(argv);
                 command
             }
         };
         command.stdin(Stdio::null()).stdout(file).stderr(errors).process_group(0).kill_on_drop(true);
-        for name in crate::launch::NOT_INHERITED {
+        for name in NOT_INHERITED {
             command.env_remove(name);
         }
         command.envs(env.iter().map(|(k, v)| (k, v)));
         let mut child = command.spawn().map_err(|e| Error::io(what(), e))?;
         let outer = child.id().map_or(0, |id| id as i32);
-        let begin = Instant::now();
+        let started = Instant::now();
         let id = loop {
-            // nsenter stays outside and waits; what it started is the process meant.
+            // nsenter waits outside the namespace; the main process is its child.
             let found = if self.namespaces { process::child_of(outer) } else { ProcessId::of(outer) };
             if let Some(id) = found {
                 break id;
             }
             if let Ok(Some(status)) = child.try_wait() {
-                return Err(ended(&self.name, &status.to_string(), log));
+                return Err(exited_error(&self.name, &status.to_string(), log));
             }
-            if begin.elapsed() > BOOT_DEADLINE {
-                return Err(Error::Timeout { what: what(), after: BOOT_DEADLINE, hint_text: String::new() });
+            if started.elapsed() > BOOT_TIMEOUT {
+                return Err(Error::Timeout { what: what(), after: BOOT_TIMEOUT, hint_text: String::new() });
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         };
@@ -124,8 +130,8 @@ impl Host {
         Ok(id)
     }
 
-    /// How the main process ended, if it did since the last call.
-    pub fn main_ended(&mut self) -> Option<String> {
+    /// The main process's exit status, if it has exited since the last call.
+    pub fn poll_main_exit(&mut self) -> Option<String> {
         let (child, id) = self.main.as_mut()?;
         if !id.alive() {
             wake(child);
@@ -135,61 +141,70 @@ impl Host {
         Some(status)
     }
 
-    /// The same for who will not ask again: nsenter takes a moment to pass the status on.
-    pub(crate) async fn main_has_just_ended(&mut self) -> Option<String> {
+    /// Like [`Host::poll_main_exit`], but waits for nsenter to pass the status on. For callers that will not poll again.
+    pub(crate) async fn wait_main_exit(&mut self) -> Option<String> {
         let (child, id) = self.main.as_mut()?;
         if !id.alive() {
-            collect(child, STATUS_DEADLINE).await;
+            reap(child, EXIT_STATUS_TIMEOUT).await;
         }
-        self.main_ended()
+        self.poll_main_exit()
     }
 
-    /// Whether the first process has ended; always false without namespaces.
-    pub fn init_ended(&mut self) -> bool {
+    /// Whether the init process has exited. Always false without namespaces.
+    pub fn has_init_exited(&mut self) -> bool {
         self.init.as_mut().is_some_and(|(child, id)| child.try_wait().is_ok_and(|s| s.is_some()) || !id.alive())
     }
 
-    /// Takes the host away and collects its processes.
+    /// Kills the host and reaps its processes.
     pub async fn power_off(mut self) -> Result<()> {
         let what = format!("power off {}", self.name);
         [self.init(), self.main()].into_iter().flatten().for_each(|root| root.signal(Signal::SIGKILL));
-        // In this order: the first process of a host does not end before all others have been collected.
+        // Reap the main process first: the init of a PID namespace cannot exit until all others have been reaped.
         if let Some((mut child, _)) = self.main.take() {
-            collect(&mut child, END_DEADLINE).await;
+            reap(&mut child, EXIT_TIMEOUT).await;
         }
         if let Some((mut child, id)) = self.init.take() {
-            let _ = tokio::time::timeout(END_DEADLINE, child.wait()).await;
-            id.gone(&what, END_DEADLINE).await?;
+            let _ = tokio::time::timeout(EXIT_TIMEOUT, child.wait()).await;
+            id.gone(&what, EXIT_TIMEOUT).await?;
         }
         Ok(())
     }
 }
 
-/// nsenter stops when what it started is stopped, and would not notice its end.
+/// Resumes nsenter, which stops itself when its child is stopped and then would not notice the child's exit.
 fn wake(nsenter: &Child) {
     if let Some(id) = nsenter.id().and_then(|pid| ProcessId::of(pid as i32)) {
         id.signal(Signal::SIGCONT);
     }
 }
 
-/// Waits for the nsenter of a process that has been ended. It is woken again and again: it may be just about to stop.
-async fn collect(nsenter: &mut Child, deadline: Duration) {
-    let begin = Instant::now();
-    while begin.elapsed() < deadline && tokio::time::timeout(Duration::from_millis(10), nsenter.wait()).await.is_err() {
+/// Reaps the nsenter of a killed process. It is resumed repeatedly, because it may be just about to stop itself.
+async fn reap(nsenter: &mut Child, timeout: Duration) {
+    let started = Instant::now();
+    while started.elapsed() < timeout && tokio::time::timeout(Duration::from_millis(10), nsenter.wait()).await.is_err() {
         wake(nsenter);
     }
+}
+
+/// The log of a host's main process.
+pub(crate) fn log_file(dir: &Path, host: &HostRecord) -> PathBuf {
+    let name = match host.role {
+        Role::Server => "server.log",
+        Role::Worker => "agent.log",
+    };
+    dir.join("logs").join(&host.name).join(name)
 }
 
 fn open_log(log: &Path) -> Result<std::fs::File> {
     OpenOptions::new().create(true).append(true).mode(0o640).open(log).map_err(|e| Error::io(format!("open {}", log.display()), e))
 }
 
-/// Notes in a host's log that its main process has ended, for whoever reads it later: a signal leaves no words.
-pub(crate) fn log_end(log: &Path, status: &str) {
+/// Appends the main process's exit status to the host's log, because a process killed by a signal logs nothing itself.
+pub(crate) fn log_exit(log: &Path, status: &str) {
     use std::io::Write;
     let note = |mut file: std::fs::File| writeln!(file, "{ENDED}: {status}").map_err(|e| Error::io(format!("write {}", log.display()), e));
     if let Err(error) = open_log(log).and_then(note) {
-        tracing::warn!(%error, "note the end of a process");
+        tracing::warn!(%error, "failed to write the exit status to the host's log");
     }
 }
 
@@ -198,22 +213,22 @@ async fn start_init(record: &HostRecord, private: &Path) -> Result<(Child, Proce
     let net = format!("--net=/run/netns/{}", record.netns);
     let mut command = Command::new("nsenter");
     command.args([&net, "unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--"]);
-    command.args(record.disk.iter().flat_map(Disk::mounting));
-    command.args(["/bin/sh", "-c", &format!("{INIT}\n{HOLD}"), "init", &record.name]).arg(private);
+    command.args(record.disk.iter().flat_map(Disk::mount_args));
+    command.args(["/bin/sh", "-c", &format!("{INIT_SCRIPT}\n{HOLD}"), "init", &record.name]).arg(private);
     command.arg(gateway_of(record.address).to_string());
-    let child = hold(&what, &mut command, BOOT_DEADLINE).await?;
+    let child = spawn_holder(&what, &mut command, BOOT_TIMEOUT).await?;
     let init = child.id().and_then(|id| process::child_of(id as i32));
-    Ok((child, init.ok_or_else(|| Error::io(what, std::io::Error::other("its first process has ended")))?))
+    Ok((child, init.ok_or_else(|| Error::io(what, std::io::Error::other("its init process exited")))?))
 }
 
-/// A command that runs `argv` inside the host whose first process is `init`.
+/// A command that runs `argv` inside the host of `init`.
 pub(crate) fn enter(init: ProcessId, argv: &[String]) -> Command {
     let mut command = Command::new("nsenter");
     command.args(["--target", &init.pid.to_string(), "--mount", "--uts", "--net", "--pid", "--"]).args(argv);
     command
 }
 
-/// All processes of a host, known by its record.
+/// All processes of a host.
 pub(crate) fn processes(record: &HostRecord) -> Vec<ProcessId> {
     let mut found = Vec::new();
     for root in [record.init, record.main].into_iter().flatten().filter(ProcessId::alive) {
@@ -222,19 +237,19 @@ pub(crate) fn processes(record: &HostRecord) -> Vec<ProcessId> {
     found
 }
 
-/// Takes away a host known by its record: its first process, and with it all others.
+/// Kills a host that another process owns. Killing its init kills all its processes.
 pub(crate) async fn power_off(record: &HostRecord) -> Result<()> {
     let what = format!("power off {}", record.name);
     for root in [record.init, record.main].into_iter().flatten() {
         root.signal(Signal::SIGKILL);
     }
     for root in [record.init, record.main].into_iter().flatten() {
-        root.gone(&what, END_DEADLINE).await?;
+        root.gone(&what, EXIT_TIMEOUT).await?;
     }
     Ok(())
 }
 
-/// Lets a host go on that was stopped, with the nsenter outside that stopped along with its main process.
+/// Resumes a paused host, and the nsenter that stopped along with its main process.
 pub(crate) fn resume(record: &HostRecord) {
     if let (Some(_), Some(main)) = (record.init, record.main.filter(ProcessId::alive))
         && let Some(outer) = process::parent_of(main)
@@ -244,7 +259,7 @@ pub(crate) fn resume(record: &HostRecord) {
     signal_all(record, Signal::SIGCONT);
 }
 
-/// Sends `signal` to every process of a host, again until no new ones appear.
+/// Sends `signal` to every process of a host, repeating until no new ones appear.
 pub(crate) fn signal_all(record: &HostRecord, signal: Signal) {
     let mut seen = Vec::new();
     for _ in 0..10 {
@@ -259,8 +274,8 @@ pub(crate) fn signal_all(record: &HostRecord, signal: Signal) {
     }
 }
 
-/// The error of a host whose main process ended, with the end of its log.
-pub(crate) fn ended(host: &str, status: &str, log: &Path) -> Error {
+/// The error for a host whose main process has exited, with the last lines of its log.
+pub(crate) fn exited_error(host: &str, status: &str, log: &Path) -> Error {
     let tail = tail(log);
     Error::HostEnded { host: host.to_owned(), status: status.to_owned(), log: PathBuf::from(log), tail }
 }

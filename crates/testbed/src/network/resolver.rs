@@ -11,10 +11,9 @@ use hickory_proto::rr::{RData, Record, RecordType};
 use tokio::net::UdpSocket;
 use tokio::task::JoinHandle;
 
-use crate::dial;
 use crate::error::{Error, Result};
 use crate::network::Network;
-use crate::state::HostRecord;
+use crate::network::dialer;
 
 /// Each host is known by its bare name and by its name in this domain.
 const DOMAIN: &str = "tricorn.test";
@@ -27,17 +26,18 @@ const MAX_QUERY_BYTES: usize = 4096;
 pub(crate) struct Resolver(JoinHandle<()>);
 
 impl Resolver {
-    pub(crate) fn start(network: &Network, hosts: &[HostRecord]) -> Result<Self> {
+    /// Starts the resolver for `hosts`, which maps names to addresses.
+    pub(crate) fn start(network: &Network, hosts: HashMap<String, Ipv4Addr>) -> Result<Self> {
         let (hub, address) = (Network::netns_path(&network.hub()), network.gateway());
         // A socket belongs to the network namespace of the thread that creates it.
         let bind = std::thread::spawn(move || {
-            dial::enter(Some(hub))?;
+            dialer::enter(Some(hub))?;
             let socket = std::net::UdpSocket::bind((address, PORT))?;
             socket.set_nonblocking(true).map(|()| socket)
         });
         let socket = bind.join().unwrap_or_else(|_| Err(std::io::Error::other("its thread panicked"))).and_then(UdpSocket::from_std);
         let socket = socket.map_err(|e| Error::io(format!("listen for DNS queries on {address}"), e))?;
-        Ok(Self(tokio::spawn(serve(socket, hosts.iter().map(|host| (host.name.clone(), host.address)).collect()))))
+        Ok(Self(tokio::spawn(serve(socket, hosts))))
     }
 }
 

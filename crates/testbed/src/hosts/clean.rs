@@ -1,22 +1,22 @@
-//! Leaving nothing behind, whatever happened before: everything a cluster makes is found by its marks, not by memory.
+//! Removes a cluster's processes, namespaces and cgroups. They are found by the cluster ID in their names, so this works after any crash.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use crate::cgroup;
-use crate::command::run;
 use crate::error::Result;
-use crate::host;
+use crate::hosts::host;
 use crate::network::{Network, netns_lock};
-use crate::process;
 use crate::state::StateFile;
+use crate::system::cgroup;
+use crate::system::command::run;
+use crate::system::process;
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Removes what the cluster of `file` has on the machine: processes, namespaces (with their links, mounts and rules) and
-/// control groups. Its data stays. Safe to repeat, and safe after any crash.
+/// Removes what the cluster of `file` has on the machine: processes, namespaces (with their links, mounts and rules) and cgroups. Its data
+/// stays. Idempotent.
 pub async fn clean(file: &StateFile) -> Result<()> {
     if let Some(state) = file.own_state() {
         for record in &state.hosts {
@@ -31,7 +31,7 @@ pub async fn clean(file: &StateFile) -> Result<()> {
             process.signal(Signal::SIGKILL);
         }
         for process in &processes {
-            process.gone(&format!("end the processes in {name}"), DEADLINE).await?;
+            process.gone(&format!("kill the processes in {name}"), EXIT_TIMEOUT).await?;
         }
     }
     if !names.is_empty() {
@@ -39,7 +39,7 @@ pub async fn clean(file: &StateFile) -> Result<()> {
         for name in &names {
             run("remove a network namespace", &["ip", "netns", "delete", name]).await?;
         }
-        leave_run_netns();
+        unmount_run_netns();
     }
     cgroup::remove(&cgroup::cluster_root(&id));
     Ok(())
@@ -51,8 +51,8 @@ fn namespaces(id: &str) -> Vec<String> {
     dir.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).filter(|n| n.starts_with(&prefix)).collect()
 }
 
-/// `ip netns` turns /run/netns into a mount of its own; when the last namespace is gone that mount goes too.
-fn leave_run_netns() {
+/// `ip netns` makes /run/netns a mount point. This unmounts it once it holds no namespace.
+fn unmount_run_netns() {
     let dir = PathBuf::from("/run/netns");
     if std::fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_none()) {
         let _ = nix::mount::umount(&dir);

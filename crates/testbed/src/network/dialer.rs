@@ -1,5 +1,5 @@
-//! Connections into the cluster's network: sockets belong to the namespace of the thread that makes them, so one
-//! thread lives in the hub's namespace and dials for everyone.
+//! Opens connections into the cluster's network. A socket belongs to the network namespace of the thread that creates it, so one thread
+//! stays in the bridge's namespace and connects on behalf of all callers.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 struct Request {
     address: SocketAddr,
     timeout: Duration,
-    answer: oneshot::Sender<std::io::Result<std::net::TcpStream>>,
+    reply: oneshot::Sender<std::io::Result<std::net::TcpStream>>,
 }
 
 /// Opens TCP connections from inside a network namespace. Cheap to clone; its thread ends with the last clone.
@@ -50,15 +50,15 @@ impl Dialer {
 
     /// Connects to `address` within `timeout`.
     pub async fn connect(&self, address: SocketAddr, timeout: Duration) -> std::io::Result<TcpStream> {
-        let (answer, stream) = oneshot::channel();
-        let gone = || std::io::Error::from(std::io::ErrorKind::BrokenPipe);
-        self.requests.send(Request { address, timeout, answer }).await.map_err(|_| gone())?;
-        let stream = stream.await.map_err(|_| gone())??;
+        let (reply, stream) = oneshot::channel();
+        let closed = || std::io::Error::from(std::io::ErrorKind::BrokenPipe);
+        self.requests.send(Request { address, timeout, reply }).await.map_err(|_| closed())?;
+        let stream = stream.await.map_err(|_| closed())??;
         TcpStream::from_std(stream)
     }
 }
 
-/// Takes the calling thread into the network namespace that is mounted there.
+/// Moves the calling thread into the network namespace mounted at `netns`, if any.
 pub(crate) fn enter(netns: Option<PathBuf>) -> std::io::Result<()> {
     if let Some(path) = netns {
         let file = std::fs::File::open(path)?;
@@ -69,7 +69,7 @@ pub(crate) fn enter(netns: Option<PathBuf>) -> std::io::Result<()> {
 
 async fn serve(mut inbox: mpsc::Receiver<Request>) {
     let mut dialing = tokio::task::JoinSet::new();
-    while let Some(Request { address, timeout, answer }) = inbox.recv().await {
+    while let Some(Request { address, timeout, reply }) = inbox.recv().await {
         while dialing.try_join_next().is_some() {}
         dialing.spawn(async move {
             let connect = tokio::time::timeout(timeout, TcpStream::connect(address));
@@ -77,7 +77,7 @@ async fn serve(mut inbox: mpsc::Receiver<Request>) {
                 Ok(stream) => stream.and_then(TcpStream::into_std),
                 Err(_) => Err(std::io::ErrorKind::TimedOut.into()),
             };
-            let _ = answer.send(stream);
+            let _ = reply.send(stream);
         });
     }
 }

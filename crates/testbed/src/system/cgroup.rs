@@ -1,4 +1,4 @@
-//! Control groups that hosts leave behind.
+//! Names and removes the cgroups of a cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -7,8 +7,8 @@ fn hierarchies() -> Vec<PathBuf> {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let mounts = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ');
-        let (_, place, kind) = (fields.next()?, fields.next()?, fields.next()?);
-        matches!(kind, "cgroup" | "cgroup2").then(|| PathBuf::from(place))
+        let (_, mount_point, kind) = (fields.next()?, fields.next()?, fields.next()?);
+        matches!(kind, "cgroup" | "cgroup2").then(|| PathBuf::from(mount_point))
     });
     mounts.collect()
 }
@@ -29,16 +29,16 @@ fn remove_tree(dir: &Path) {
         }
     }
     if let Err(e) = std::fs::remove_dir(dir) {
-        tracing::debug!(dir = %dir.display(), error = %e, "control group stays");
+        tracing::debug!(dir = %dir.display(), error = %e, "failed to remove a cgroup");
     }
 }
 
-/// The parent group of everything the cluster `id` runs.
+/// The parent cgroup of everything that the cluster `id` runs.
 pub(crate) fn cluster_root(id: &str) -> String {
     format!("/tricorn-{id}")
 }
 
-/// The parent group of a host's pods, handed to its agent.
+/// The parent cgroup of a host's pods, which is passed to its agent.
 pub(crate) fn host_root(id: &str, host: &str) -> String {
     format!("/tricorn-{id}/{host}")
 }

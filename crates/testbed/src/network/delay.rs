@@ -1,6 +1,6 @@
-//! Slow links: what is on its way to a host waits, each packet for its own time, so that some overtake others.
+//! Delays the packets to a host. Each packet gets its own delay, so jitter reorders them.
 //!
-//! It needs nothing of the kernel but NFQUEUE, which goes with iptables everywhere; netem (`sch_netem`) is missing from many small kernels.
+//! It uses NFQUEUE, which is available wherever iptables is. Many small kernels lack netem (`sch_netem`).
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -13,70 +13,70 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::queue::Queue;
+use super::nfqueue::Queue;
 
-/// How much later packets come to a host; none by default.
+/// The delay of packets to a host. The default is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delay {
-    /// Milliseconds by which each is late.
+    /// The fixed delay in milliseconds.
     pub ms: u64,
-    /// Milliseconds more, at most, drawn for each.
+    /// The maximum of a random extra delay, in milliseconds.
     pub jitter_ms: u64,
 }
 
 impl Delay {
-    /// Whether nothing is late.
+    /// Whether the delay is zero.
     pub fn is_none(&self) -> bool {
         *self == Self::default()
     }
 
-    fn drawn(&self) -> Duration {
+    fn sample(&self) -> Duration {
         Duration::from_millis(self.ms) + Duration::from_millis(self.jitter_ms).mul_f64(rand::random())
     }
 }
 
-/// The slow link of one host. When it is dropped, what still waits goes on at once, and the link is as it was.
+/// Delays the packets of one host. Dropping it releases the queued packets at once and ends the delay.
 #[derive(Debug)]
-pub(crate) struct SlowLink {
+pub(crate) struct PacketDelayer {
     delay: watch::Sender<Delay>,
     task: JoinHandle<()>,
 }
 
-impl SlowLink {
-    /// Has what the rule of [`Network::hold`](crate::network::Network::hold) catches in the namespace at `netns` be late by `delay`.
+impl PacketDelayer {
+    /// Delays the packets that the rule of [`Network::set_queueing`](super::Network::set_queueing) queues in the namespace at `netns`.
     pub(crate) fn start(netns: PathBuf, delay: Delay) -> io::Result<Self> {
         let queue = Queue::open(netns)?;
-        let (delay, asked) = watch::channel(delay);
-        Ok(Self { delay, task: tokio::spawn(hold(queue, asked)) })
+        let (delay, updates) = watch::channel(delay);
+        Ok(Self { delay, task: tokio::spawn(delay_packets(queue, updates)) })
     }
 
-    /// Whether it still does what it should.
-    pub(crate) fn works(&self) -> bool {
+    /// Whether its task is still running.
+    pub(crate) fn is_running(&self) -> bool {
         !self.task.is_finished()
     }
 
-    /// Changes by how much packets are late that come from now on.
+    /// Changes the delay of packets that arrive from now on.
     pub(crate) fn set(&self, delay: Delay) {
         self.delay.send_replace(delay);
     }
 }
 
-async fn hold(queue: Queue, mut delay: watch::Receiver<Delay>) {
-    // Those that wait, the next one to go on top; the kernel bounds how many there are.
+async fn delay_packets(queue: Queue, mut delay: watch::Receiver<Delay>) {
+    // The queued packets, earliest release first. The kernel bounds their number.
     let mut waiting: BinaryHeap<Reverse<(Instant, u32)>> = BinaryHeap::new();
     let mut newest = 0;
-    let held = loop {
+    let result = loop {
         let next = waiting.peek().map(|Reverse((due, _))| *due);
         tokio::select! {
-            came = queue.next() => match came {
+            arrived = queue.next() => match arrived {
                 Ok(ids) => for id in ids {
-                    waiting.push(Reverse((Instant::now() + delay.borrow().drawn(), id)));
+                    waiting.push(Reverse((Instant::now() + delay.borrow().sample(), id)));
                     newest = id;
                 },
                 Err(error) => break Err(error),
             },
             () = tokio::time::sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {
-                if let Err(error) = let_go(&queue, &mut waiting) {
+                if let Err(error) = release_due(&queue, &mut waiting) {
                     break Err(error);
                 }
             }
@@ -85,13 +85,13 @@ async fn hold(queue: Queue, mut delay: watch::Receiver<Delay>) {
             },
         }
     };
-    if let Err(error) = held {
-        tracing::warn!(%error, "hold packets back");
+    if let Err(error) = result {
+        tracing::warn!(%error, "failed to delay packets");
     }
 }
 
-/// Lets those go whose time has come.
-fn let_go(queue: &Queue, waiting: &mut BinaryHeap<Reverse<(Instant, u32)>>) -> io::Result<()> {
+/// Accepts the packets whose delay has passed.
+fn release_due(queue: &Queue, waiting: &mut BinaryHeap<Reverse<(Instant, u32)>>) -> io::Result<()> {
     let now = Instant::now();
     while let Some(Reverse((_, id))) = waiting.peek().filter(|Reverse((due, _))| *due <= now).copied() {
         queue.accept(id)?;

@@ -1,4 +1,4 @@
-//! Processes, told apart by start time as well as number, so that a reused number is never taken for the old one.
+//! Processes, identified by PID and start time so that a reused PID is never mistaken for the original process.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
-/// One process of this machine, for as long as it lives.
+/// The identity of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessId {
-    /// Its number in the machine's own process namespace.
+    /// Its PID in the machine's PID namespace.
     pub pid: i32,
     /// Its start time in clock ticks since boot.
     pub started: u64,
@@ -26,7 +26,7 @@ struct Stat {
 
 fn stat(pid: i32) -> Option<Stat> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command's name is in parentheses and may hold anything: the fields start after the last one.
+    // The command name is in parentheses and may contain anything, so the other fields start after the last parenthesis.
     let (_, rest) = text.rsplit_once(") ")?;
     let mut fields = rest.split(' ');
     let state = fields.next()?.chars().next()?;
@@ -36,7 +36,7 @@ fn stat(pid: i32) -> Option<Stat> {
 }
 
 impl ProcessId {
-    /// The process that has the number `pid` now.
+    /// The process that currently has `pid`.
     pub fn of(pid: i32) -> Option<Self> {
         stat(pid).map(|s| Self { pid, started: s.started })
     }
@@ -51,29 +51,30 @@ impl ProcessId {
         stat(self.pid).is_none_or(|s| s.started != self.started || states.contains(s.state))
     }
 
-    /// Sends `signal`; a process that is gone is no error.
+    /// Sends `signal`, unless the process has exited.
     pub fn signal(&self, signal: Signal) {
         if self.alive() {
             let _ = kill(Pid::from_raw(self.pid), signal);
         }
     }
 
-    /// Waits until it is gone.
-    pub async fn gone(&self, what: &str, deadline: Duration) -> Result<()> {
-        self.comes_to("ZX", what, deadline).await
+    /// Waits until the process has exited.
+    // RENAME: wait_for_exit
+    pub async fn gone(&self, what: &str, timeout: Duration) -> Result<()> {
+        self.wait_for_state("ZX", what, timeout).await
     }
 
-    /// Waits until it is gone, or has heeded SIGSTOP: none of its threads comes back from the kernel then.
-    pub async fn still(&self, what: &str, deadline: Duration) -> Result<()> {
-        self.comes_to("TZX", what, deadline).await
+    /// Waits until the process has exited or is stopped by SIGSTOP, after which none of its threads returns from the kernel.
+    pub async fn wait_until_stopped(&self, what: &str, timeout: Duration) -> Result<()> {
+        self.wait_for_state("TZX", what, timeout).await
     }
 
-    async fn comes_to(&self, states: &str, what: &str, deadline: Duration) -> Result<()> {
-        let begin = Instant::now();
+    async fn wait_for_state(&self, states: &str, what: &str, timeout: Duration) -> Result<()> {
+        let started = Instant::now();
         while !self.is_gone_or_in(states) {
-            if begin.elapsed() > deadline {
-                let hint_text = format!("process {} is still there", self.pid);
-                return Err(Error::Timeout { what: what.to_owned(), after: deadline, hint_text });
+            if started.elapsed() > timeout {
+                let hint_text = format!("process {} is still running", self.pid);
+                return Err(Error::Timeout { what: what.to_owned(), after: timeout, hint_text });
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -89,13 +90,13 @@ impl ProcessId {
     }
 }
 
-/// The numbers of all processes of the machine.
+/// The PIDs of all processes.
 pub(crate) fn all() -> Vec<i32> {
     let Ok(dir) = std::fs::read_dir("/proc") else { return Vec::new() };
     dir.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect()
 }
 
-/// The process that `parent` started, if there is one.
+/// The first child of `parent`.
 pub(crate) fn child_of(parent: i32) -> Option<ProcessId> {
     if let Ok(text) = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")) {
         return text.split_whitespace().next()?.parse().ok().and_then(ProcessId::of);
@@ -103,7 +104,7 @@ pub(crate) fn child_of(parent: i32) -> Option<ProcessId> {
     all().into_iter().find(|pid| stat(*pid).is_some_and(|s| s.parent == parent)).and_then(ProcessId::of)
 }
 
-/// The process that started `child` and still waits for it.
+/// The parent of `child`.
 pub(crate) fn parent_of(child: ProcessId) -> Option<ProcessId> {
     stat(child.pid).and_then(|s| ProcessId::of(s.parent))
 }
@@ -126,19 +127,19 @@ pub(crate) fn in_netns(path: &Path) -> Vec<ProcessId> {
         .collect()
 }
 
-/// `root` and everything below it: all of a host, when `root` is its first process, because orphans return to it.
+/// `root` and its descendants. For a host's init that is the whole host, because orphans are reparented to it.
 pub(crate) fn tree(root: ProcessId) -> Vec<ProcessId> {
-    let mut everyone: Vec<(i32, Stat)> = all().into_iter().filter_map(|pid| Some((pid, stat(pid)?))).collect();
+    let mut remaining: Vec<(i32, Stat)> = all().into_iter().filter_map(|pid| Some((pid, stat(pid)?))).collect();
     let mut found = vec![root];
     let mut next = 0;
     while let Some(parent) = found.get(next).copied() {
         next += 1;
-        everyone.retain(|(pid, s)| {
-            let mine = s.parent == parent.pid;
-            if mine {
+        remaining.retain(|(pid, s)| {
+            let is_child = s.parent == parent.pid;
+            if is_child {
                 found.push(ProcessId { pid: *pid, started: s.started });
             }
-            !mine
+            !is_child
         });
     }
     found
@@ -150,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn knows_itself_and_refuses_a_reused_number() {
+    fn a_reused_pid_is_not_the_same_process() {
         let me = ProcessId::of(std::process::id() as i32).unwrap();
         assert!(me.alive());
         assert!(me.resident_bytes().unwrap() > 0);
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn sees_a_child_come_and_go() {
+    async fn a_child_is_found_and_its_exit_is_seen() {
         let mut child = tokio::process::Command::new("sleep").arg("30").kill_on_drop(true).spawn().unwrap();
         let id = ProcessId::of(outer(&child)).unwrap();
         assert!(child_of(outer(&child)).is_none());

@@ -1,57 +1,58 @@
-//! A hand on the hosts of a cluster, from any process that may write its data directory.
+//! Starts and stops hosts and injects faults, from any process that can write the cluster's data directory.
 //!
-//! What takes away is done on the spot; what brings back is asked of the supervisor, which holds the hosts.
+//! Kills, pauses and partitions act directly. Starts and delays are requested through the state file, because the supervisor must own their
+//! processes and sockets.
 
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use tokio::process::Command;
 
-use crate::disk::Leaves;
 use crate::error::{Error, Result};
-use crate::host;
+use crate::hosts::host;
+use crate::network::delay::Delay;
 use crate::network::{Cut, Network};
-use crate::process::ProcessId;
-use crate::slow::Delay;
 use crate::state::{ClusterState, Desired, HostRecord, Mode, StateFile};
+use crate::system::disk::Leaves;
+use crate::system::process::ProcessId;
 
-const START_DEADLINE: Duration = Duration::from_secs(30);
-const STILL_DEADLINE: Duration = Duration::from_secs(30);
+const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(30);
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of the cluster of `file`.
 pub fn load(file: &StateFile) -> Result<ClusterState> {
     file.read()
 }
 
-/// Takes a host away: every process on it is gone when this returns. What they have written, the kernel keeps.
+/// Kills every process on a host and waits until they are gone. Their unsynced writes survive in the page cache.
 pub async fn kill(file: &StateFile, name: &str) -> Result<()> {
-    let record = switch(file, name, Desired::Off)?;
+    let record = set_desired(file, name, Desired::Off)?;
     host::power_off(&record).await
 }
 
-/// Takes hosts away at the same moment, and with them what their [own disks](HostRecord::disk) have not been told to keep.
-pub async fn cut_power(file: &StateFile, names: &[String], leaves: Leaves) -> Result<()> {
+/// Simulates a simultaneous power failure of hosts: kills them and discards the unsynced writes on their [own disks](HostRecord::disk).
+pub async fn cut_power(file: &StateFile, names: &[String], survives: Leaves) -> Result<()> {
     let state = file.read()?;
     let mut hosts = Vec::new();
     for name in names {
         let record = state.host(name)?;
-        hosts.push((record, record.disk.as_ref().ok_or_else(|| wrong(record, "it has no disk of its own that could lose its power"))?));
+        hosts.push((record, record.disk.as_ref().ok_or_else(|| wrong_state(record, "a power cut needs a host with its own disk"))?));
     }
-    // Not killed yet: a disk that goes with its host is written out first.
+    // Stop the hosts but do not kill them yet: that would unmount their disks, which flushes them.
     hosts.iter().for_each(|(record, _)| host::signal_all(record, Signal::SIGSTOP));
     for (record, disk) in hosts {
         if let Some(main) = record.main {
-            main.still(&format!("cut the power of {}", record.name), STILL_DEADLINE).await?;
+            main.wait_until_stopped(&format!("cut the power of {}", record.name), PAUSE_TIMEOUT).await?;
         }
         if let Some(init) = record.init.filter(ProcessId::alive) {
-            disk.cut(init.pid, leaves)?;
+            disk.cut(init.pid, survives)?;
         }
         kill(file, &record.name).await?;
     }
     Ok(())
 }
 
-fn switch(file: &StateFile, name: &str, to: Desired) -> Result<HostRecord> {
+fn set_desired(file: &StateFile, name: &str, to: Desired) -> Result<HostRecord> {
     file.update(|state| {
         let host = state.host_mut(name)?;
         host.desired = to;
@@ -61,20 +62,20 @@ fn switch(file: &StateFile, name: &str, to: Desired) -> Result<HostRecord> {
     })
 }
 
-/// Stops a host in an orderly way: SIGTERM to its main process, `grace` to end, then the rest is taken away.
+/// Stops a host gracefully: sends SIGTERM to its main process, waits up to `grace`, then kills the host.
 pub async fn stop(file: &StateFile, name: &str, grace: Duration) -> Result<()> {
-    let record = switch(file, name, Desired::Stopping)?;
+    let record = set_desired(file, name, Desired::Stopping)?;
     if let Some(main) = record.main {
         host::resume(&record);
         main.signal(Signal::SIGTERM);
         if let Err(error) = main.gone(&format!("stop {name}"), grace).await {
-            tracing::warn!(host = name, %error, "it is taken away instead");
+            tracing::warn!(host = name, %error, "the host did not stop in time; killing it");
         }
     }
     kill(file, name).await
 }
 
-fn need_supervisor(file: &StateFile, name: &str) -> Result<()> {
+fn require_supervisor(file: &StateFile, name: &str) -> Result<()> {
     if file.supervisor().is_some() {
         return Ok(());
     }
@@ -85,9 +86,9 @@ fn need_supervisor(file: &StateFile, name: &str) -> Result<()> {
     })
 }
 
-/// Powers a host on; returns once its main process runs.
+/// Powers a host on and waits until its main process runs.
 pub async fn start(file: &StateFile, name: &str) -> Result<()> {
-    need_supervisor(file, name)?;
+    require_supervisor(file, name)?;
     let wanted = file.update(|state| {
         let host = state.host_mut(name)?;
         if host.desired == Desired::On && host.main.is_some_and(|p| p.alive()) {
@@ -98,36 +99,36 @@ pub async fn start(file: &StateFile, name: &str) -> Result<()> {
         host.wanted_boot += 1;
         Ok(host.wanted_boot)
     })?;
-    let begin = Instant::now();
+    let started = Instant::now();
     loop {
         let state = file.read()?;
         let host = state.host(name)?;
         if host.boot >= wanted {
             return match &host.last_exit {
-                Some(status) => Err(host::ended(name, status, &crate::launch::log_file(file.dir(), host))),
+                Some(status) => Err(host::exited_error(name, status, &host::log_file(file.dir(), host))),
                 None => Ok(()),
             };
         }
-        if begin.elapsed() > START_DEADLINE {
+        if started.elapsed() > SUPERVISOR_TIMEOUT {
             let hint_text = "the supervisor did not start it: see logs/up.log".to_owned();
-            return Err(Error::Timeout { what: format!("start {name}"), after: START_DEADLINE, hint_text });
+            return Err(Error::Timeout { what: format!("start {name}"), after: SUPERVISOR_TIMEOUT, hint_text });
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Stops a host in an orderly way and powers it on again.
+/// Stops a host gracefully and starts it again.
 pub async fn restart(file: &StateFile, name: &str, grace: Duration) -> Result<()> {
     stop(file, name, grace).await?;
     start(file, name).await
 }
 
-/// Stops every process of a host in its tracks; the kernel still answers for it.
+/// Pauses every process of a host with SIGSTOP. The kernel still accepts connections for it.
 pub fn pause(file: &StateFile, name: &str) -> Result<()> {
     let record = file.update(|state| {
         let host = state.host_mut(name)?;
         if !host.main.is_some_and(|p| p.alive()) {
-            return Err(wrong(host, "only a running host can be paused"));
+            return Err(wrong_state(host, "only a running host can be paused"));
         }
         host.paused = true;
         Ok(host.clone())
@@ -136,7 +137,7 @@ pub fn pause(file: &StateFile, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Lets a paused host go on.
+/// Resumes a paused host.
 pub fn resume(file: &StateFile, name: &str) -> Result<()> {
     let record = file.update(|state| {
         let host = state.host_mut(name)?;
@@ -147,7 +148,7 @@ pub fn resume(file: &StateFile, name: &str) -> Result<()> {
     Ok(())
 }
 
-fn wrong(host: &HostRecord, next: &str) -> Error {
+fn wrong_state(host: &HostRecord, next: &str) -> Error {
     Error::WrongState { host: host.name.clone(), state: host.state().to_owned(), next: next.to_owned() }
 }
 
@@ -158,7 +159,7 @@ fn network(state: &ClusterState) -> Result<Network> {
     }
 }
 
-/// Cuts the link between `name` and `peer`, or between `name` and everyone: packets vanish, as in a dead switch.
+/// Silently drops all packets between `name` and `peer`, or between `name` and everyone.
 pub async fn cut(file: &StateFile, name: &str, peer: Option<&str>) -> Result<()> {
     let state = file.update(|state| {
         network(state)?;
@@ -175,7 +176,7 @@ pub async fn cut(file: &StateFile, name: &str, peer: Option<&str>) -> Result<()>
     network(&state)?.apply_cuts(&state.cuts).await
 }
 
-/// Makes `cuts` the only ones there are, at once.
+/// Replaces all cuts with `cuts`, atomically.
 pub async fn partition(file: &StateFile, cuts: Vec<Cut>) -> Result<()> {
     let state = file.update(|state| {
         network(state)?;
@@ -189,14 +190,15 @@ pub async fn partition(file: &StateFile, cuts: Vec<Cut>) -> Result<()> {
     network(&state)?.apply_cuts(&state.cuts).await
 }
 
-/// Loses `percent` of the packets on their way to a host, at random; 0 ends it.
+/// Drops a random `percent` of the packets to a host. 0 turns that off.
+// RENAME: drop_packets
 pub async fn lose(file: &StateFile, name: &str, percent: u8) -> Result<()> {
     let state = file.read()?;
     state.host(name)?;
-    network(&state)?.lose(name, percent).await
+    network(&state)?.set_packet_loss(name, percent).await
 }
 
-/// Ends cuts and delays: of one host (towards `peer` only, if given), or, with no name, of all.
+/// Removes the cuts and delays of one host (only the cuts towards `peer`, if given), or of all hosts if `name` is `None`.
 pub async fn heal(file: &StateFile, name: Option<&str>, peer: Option<&str>) -> Result<()> {
     let mut delayed = Vec::new();
     let state = file.update(|state| {
@@ -215,38 +217,38 @@ pub async fn heal(file: &StateFile, name: Option<&str>, peer: Option<&str>) -> R
     let network = network(&state)?;
     network.apply_cuts(&state.cuts).await?;
     for host in delayed {
-        network.hold(&host, false).await?;
+        network.set_queueing(&host, false).await?;
     }
     Ok(())
 }
 
-/// Makes each packet on its way to a host late; returns once it is so. No delay ends it.
+/// Delays each packet to a host, and waits until the delay is in effect. A zero delay turns that off.
 pub async fn delay(file: &StateFile, name: &str, delay: Delay) -> Result<()> {
     let state = file.read()?;
     let network = network(&state)?;
     state.host(name)?;
     if !delay.is_none() {
-        need_supervisor(file, name)?;
-        network.hold(name, true).await?;
+        require_supervisor(file, name)?;
+        network.set_queueing(name, true).await?;
     }
     file.update(|state| {
         state.host_mut(name)?.delay = delay;
         Ok(())
     })?;
     if delay.is_none() {
-        // Nobody has to be waited for: without this rule nothing is late, whoever holds the queue.
-        return network.hold(name, false).await;
+        // No need to wait for the supervisor: without the rule, no packet enters the queue.
+        return network.set_queueing(name, false).await;
     }
-    let begin = Instant::now();
+    let started = Instant::now();
     loop {
         let state = file.read()?;
         let host = state.host(name)?;
         if host.delay_in_force == delay {
             return Ok(());
         }
-        if host.delay != delay || begin.elapsed() > START_DEADLINE {
-            let hint_text = "the supervisor could not, or somebody else changed it: see logs/up.log".to_owned();
-            return Err(Error::Timeout { what: format!("delay packets to {name}"), after: begin.elapsed(), hint_text });
+        if host.delay != delay || started.elapsed() > SUPERVISOR_TIMEOUT {
+            let hint_text = "the supervisor failed, or another command changed the delay: see logs/up.log".to_owned();
+            return Err(Error::Timeout { what: format!("delay packets to {name}"), after: started.elapsed(), hint_text });
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -264,6 +266,6 @@ pub fn exec_command(file: &StateFile, name: &str, argv: &[String]) -> Result<Com
             command.args(args);
             Ok(command)
         }
-        (None, _) => Err(wrong(record, &format!("start it first: tricorn host start {name}"))),
+        (None, _) => Err(wrong_state(record, &format!("start it first: tricorn host start {name}"))),
     }
 }

@@ -1,22 +1,21 @@
-//! How servers and workers are started: the only place that knows their flags.
+//! The command lines and environment of servers and workers. No other module knows their flags.
 //!
-//! A server leaves in its data directory `kubeconfig` (administrator), `token/server` and `token/agent` (join tokens, with the CA's
-//! hash; only the first server) and `pki/`. Joiners get their token by `TRICORN_TOKEN_FILE`, never on a command line.
-//! `--cluster-init` and `--join` are for an empty data directory: on one that holds a member they change nothing.
+//! A server writes `kubeconfig` (the administrator's) and `pki/` into its data directory. The first server also writes the join tokens
+//! `token/server` and `token/agent`. Joining hosts get their token through `TRICORN_TOKEN_FILE`, never on the command line.
+//! `--cluster-init` and `--join` have no effect on a data directory that already holds a member.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-use crate::cgroup;
 use crate::cluster::ClusterConfig;
-use crate::disk::Disk;
-use crate::host::Role;
 use crate::network::Network;
-use crate::state::{HostRecord, Mode};
+use crate::state::{HostRecord, Mode, Role};
+use crate::system::cgroup;
+use crate::system::disk::Disk;
 
 pub(crate) const API_PORT: u16 = 6443;
 
-/// The hosts of a cluster as they are to be.
+/// The initial records of a cluster's hosts.
 pub(crate) fn plan(config: &ClusterConfig, dir: &Path, id: &str, network: &Network) -> Vec<HostRecord> {
     let address = |role: Role, number: u8| match (config.mode, role) {
         (Mode::Loopback, _) => Ipv4Addr::new(127, 0, 0, number),
@@ -84,7 +83,7 @@ fn environment(
         set("TRICORN_TOKEN_FILE", text(&token_file(dir, role)));
     }
     match role {
-        // On loopback several servers share the machine, so each keeps to its own address.
+        // On loopback the servers share the machine, so each binds only its own address.
         Role::Server if config.mode == Mode::Loopback => set("TRICORN_BIND_ADDRESS", address.to_string()),
         Role::Server => {}
         Role::Worker => {
@@ -96,7 +95,7 @@ fn environment(
     env
 }
 
-/// Where the first server leaves the token for those who join as `role`.
+/// The path of the first server's join token for `role`.
 fn token_file(dir: &Path, role: Role) -> PathBuf {
     let name = match role {
         Role::Server => "server",
@@ -105,29 +104,13 @@ fn token_file(dir: &Path, role: Role) -> PathBuf {
     dir.join("s1").join("token").join(name)
 }
 
-/// Variables that would change what a host's process is, if `up` was called with them.
-pub(crate) const NOT_INHERITED: [&str; 12] = [
-    "TRICORN_NAME",
-    "TRICORN_DATA_DIR",
-    "TRICORN_JOIN",
-    "TRICORN_CLUSTER_INIT",
-    "TRICORN_TOKEN",
-    "TRICORN_TOKEN_FILE",
-    "TRICORN_SERVER",
-    "TRICORN_ADVERTISE_ADDRESS",
-    "TRICORN_BIND_ADDRESS",
-    "TRICORN_API_PORT",
-    "TRICORN_IMAGES_DIR",
-    "TRICORN_NODE_IP",
-];
-
 /// Whether a server has been part of its cluster before.
 pub(crate) fn known_server(dir: &Path, server: &str) -> bool {
     dir.join(server).join("server.json").is_file()
 }
 
-/// What others read of a server's files.
-pub(crate) const SHOWN: [&str; 8] = [
+/// The files of a server that other hosts and the user read.
+pub(crate) const EXPORTED_FILES: [&str; 8] = [
     "server.json",
     "kubeconfig",
     "token/server",
@@ -138,7 +121,7 @@ pub(crate) const SHOWN: [&str; 8] = [
     "pki/etcd-client.key",
 ];
 
-/// Where a server leaves the administrator's kubeconfig.
+/// The path of a server's administrator kubeconfig.
 pub(crate) fn server_kubeconfig(dir: &Path, server: &str) -> PathBuf {
     dir.join(server).join("kubeconfig")
 }
@@ -151,13 +134,4 @@ pub(crate) fn images_dir(dir: &Path) -> PathBuf {
 /// The `registries.yaml` of every worker.
 pub(crate) fn registries_file(dir: &Path) -> PathBuf {
     dir.join("registries.yaml")
-}
-
-/// The log of a host's main process.
-pub(crate) fn log_file(dir: &Path, host: &HostRecord) -> PathBuf {
-    let name = match host.role {
-        Role::Server => "server.log",
-        Role::Worker => "agent.log",
-    };
-    dir.join("logs").join(&host.name).join(name)
 }

@@ -1,4 +1,4 @@
-//! Asking a server something over its TLS endpoint with the administrator's certificate.
+//! HTTPS requests to individual API servers, with the administrator's certificate.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -8,18 +8,17 @@ use std::time::Duration;
 use base64::Engine;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
-use hyper_util::rt::TokioIo;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
-use crate::dial::Dialer;
 use crate::error::{Error, Result};
+use crate::network::dialer::Dialer;
 
 const PORT: u16 = 6443;
 
-/// The administrator's way to the servers of a cluster.
+/// A client that can reach each server of a cluster as the administrator.
 #[derive(Clone)]
 pub struct ApiAccess {
     tls: TlsConnector,
@@ -36,54 +35,51 @@ impl ApiAccess {
     /// Reads the credentials of `kubeconfig` and connects through `dialer`.
     pub fn new(kubeconfig: &Path, dialer: Dialer) -> Result<Self> {
         let text = std::fs::read_to_string(kubeconfig).map_err(|e| Error::io(format!("read {}", kubeconfig.display()), e))?;
-        let tls = tls_of(&text, kubeconfig)?;
+        let tls = tls_config(&text, kubeconfig)?;
         Ok(Self { tls: TlsConnector::from(Arc::new(tls)), dialer })
     }
 
-    /// GET `path` from the server at `address`: its status code and body, within `deadline`.
-    pub async fn get(&self, address: IpAddr, path: &str, deadline: Duration) -> Result<(u16, Bytes)> {
+    /// Gets `path` from the server at `address` and returns the status code and body.
+    pub async fn get(&self, address: IpAddr, path: &str, timeout: Duration) -> Result<(u16, Bytes)> {
         let what = format!("GET https://{address}:{PORT}{path}");
         let fail = |problem: String| Error::Api { what: what.clone(), problem };
-        match tokio::time::timeout(deadline, self.exchange(address, path)).await {
-            Ok(answer) => answer.map_err(|e| fail(e.to_string())),
-            Err(_) => Err(fail(format!("no answer within {} ms", deadline.as_millis()))),
+        match tokio::time::timeout(timeout, self.exchange(address, path)).await {
+            Ok(response) => response.map_err(|e| fail(e.to_string())),
+            Err(_) => Err(fail(format!("timed out after {} ms", timeout.as_millis()))),
         }
     }
 
-    /// GET `path` as JSON; anything but success is an error that carries the answer.
-    pub async fn json(&self, address: IpAddr, path: &str, deadline: Duration) -> Result<serde_json::Value> {
-        let (code, body) = self.get(address, path, deadline).await?;
+    /// Gets `path` as JSON. Any status but 200 is an error that quotes the body.
+    pub async fn json(&self, address: IpAddr, path: &str, timeout: Duration) -> Result<serde_json::Value> {
+        let (code, body) = self.get(address, path, timeout).await?;
         let fail = |problem: String| Error::Api { what: format!("GET https://{address}:{PORT}{path}"), problem };
         if code != 200 {
-            let said: String = String::from_utf8_lossy(&body).chars().take(300).collect();
-            return Err(fail(format!("answered {code}: {said}")));
+            let excerpt: String = String::from_utf8_lossy(&body).chars().take(300).collect();
+            return Err(fail(format!("returned status {code}: {excerpt}")));
         }
-        serde_json::from_slice(&body).map_err(|e| fail(format!("answered no JSON: {e}")))
+        serde_json::from_slice(&body).map_err(|e| fail(format!("returned invalid JSON: {e}")))
     }
 
     async fn exchange(&self, address: IpAddr, path: &str) -> std::result::Result<(u16, Bytes), Box<dyn std::error::Error + Send + Sync>> {
         let stream = self.dialer.connect(SocketAddr::new(address, PORT), Duration::from_secs(5)).await?;
         let stream = self.tls.connect(ServerName::IpAddress(address.into()), stream).await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let driver = tokio::spawn(connection);
         let request = hyper::Request::get(path)
             .header("host", format!("{address}:{PORT}"))
             .header("accept", "application/json")
             .header("user-agent", concat!("tricorn-testbed/", env!("CARGO_PKG_VERSION")))
             .body(Empty::<Bytes>::new())?;
-        let answer = sender.send_request(request).await?;
-        let code = answer.status().as_u16();
-        let body = answer.into_body().collect().await?.to_bytes();
-        drop(sender);
-        driver.abort();
+        let (response, _connection) = tricorn_net::send_request(stream, request).await?;
+        let code = response.status().as_u16();
+        let body = response.into_body().collect().await?.to_bytes();
         Ok((code, body))
     }
 }
 
-/// The TLS settings that a kubeconfig's current context asks for.
-fn tls_of(text: &str, path: &Path) -> Result<ClientConfig> {
+/// Builds the TLS configuration from a kubeconfig's first cluster and user.
+fn tls_config(text: &str, path: &Path) -> Result<ClientConfig> {
     let fail = |problem: String| Error::Api { what: format!("use {}", path.display()), problem };
-    let config: serde_json::Value = serde_yaml_ng::from_str(text).map_err(|e| fail(e.to_string()))?;
+    // Without the snippet, which could quote the private key.
+    let config: serde_json::Value = serde_saphyr::from_str(text).map_err(|e| fail(e.without_snippet().to_string()))?;
     let part = |pointer: &str, key: &str| -> Result<Vec<u8>> {
         let entry = config.pointer(pointer).ok_or_else(|| fail(format!("has no {pointer}")))?;
         if let Some(data) = entry.get(format!("{key}-data")).and_then(|v| v.as_str()) {
@@ -100,7 +96,7 @@ fn tls_of(text: &str, path: &Path) -> Result<ClientConfig> {
     let chain: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&part("/users/0/user", "client-certificate")?).collect();
     let chain = chain.map_err(|e| fail(e.to_string()))?;
     let key = PrivateKeyDer::from_pem_slice(&part("/users/0/user", "client-key")?).map_err(|e| fail(e.to_string()))?;
-    #[expect(deprecated, reason = "it has no post-quantum key exchange: decision 50")]
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc-rs would add a large C library")]
     let provider = Arc::new(crypto::ring::default_provider());
     ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
